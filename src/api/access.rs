@@ -1,13 +1,13 @@
-//! The one way to the node: whoever changes, reads or watches anything says what and for whom.
+//! Authorizes every write, read and watch before it reaches the node.
 //!
-//! While users are on, a caller is judged ([`super::rights`] says what each request needs)
-//! - before a command is proposed, so that what is refused takes no room in the log; what counts is the state in which it is applied;
-//! - before the leader is asked, as the state is then on a quorum: it asks nobody again;
-//! - for a read once the state is as current as asked for, and again after it: newer data are not judged by older rights;
-//! - before each further piece of a long answer.
+//! If authentication is enabled, the permissions that [`super::rights`] requires are checked
+//! - before a command is proposed, so that rejected commands stay out of the log. The check at apply is the authoritative one;
+//! - before a request is forwarded to the leader, after a read barrier. The leader does not check again;
+//! - before and after a read, so that newer data is never returned under older permissions;
+//! - before each chunk of a streamed response.
 //!
-//! A member that lags may not know the caller yet. So nobody is refused before a quorum has confirmed the state, unless the request wants the
-//! member's own.
+//! A lagging member may not have applied the caller's credentials yet. A request is therefore rejected only after a read barrier, unless it
+//! is serializable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,55 +30,55 @@ use crate::state::command::{Body, Idempotency, KeySpan, Txn};
 use crate::state::outcome::{self, Success};
 use crate::state::{SnapshotView, StateReader};
 
-/// What a caller asks for, as far as its rights depend on it.
+/// The part of a request that determines the required permissions.
 #[derive(Debug, Clone, Copy)]
 pub enum Request<'a> {
-    /// A change through the log.
+    /// A command for the Raft log.
     Command(&'a Body),
-    /// Something that the leader does or knows.
+    /// A request that the leader handles.
     Leader(&'a LeaderRequest),
-    /// Reads a key, or waits for a change of it.
+    /// Reads or long-polls a key.
     Key(&'a [u8]),
     /// Reads or watches a range.
     Range(&'a KeySpan),
-    /// Reads what a transaction without changes asks for.
+    /// Runs a read-only transaction.
     Txn(&'a Txn),
     /// Reads a lease and its keys.
     Lease(u64),
-    /// Reads which leases there are.
+    /// Lists all leases.
     Leases,
-    /// Reads who the members are, and which of them leads.
+    /// Reads the member list or the leader.
     Members,
-    /// The digest of everything.
+    /// Reads the hash of the store.
     Hash,
-    /// Everything.
+    /// Downloads a snapshot.
     Backup,
-    /// How this member is.
+    /// Reads the status of this member.
     Status,
-    /// The figures that it is watched by.
+    /// Reads the metrics.
     Figures,
-    /// What it logs.
+    /// Reads or changes the log filter.
     Log,
-    /// Looks after its store, where there is nothing to do.
+    /// Store maintenance that has no effect in metcd, such as defragmentation.
     Upkeep,
-    /// Who the caller is, and what is everybody's business.
+    /// Reads the caller's identity, or data that all users may read.
     Oneself,
-    /// One user with all that belongs to it.
+    /// Reads one user, with its roles and tokens.
     Account(&'a str),
-    /// All users and roles.
+    /// Reads all users and roles.
     Accounts,
 }
 
-/// While the remembered answers take as many bytes, a new idempotency key is refused as when there are too many of them.
+/// Size limit of all idempotency records. At the limit, new idempotency keys are rejected.
 const MAX_IDEMPOTENCY_BYTES: u64 = 256 << 20;
 
-/// So long after its start a member waits for others to say what they can do.
+/// Time after the start during which a member waits for its peers to publish their feature levels.
 const SETTLES_WITHIN: Duration = Duration::from_secs(5);
 
-/// The level at which commands can say who asked for them.
+/// First feature level at which commands carry their caller.
 const NAMES_CALLERS: u32 = 2;
 
-/// The node, behind the question whether the caller may.
+/// Wraps the node and checks permissions on each call.
 pub(super) struct Access {
     node: Node,
     passwords: Passwords,
@@ -105,7 +105,7 @@ impl Access {
         }
     }
 
-    /// Changes that found no leader, or whose outcome was not known in time.
+    /// Returns the number of proposals that found no leader or timed out.
     pub(super) fn failed_proposals(&self) -> u64 {
         self.failed_proposals.load(Ordering::Relaxed)
     }
@@ -126,7 +126,7 @@ impl Access {
         self.node.reader().cluster_id()
     }
 
-    /// What `limits.max_store_bytes` is compared with.
+    /// Returns the size that `limits.max_store_bytes` limits.
     pub(super) fn logical_bytes(&self) -> u64 {
         self.node.reader().logical_bytes()
     }
@@ -135,36 +135,35 @@ impl Access {
         self.node.shared().leader()
     }
 
-    /// What the member tells everybody: who leads.
+    /// Subscribes to leader changes. Requires no permission.
     pub(super) fn leaderships(&self) -> watch::Receiver<(u64, u64)> {
         self.node.shared().leaderships()
     }
 
-    /// The node as it is now, for what is known without waiting and without the store's content.
+    /// Authorizes the request without a read barrier and returns the node. Not for reads of the store.
     pub(super) fn look(&self, caller: &Caller, request: Request<'_>) -> Result<&Node, Refused> {
         self.authorize(caller, request)?;
         Ok(&self.node)
     }
 
-    /// Whether users are on.
+    /// Returns whether authentication is enabled.
     pub(super) fn has_users(&self) -> bool {
         self.node.reader().has_users()
     }
 
-    /// Whether this member has not everything yet that it had before it was started.
+    /// Returns whether this member is still replaying its log after a restart.
     pub(super) fn is_replaying(&self) -> bool {
         self.node.shared().applied_index() > 0 && matches!(self.node.ensure_serving(), Err(BarrierError::NotReady(_)))
     }
 
-    /// The name of the user whose credentials these are, as far as it is known here.
+    /// Returns the caller's user name according to the local state.
     pub(super) fn name_of(&self, caller: &Caller) -> Option<String> {
         let remembered = self.remembered(caller);
         let credentials = remembered.as_ref().unwrap_or(caller).credentials()?;
         self.node.reader().user_of(Some(credentials)).ok()
     }
 
-    /// Returns when each member has said who it is and what it can do, as it does soon after its first start. Nobody waits for long for one that is not
-    /// there.
+    /// Waits until all members have published their names and feature levels, at most until [`SETTLES_WITHIN`] after the start.
     pub(super) async fn settle(&self) {
         if self.is_settled.load(Ordering::Relaxed) {
             return;
@@ -180,23 +179,24 @@ impl Access {
                 reader.wait_applied(next).await;
             }
         };
-        // What is missing after that time is missing.
+        // A member that is down must not block requests.
         let _ = timeout_at(self.started + SETTLES_WITHIN, all_said).await;
         self.is_settled.store(true, Ordering::Relaxed);
     }
 
-    /// The token, if its time begins again when it is used.
+    /// Returns the ID of the token if using it renews its TTL.
     pub(super) fn renewed_token(&self, credentials: &Credentials) -> Option<u64> {
         self.node.reader().renewed_token(credentials)
     }
 
-    /// Whether this caller may ask this, by the state as it is now. With users on, the answer says who that is.
+    /// Checks permissions against the local state. Returns the caller's IDs if authentication is enabled.
     fn authorize(&self, caller: &Caller, request: Request<'_>) -> Result<Option<CallerId>, Refused> {
         let reader = self.node.reader();
         if !reader.has_users() {
             return match &self.awaits_users {
                 Some(awaits_users) if awaits_users.load(Ordering::Relaxed) => {
-                    Err(Refusal::NotReady("this cluster has users, and this member does not know them yet: a new cluster has them once all of its members have been started".to_owned()).into())
+                    Err(Refusal::NotReady("this cluster requires authentication, and this member has not loaded the users yet; in a new cluster, start \
+                     all initial members".to_owned()).into())
                 }
                 Some(_) | None => Ok(None),
             };
@@ -214,7 +214,7 @@ impl Access {
         Ok(Some(judged.map_err(Refusal::from)?))
     }
 
-    /// The same by a state that a quorum has confirmed if it would be refused: this member may not know the caller yet.
+    /// Checks permissions. A failed check is repeated after a read barrier, because this member may lag.
     pub(super) async fn admit(&self, context: &Context<'_>, request: Request<'_>) -> Result<Option<CallerId>, Refused> {
         match self.authorize(&context.caller, request) {
             Ok(known) => Ok(known),
@@ -226,27 +226,27 @@ impl Access {
         }
     }
 
-    /// After a read: whether the caller still may. What was read may be newer than the rights that were looked at before.
+    /// Checks permissions again after a read: the data may be newer than the permissions of the first check.
     pub(super) fn confirm(&self, caller: &Caller, request: Request<'_>) -> Result<(), Refused> {
         self.authorize(caller, request).map(drop)
     }
 
-    /// Returns when this member has applied what was committed when it was asked. Tells nobody anything.
+    /// Waits until this member has applied all entries that were committed before the call. Requires no permission.
     pub(super) async fn catch_up(&self, deadline: Instant) -> Result<(), Refused> {
         Ok(self.node.read_barrier(deadline).await?)
     }
 
-    /// Why writes that need room are refused, if they are.
+    /// Returns the reason if a quota currently rejects writes.
     pub(super) fn write_refusal(&self) -> Option<String> {
         self.node.shared().quota.refusal_of(self.logical_bytes())
     }
 
-    /// Time that slow appends to the log took within this span.
+    /// Returns the time spent in slow log appends during this interval.
     pub(super) fn wal_share(&self, from: std::time::Instant, to: std::time::Instant) -> WalShare {
         self.node.shared().figures.wal.share_of(from, to)
     }
 
-    /// Resolves when the member begins to stop: what waits ends then.
+    /// Resolves when graceful shutdown begins.
     pub(super) async fn shutting_down(&self) {
         self.node.shutting_down().await;
     }
@@ -260,16 +260,17 @@ impl Access {
     ) -> Result<Applied<Success>, Refused> {
         let mut caller = self.admit(context, Request::Command(&body)).await?;
         if caller.is_none() && is_of_members(&body) {
-            // Where users are on it would pass for the member's own. They may be on already, and this member not know it yet.
+            // Without a caller, apply treats this command as internal. Authentication may already be enabled in an entry that this member
+            // has not applied.
             self.catch_up(context.deadline).await?;
             caller = self.admit(context, Request::Command(&body)).await?;
             if caller.is_none() && self.node.reader().feature_level() >= NAMES_CALLERS {
-                // Or they are turned on before it is applied.
+                // Authentication may also be enabled between the proposal and its apply.
                 caller = Some(CallerId::default());
             }
         }
         let idempotency = idempotency.map(|named| Idempotency {
-            // Users may have been turned off since it was asked for the first time.
+            // Authentication may have been disabled since the first attempt.
             key: self
                 .node
                 .reader()
@@ -279,7 +280,8 @@ impl Access {
             max_entries: self.max_idempotency_entries,
             max_bytes: MAX_IDEMPOTENCY_BYTES,
         });
-        // Users may be on already, and this member not know it yet: then it does after the refusal, and asks again for whom the request is.
+        // A lagging member may propose without a caller although authentication is enabled. It has caught up when the command is rejected,
+        // and retries with the caller.
         let again = (caller.is_none() && context.caller != Caller::Anybody).then(|| (body.clone(), idempotency.clone()));
         let mut outcome = self.hand_over(context, caller, body, idempotency).await?;
         if let (Some((body, idempotency)), Err(outcome::Refusal::Auth(AuthRefusal::NoCredentials | AuthRefusal::Denied(_)))) =
@@ -320,8 +322,8 @@ impl Access {
         })
     }
 
-    /// Has the leader carry something out, or tell something. It asks nobody for rights, so this member has to know those that hold now, also
-    /// whether users are on at all. While it knows of none, a renewal is not worth that question, and the leader itself need not ask.
+    /// Forwards a request to the leader. The leader checks no permissions, so a change is authorized here after a read barrier. While
+    /// authentication is disabled, the barrier is skipped for lease renewals (too expensive) and on the leader (not needed).
     pub(super) async fn ask_leader(&self, context: &Context<'_>, request: LeaderRequest) -> Result<LeaderReply, Refused> {
         let knows_enough = matches!(request, LeaderRequest::KeepAlive { .. }) || self.node.shared().leader() == Some(self.id());
         if context.caller != Caller::Local && is_change(&request) && (self.has_users() || !knows_enough) {
@@ -331,13 +333,13 @@ impl Access {
         Ok(self.node.call_leader(request, context.deadline).await?)
     }
 
-    /// One moment of everything, once the state is as current as the request demands.
+    /// Returns a snapshot of the state with the requested consistency.
     pub(super) async fn backup(&self, context: &Context<'_>) -> Result<SnapshotView, Refused> {
         self.read(context, Request::Backup).await?;
         Ok(self.node.snapshot_view(context.deadline).await?)
     }
 
-    /// The state, once it is as current as the request demands.
+    /// Waits for the requested consistency, checks permissions and returns the reader.
     pub(super) async fn read(&self, context: &Context<'_>, request: Request<'_>) -> Result<&StateReader, Refused> {
         let reader = self.node.reader();
         let consistency = context.consistency;
@@ -363,7 +365,7 @@ impl Access {
         Ok(reader)
     }
 
-    /// What `find` finds in the state once it is as current as the request demands, for a caller who may still know it by then.
+    /// Runs `find` after [`read`](Self::read), and checks permissions again if they changed in the meantime.
     pub(super) async fn find<T>(
         &self,
         context: &Context<'_>,
@@ -379,7 +381,7 @@ impl Access {
         Ok(found)
     }
 
-    /// The state again, for the next piece of a long answer that [`read`](Self::read) began.
+    /// Checks permissions for the next chunk of a response that [`read`](Self::read) started.
     pub(super) fn read_on(&self, caller: &Caller, request: Request<'_>) -> Result<&StateReader, Refused> {
         self.node.ensure_serving()?;
         self.authorize(caller, request)?;
@@ -390,7 +392,7 @@ impl Access {
 // ---- passwords
 
 impl Access {
-    /// The caller as one who knew the password, if it came with one: compared unless it was right before.
+    /// Verifies the caller's password, unless it is cached, and returns the verified caller. Other callers are returned unchanged.
     pub(super) async fn compared(&self, context: &Context<'_>) -> Result<Caller, Refused> {
         let Some((user, password)) = context.caller.password() else {
             return Ok(context.caller.clone());
@@ -399,7 +401,7 @@ impl Access {
             return Ok(caller);
         }
         if !context.consistency.serializable {
-            // There may be a newer password, or a new user.
+            // The user or the password may be newer than the local state.
             self.catch_up(context.deadline).await?;
         }
         match self.check_password(context, user, password).await? {
@@ -408,7 +410,7 @@ impl Access {
         }
     }
 
-    /// The same without waiting, if the password was right before.
+    /// Returns the verified caller if the password is cached.
     fn remembered(&self, caller: &Caller) -> Option<Caller> {
         let (user, password) = caller.password()?;
         let known = self.node.reader().password_of(user)?;
@@ -416,7 +418,7 @@ impl Access {
         is_right.then(|| Caller::Known(Arc::new(Credentials::compared(user, known.id))))
     }
 
-    /// Who came with a password before this member knew that there are users was not asked for it yet.
+    /// Verifies a password that was ignored on arrival, because authentication was not yet enabled on this member.
     async fn recognize(&self, context: &Context<'_>) -> Result<(), Refused> {
         if context.caller.password().is_some() && self.has_users() {
             self.compared(context).await?;
@@ -424,20 +426,19 @@ impl Access {
         Ok(())
     }
 
-    /// What is kept of a user's password, if this is it.
+    /// Returns the user's password record if `given` matches it.
     pub(super) async fn check_password(&self, context: &Context<'_>, user: &str, given: &str) -> Result<Option<KnownPassword>, Refused> {
         let known = self.node.reader().password_of(user);
         let is_right = self.passwords.compare(user, given, known.as_ref(), context).await?;
         Ok(known.filter(|_| is_right))
     }
 
-    /// What is to be kept of a new one.
+    /// Hashes a new password for storage.
     pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, Refused> {
         self.passwords.hash(password, context).await
     }
 }
 
-/// Whether the leader does something, rather than tell something.
 fn is_change(request: &LeaderRequest) -> bool {
     match request {
         LeaderRequest::TimeToLive { .. } | LeaderRequest::Progress => false,

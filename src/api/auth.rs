@@ -1,4 +1,4 @@
-//! Users, roles and tokens, as administrators and their owners see them.
+//! Management of users, roles and tokens.
 
 use super::Api;
 use super::access::Request;
@@ -12,42 +12,42 @@ use crate::state::auth::{ANONYMOUS, AuthDone, AuthRefusal, hash_of, new_secret, 
 use crate::state::command::{Body, Conditions};
 use crate::state::outcome::Success;
 
-/// Longest name of a user or a role, and longest label of a token.
+/// Maximum length of a user name, role name or token label.
 const MAX_NAME_BYTES: usize = 256;
 
-/// Whether users are on.
+/// Authentication status of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuthStatus {
-    /// They are.
+    /// Whether authentication is enabled.
     pub enabled: bool,
-    /// One more with each change of what somebody may.
+    /// The auth revision. Each change of permissions increments it.
     pub revision: u64,
 }
 
-/// A token that was just made. Nobody can be told of its text again.
+/// A new token. Its secret cannot be retrieved later.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NewToken {
-    /// Its id.
+    /// The token ID.
     pub id: u64,
-    /// Whose it is.
+    /// The user that owns the token.
     pub user: String,
-    /// What signs in.
+    /// The token as clients send it, including the secret.
     pub text: String,
 }
 
 impl Api {
-    /// Whether users are on, as far as this member knows.
+    /// Returns whether authentication is enabled in the local state.
     pub fn has_users(&self) -> bool {
         self.0.access.has_users()
     }
 
-    /// Whether this is the hash of the token in the member's data directory.
+    /// Returns whether this is the hash of `admin-token` in the data directory.
     pub fn is_local_token(&self, hash: [u8; 32]) -> bool {
         // Compared in constant time.
         self.0.local_token.is_some_and(|own| blake3::Hash::from_bytes(own) == hash)
     }
 
-    /// The name of the user behind a caller, as far as it is known here.
+    /// Returns the caller's user name according to the local state.
     pub fn name_of(&self, caller: &Caller) -> Option<String> {
         match caller {
             Caller::Anybody => None,
@@ -56,26 +56,26 @@ impl Api {
         }
     }
 
-    /// Whether anybody is behind this caller, as far as this member knows without waiting. A password counts if it was right before.
+    /// Returns whether the local state authenticates the caller. A password must be cached.
     pub fn knows(&self, caller: &Caller) -> bool {
         self.0.access.look(caller, Request::Oneself).is_ok()
     }
 
-    /// Whether the caller may see what this member logs.
+    /// Checks that the caller may read the log filter.
     pub fn may_see_log(&self, caller: &Caller) -> Result<(), Refused> {
         self.0.access.look(caller, Request::Log).map(drop)
     }
 
-    /// Whether the caller may change that. While a member replays its log it may not know yet that there are users.
+    /// Checks that the caller may change the log filter. Fails during log replay, because a later entry may enable authentication.
     pub fn may_change_log(&self, caller: &Caller) -> Result<(), Refused> {
         let access = &self.0.access;
         if *caller != Caller::Local && !access.has_users() && access.is_replaying() {
-            return Err(Refusal::NotReady("this member replays its log, which may say who its users are".to_owned()).into());
+            return Err(Refusal::NotReady("this member is replaying its log and cannot check credentials yet".to_owned()).into());
         }
         access.look(caller, Request::Log).map(drop)
     }
 
-    /// Whether users are on. Everybody may know.
+    /// Returns the authentication status. Requires no credentials.
     pub async fn auth_status(&self, context: &Context<'_>) -> Result<AuthStatus, Refused> {
         if !context.consistency.serializable {
             self.0.access.catch_up(context.deadline).await?;
@@ -84,7 +84,7 @@ impl Api {
         Ok(AuthStatus { enabled, revision })
     }
 
-    /// Turns users on or off.
+    /// Enables or disables authentication.
     pub async fn enable_auth(&self, context: &Context<'_>, enabled: bool) -> Result<AuthStatus, Refused> {
         let done = self.change(context, AuthChange::Enable(enabled)).await?.result;
         let revision = done.revision;
@@ -103,7 +103,7 @@ impl Api {
         })
     }
 
-    /// What a user, or else the caller, lacks to do this with all of these keys; nothing if it may.
+    /// Returns the parts of `wanted` that the user lacks. The default user is the caller.
     pub async fn missing_rights(
         &self,
         context: &Context<'_>,
@@ -140,7 +140,7 @@ impl Api {
 
     // ---- users
 
-    /// The user that the caller is; `None` if users are off.
+    /// Returns the caller's user, or `None` if authentication is disabled.
     pub async fn oneself(&self, context: &Context<'_>) -> Result<Option<UserInfo>, Refused> {
         let reader = self.0.access.read(context, Request::Oneself).await?;
         if !reader.has_users() || context.caller == Caller::Local {
@@ -150,12 +150,12 @@ impl Api {
         Ok(reader.user(&name))
     }
 
-    /// All users.
+    /// Lists all users.
     pub async fn users(&self, context: &Context<'_>) -> Result<Vec<UserInfo>, Refused> {
         self.0.access.find(context, Request::Accounts, StateReader::users).await
     }
 
-    /// One user.
+    /// Returns one user.
     pub async fn user(&self, context: &Context<'_>, name: &str) -> Result<UserInfo, Refused> {
         let user = self
             .0
@@ -165,14 +165,14 @@ impl Api {
         user.ok_or_else(|| Refusal::Auth(AuthRefusal::NoSuchUser(name.to_owned())).into())
     }
 
-    /// Makes or changes a user; whether it is new.
+    /// Creates or updates a user.
     pub async fn put_user(&self, context: &Context<'_>, mut put: PutUser, password: NewPassword<'_>) -> Result<AuthDone, Refused> {
         check_name("user", &put.name)?;
         put.password = match password {
             NewPassword::Same => None,
             NewPassword::Removed => Some(String::new()),
             NewPassword::Text(text) => {
-                // Nothing is hashed for those who may not.
+                // Hashing is expensive, so check permissions first.
                 self.0.access.admit(context, Request::Accounts).await?;
                 Some(self.hash_password(context, text).await?)
             }
@@ -180,7 +180,7 @@ impl Api {
         Ok(self.change(context, AuthChange::PutUser(put)).await?.result)
     }
 
-    /// Changes the roles of a user, whoever else does. `None` if `edit` says that there is nothing to change.
+    /// Edits the roles of a user, and retries after a concurrent change. Returns `None` if `edit` changes nothing.
     pub async fn edit_roles(
         &self,
         context: &Context<'_>,
@@ -190,7 +190,7 @@ impl Api {
         loop {
             let UserInfo { mut roles, revision, .. } = self.user(context, user).await?;
             if !edit(&mut roles) {
-                // Whoever may see it may not change it for that.
+                // An edit without effect still requires an administrator.
                 self.0.access.admit(context, Request::Accounts).await?;
                 return Ok(None);
             }
@@ -208,19 +208,19 @@ impl Api {
         }
     }
 
-    /// Removes a user, whose tokens end.
+    /// Deletes a user and revokes its tokens.
     pub async fn delete_user(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, Refused> {
         Ok(self.change(context, AuthChange::DeleteUser(delete)).await?.result)
     }
 
     // ---- roles
 
-    /// All roles, the built-in ones first.
+    /// Lists all roles, built-in roles first.
     pub async fn roles(&self, context: &Context<'_>) -> Result<Vec<RoleInfo>, Refused> {
         self.0.access.find(context, Request::Accounts, StateReader::roles).await
     }
 
-    /// One role. Whoever has it may see it.
+    /// Returns one role. Users may read their own roles.
     pub async fn role(&self, context: &Context<'_>, name: &str) -> Result<RoleInfo, Refused> {
         let own = self.oneself(context).await?;
         let has_it = own.is_some_and(|user| user.roles.iter().any(|role| role == name));
@@ -229,13 +229,13 @@ impl Api {
         role.ok_or_else(|| Refusal::Auth(AuthRefusal::NoSuchRole(name.to_owned())).into())
     }
 
-    /// Makes or changes a role; whether it is new.
+    /// Creates or updates a role.
     pub async fn put_role(&self, context: &Context<'_>, put: PutRole) -> Result<AuthDone, Refused> {
         check_name("role", &put.name)?;
         Ok(self.change(context, AuthChange::PutRole(put)).await?.result)
     }
 
-    /// Changes what a role permits, whoever else does. `None` if `edit` says that there is nothing to change.
+    /// Edits the permissions of a role, and retries after a concurrent change. Returns `None` if `edit` changes nothing.
     pub async fn edit_permissions(
         &self,
         context: &Context<'_>,
@@ -247,14 +247,14 @@ impl Api {
                 mut permissions, revision, ..
             } = self.role(context, role).await?;
             if !edit(&mut permissions) {
-                // Whoever may see it may not change it for that.
+                // An edit without effect still requires an administrator.
                 self.0.access.admit(context, Request::Accounts).await?;
                 return Ok(None);
             }
             let put = PutRole {
                 name: role.to_owned(),
                 permissions,
-                // A built-in role has no revision, and is not changed anyway.
+                // Built-in roles have no revision. Apply rejects changes to them.
                 conditions: (revision != 0).then(|| at_revision(revision)),
             };
             match self.change(context, AuthChange::PutRole(put)).await {
@@ -264,14 +264,14 @@ impl Api {
         }
     }
 
-    /// Removes a role, from its users too.
+    /// Deletes a role and revokes it from all users.
     pub async fn delete_role(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, Refused> {
         Ok(self.change(context, AuthChange::DeleteRole(delete)).await?.result)
     }
 
     // ---- tokens
 
-    /// The tokens that the caller may see: all for an administrator, otherwise its own. With what is left of each one's time, in milliseconds.
+    /// Lists tokens with their remaining TTL in milliseconds. Administrators get all tokens, other users their own.
     pub async fn tokens(&self, context: &Context<'_>) -> Result<Vec<(TokenInfo, Option<u64>)>, Refused> {
         let own = self.oneself(context).await?;
         let access = &self.0.access;
@@ -279,7 +279,7 @@ impl Api {
         let tokens = match (access.look(&context.caller, Request::Accounts), &own) {
             (Ok(_), _) => reader.tokens(None),
             (Err(_), Some(user)) => reader.tokens(Some(&user.name)),
-            // Users were turned on just now.
+            // Authentication was enabled during this request.
             (Err(refused), None) => return Err(refused),
         };
         let now_ms = reader.cluster_time_ms();
@@ -287,7 +287,7 @@ impl Api {
         Ok(tokens.into_iter().map(|token| (token.clone(), left(&token))).collect())
     }
 
-    /// Makes a token for a user, or for the caller.
+    /// Creates a token. The default user is the caller.
     pub async fn create_token(
         &self,
         context: &Context<'_>,
@@ -296,13 +296,13 @@ impl Api {
         ttl_ms: Option<u64>,
     ) -> Result<NewToken, Refused> {
         if label.len() > MAX_NAME_BYTES {
-            return Err(Refusal::Invalid(format!("a token's `label` has at most {MAX_NAME_BYTES} bytes")).into());
+            return Err(Refusal::Invalid(format!("the `label` of a token must not exceed {MAX_NAME_BYTES} bytes")).into());
         }
         let user = match user {
             Some(user) => user,
             None => match self.oneself(context).await? {
                 Some(user) => user.name,
-                None => return Err(Refusal::Invalid("whose token? Name the `user`".to_owned()).into()),
+                None => return Err(Refusal::Invalid("`user` is required, because the request is not authenticated as a user".to_owned()).into()),
             },
         };
         let create = CreateToken {
@@ -314,7 +314,7 @@ impl Api {
         self.make_token(context, create).await
     }
 
-    /// Makes a token with a new secret.
+    /// Creates a token with a random secret.
     pub(super) async fn make_token(&self, context: &Context<'_>, mut create: CreateToken) -> Result<NewToken, Refused> {
         let (secret, user) = (new_secret(rand::random()), create.user.clone());
         create.hash = hash_of(&secret).to_vec().into();
@@ -326,7 +326,7 @@ impl Api {
         })
     }
 
-    /// Ends a token.
+    /// Revokes a token.
     pub async fn delete_token(&self, context: &Context<'_>, id: u64) -> Result<AuthDone, Refused> {
         Ok(self.change(context, AuthChange::DeleteToken(id)).await?.result)
     }
@@ -346,7 +346,7 @@ fn is_changed(refused: &Refused) -> bool {
 fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
         return Err(Refusal::Invalid(format!(
-            "the name of a {what} is text of 1 to {MAX_NAME_BYTES} bytes without control characters"
+            "a {what} name must have 1 to {MAX_NAME_BYTES} bytes and no control characters"
         )));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Backups: one moment of everything, as a stream with checksums of its own.
+//! Backups: a snapshot of the state, streamed with checksums.
 
 use bytes::Bytes;
 
@@ -7,19 +7,19 @@ use super::refusal::{Refusal, Refused};
 use super::{Api, Place, Request, blocking};
 use crate::snapshot::SnapshotWriter;
 
-/// A backup on its way out; pulled, so that it is never whole in memory.
+/// A backup stream. Chunks are produced on demand, so memory use is bounded.
 pub struct Backup {
-    /// It holds history against removal as long as it is read: it counts among the open watches.
+    /// An open backup pins history, so it counts toward `limits.max_watchers`.
     place: Place,
     caller: Caller,
     revision: u64,
     estimated_bytes: u64,
-    /// `None` after the last piece, or a refusal.
+    /// `None` after the last chunk or an error.
     writer: Option<SnapshotWriter>,
 }
 
 impl Api {
-    /// Begins a backup.
+    /// Starts a backup.
     pub async fn backup(&self, context: &Context<'_>) -> Result<Backup, Refused> {
         let place = self.place()?;
         let view = self.0.access.backup(context).await?;
@@ -34,17 +34,17 @@ impl Api {
 }
 
 impl Backup {
-    /// The revision that it holds.
+    /// Returns the revision of the snapshot.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// About how long it will be: nobody knows before it is read.
+    /// Returns the estimated size. The exact size is known only at the end.
     pub fn estimated_bytes(&self) -> u64 {
         self.estimated_bytes
     }
 
-    /// The next piece, and `None` after the last. Without its trailer, which a refusal keeps back, no restore takes it.
+    /// Returns the next chunk, or `None` at the end. After an error the trailer is missing, so the file cannot be restored.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Refused> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
         let access = self.place.access();
@@ -64,7 +64,7 @@ impl Backup {
             }
             Ok(None) => Ok(None),
             Err(cause) => {
-                tracing::error!(%cause, "a backup broke off");
+                tracing::error!(%cause, "backup aborted");
                 Err(Refusal::Internal.into())
             }
         }

@@ -1,4 +1,4 @@
-//! What every request carries besides what it asks for, and what every answer to a change says besides its result.
+//! Metadata common to all requests and to all write results.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,30 +11,30 @@ use crate::node::Stages;
 use crate::state::auth::Credentials;
 use crate::state::outcome::Success;
 
-/// Who asks, as far as the request says. Whether that is true, and what it permits, is found out in [`super::access`].
+/// The identity that a request claims. [`super::access`] verifies it and checks its permissions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Caller {
-    /// It does not say.
+    /// No credentials.
     #[default]
     Anybody,
-    /// Whoever has these credentials.
+    /// A password or token.
     Known(Arc<Credentials>),
-    /// Whoever can read this member's data directory: may everything.
+    /// The token in this member's data directory. Has all permissions.
     Local,
 }
 
 impl Caller {
-    /// Whoever has this token.
+    /// Returns a caller that presents this token.
     pub fn with_token(token: &str) -> Caller {
         Caller::Known(Arc::new(Credentials::new(None, token)))
     }
 
-    /// The id of the token that it presents, valid or not.
+    /// Returns the ID of the presented token, without verifying it.
     pub fn token(&self) -> Option<u64> {
         self.credentials().and_then(Credentials::token_id)
     }
 
-    /// The user and the password that it comes with, if nobody has compared that yet.
+    /// Returns the user name and password if the password is not verified yet.
     pub(super) fn password(&self) -> Option<(&str, &str)> {
         self.credentials()?.password()
     }
@@ -47,66 +47,66 @@ impl Caller {
     }
 }
 
-/// An extension of an answer: who signed in by the request, for those that remember it.
+/// Response extension with the caller that the request authenticated.
 #[derive(Debug, Clone)]
 pub struct SignedIn(pub Caller);
 
-/// How a request is to be served. The caller is asked for its rights in [`super::access`].
+/// Caller, deadline and options of a request.
 #[derive(Debug, Clone)]
 pub struct Context<'a> {
-    /// Who asks.
+    /// The claimed identity.
     pub caller: Caller,
-    /// Where it comes from, if that is known: few passwords from one address wait to be compared.
+    /// The client address, if known. Used to limit password checks.
     pub address: Option<IpAddr>,
-    /// When the answer, or the head of one that goes on, is due.
+    /// Deadline for the response, or for the headers of a streamed response.
     pub deadline: Instant,
-    /// How current what is read has to be. Says nothing to a change.
+    /// Required consistency of reads. Writes ignore it.
     pub consistency: Consistency,
-    /// Where the request's time goes.
+    /// Collects the duration of each stage of the request.
     pub stages: &'a Stages,
 }
 
-/// How current what is read has to be.
+/// Required consistency of a read.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Consistency {
-    /// The member's own state, without a quorum. Otherwise reads are linearizable.
+    /// Read the local state without a quorum. The default is a linearizable read.
     pub serializable: bool,
     /// Wait until the member has applied this revision.
     pub min_revision: u64,
 }
 
 impl Consistency {
-    /// Goes on where an answer of this revision ended, which may have come from another member.
+    /// Requires at least the revision of an earlier response, which may have come from another member.
     pub fn follow(&mut self, revision: u64) {
-        // A quorum's revision is not below it, unless the revision was made up.
+        // A linearizable read already covers every revision that was returned.
         if self.serializable {
             self.min_revision = self.min_revision.max(revision);
         }
     }
 }
 
-/// Names a change, so that it is made once however often it is asked for: a retry gets the first answer again.
+/// Identifies a write, so that it is applied once. A retry returns the first result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdempotencyKey {
-    /// As the client chose it: 1 to 64 printable ASCII characters.
+    /// Chosen by the client: 1 to 64 printable ASCII characters.
     pub key: String,
-    /// Digest of everything that makes the request what it is. The same key with another one is refused.
+    /// Digest of the request. Reusing the key with another digest is an error.
     pub fingerprint: Bytes,
 }
 
-/// A change that was made, as this request asked or as an earlier one with its key did.
+/// The result of a successful write.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Applied<T> {
-    /// The revision it made, or the current one if it changed nothing.
+    /// The revision of the write, or the current revision if nothing changed.
     pub revision: u64,
-    /// It was made by an earlier request with this idempotency key.
+    /// The result is that of an earlier request with the same idempotency key.
     pub replayed: bool,
-    /// What came of it.
+    /// The result of the command.
     pub result: T,
 }
 
 impl Applied<Success> {
-    /// With the result that a command of this kind has. Another one is a bug, and for the client an unknown outcome.
+    /// Extracts the result type of the command. A mismatch is a bug, and the client gets an unknown outcome.
     pub(super) fn of_kind<T>(self, pick: impl FnOnce(Success) -> Result<T, Success>) -> Result<Applied<T>, Refused> {
         match pick(self.result) {
             Ok(result) => Ok(Applied {
@@ -115,7 +115,7 @@ impl Applied<Success> {
                 result,
             }),
             Err(success) => {
-                tracing::error!(?success, "a command came back with another command's result");
+                tracing::error!(?success, "command returned a result of the wrong type");
                 Err(Refusal::Internal.into())
             }
         }

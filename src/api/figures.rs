@@ -1,4 +1,4 @@
-//! Figures of a member, as they are when they are asked for.
+//! Current metrics of a member.
 
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -10,43 +10,43 @@ use super::refusal::Refused;
 use crate::node::{HistogramView, WalShare};
 use crate::transport::PeerMetrics;
 
-/// What only monitoring wants to know; the rest is in [`super::Status`].
+/// Metrics that are not part of [`super::Status`].
 #[derive(Debug, Clone)]
 pub struct Figures {
-    /// Durable appends to the log: write and sync.
+    /// Duration of log appends, including the sync.
     pub wal_appends: HistogramView,
-    /// Their syncs.
+    /// Duration of log syncs.
     pub wal_syncs: HistogramView,
     /// Entries appended.
     pub wal_entries: u64,
-    /// Bytes of them.
+    /// Bytes appended.
     pub wal_entry_bytes: u64,
-    /// Batches of committed entries in the state machine and the store.
+    /// Duration of applying a batch of committed entries.
     pub applies: HistogramView,
-    /// Writing the state outside the log.
+    /// Duration of writing a snapshot.
     pub snapshots_written: HistogramView,
-    /// Snapshots sent to other members.
+    /// Duration of sending a snapshot to a peer.
     pub snapshots_sent: HistogramView,
-    /// Snapshots of a leader put in place of the state.
+    /// Duration of installing a snapshot from the leader.
     pub snapshots_installed: HistogramView,
-    /// How often another leader, or none, was known than before.
+    /// Leader changes observed, including losses of the leader.
     pub leader_changes: u64,
-    /// Changes that found no leader, or whose outcome was not known in time.
+    /// Proposals that found no leader or timed out.
     pub failed_proposals: u64,
     /// `limits.max_store_bytes`; 0 is no limit.
     pub max_store_bytes: u64,
-    /// Writes are refused because the disk is nearly full.
+    /// Writes are rejected because disk space is low.
     pub is_refusing_writes: bool,
-    /// Idempotency keys that are remembered.
+    /// Stored idempotency keys.
     pub idempotency_keys: usize,
-    /// Connections in plain text between this member and others, where TLS is being turned on or off.
+    /// Plaintext peer connections during a migration to or from TLS.
     pub plain_peer_connections: usize,
-    /// The queues to the other members.
+    /// Send queues by peer.
     pub peers: Vec<PeerMetrics>,
 }
 
 impl Api {
-    /// Everything that is counted.
+    /// Returns the current metrics.
     pub fn figures(&self, caller: &Caller) -> Result<Figures, Refused> {
         let node = self.0.access.look(caller, Request::Figures)?;
         let shared = node.shared();
@@ -70,7 +70,7 @@ impl Api {
         })
     }
 
-    /// What slow appends to the log had to do with a span of time: for the log's line about a slow request.
+    /// Returns the time spent in slow log appends during an interval, for the slow request log.
     pub fn wal_share(&self, from: Instant, to: Instant) -> WalShare {
         self.0.access.wal_share(from, to)
     }

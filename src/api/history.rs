@@ -1,4 +1,4 @@
-//! Reads that are made to be looked at: a level of a tree, and what changed.
+//! Reads for browsing: folder listings and change history.
 
 use super::access::Request;
 use super::context::Context;
@@ -8,7 +8,7 @@ use crate::state::folders::{FolderPage, FolderQuery};
 use crate::state::history::{HistoryPage, HistoryQuery};
 
 impl Api {
-    /// Keys under a prefix up to their next delimiter. `answer` makes what the front sends of it, on the thread that read it.
+    /// Lists keys under a prefix up to their next delimiter. `answer` encodes the response on the reading thread.
     pub async fn folders<T: Send + 'static>(
         &self,
         context: &Context<'_>,
@@ -27,7 +27,7 @@ impl Api {
         answer
     }
 
-    /// What changed in a span, newest first, as long as history is kept.
+    /// Lists the retained changes in a key range, newest first.
     pub async fn history<T: Send + 'static>(
         &self,
         context: &Context<'_>,

@@ -1,4 +1,4 @@
-//! One key: put, delete, get.
+//! Put, delete and get of a single key.
 
 use super::Api;
 use super::access::Request;
@@ -8,35 +8,35 @@ use crate::config::LimitsConfig;
 use crate::state::command::{Body, Delete, Put};
 use crate::state::outcome::{KeyValue, Success};
 
-/// Longest key.
+/// Maximum key length.
 pub const MAX_KEY_BYTES: usize = 4096;
 
-/// What a put came to.
+/// The result of a put.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replaced {
-    /// The key is new.
+    /// The key did not exist before.
     pub created: bool,
-    /// What was there, if it was asked for.
+    /// The previous key-value, if requested.
     pub prev: Option<KeyValue>,
 }
 
-/// What a delete came to.
+/// The result of a delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deleted {
-    /// What was there, if it was asked for.
+    /// The previous key-value, if requested.
     pub prev: Option<KeyValue>,
 }
 
-/// A key as it is at a revision of the store.
+/// The result of a get.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Seen {
-    /// The revision it was read at.
+    /// The revision of the read.
     pub revision: u64,
-    /// `None`: there is no such key.
+    /// `None` if the key does not exist.
     pub kv: Option<KeyValue>,
 }
 
-/// Checks what came as a key.
+/// Checks that a key is neither empty nor too long.
 pub fn check_key(key: &[u8]) -> Result<(), Refusal> {
     if key.is_empty() {
         return Err(Refusal::EmptyKey);
@@ -44,7 +44,7 @@ pub fn check_key(key: &[u8]) -> Result<(), Refusal> {
     check_key_size(key)
 }
 
-/// Checks that it is no longer than a key may be.
+/// Checks a key against [`MAX_KEY_BYTES`].
 pub fn check_key_size(key: &[u8]) -> Result<(), Refusal> {
     if key.len() > MAX_KEY_BYTES {
         return Err(Refusal::KeyTooLarge { bytes: key.len() });
@@ -84,7 +84,7 @@ impl Api {
         })
     }
 
-    /// Reads a key, as it is now or as it was at a revision.
+    /// Reads a key at the given revision, or at the current revision.
     pub async fn get(&self, context: &Context<'_>, key: &[u8], revision: Option<u64>) -> Result<Seen, Refused> {
         let seen = self
             .0
@@ -95,7 +95,7 @@ impl Api {
     }
 }
 
-/// Checks a put, also one within a transaction: its value may have `limits.max_value_bytes`.
+/// Validates a put, standalone or in a transaction.
 pub(super) fn check_put(put: &Put, limits: &LimitsConfig) -> Result<(), Refusal> {
     check_key(&put.key)?;
     let max = limits.max_value_bytes;
@@ -103,10 +103,10 @@ pub(super) fn check_put(put: &Put, limits: &LimitsConfig) -> Result<(), Refusal>
         return Err(Refusal::ValueTooLarge { max });
     }
     if put.keep_value && !put.value.is_empty() {
-        return Err(Refusal::Invalid("a put that keeps the value has none of its own".to_owned()));
+        return Err(Refusal::Invalid("a put that keeps the current value must not specify a value".to_owned()));
     }
     if put.keep_lease && (put.lease != 0 || put.ttl_ms != 0) {
-        return Err(Refusal::Invalid("a put that keeps the lease has none of its own".to_owned()));
+        return Err(Refusal::Invalid("a put that keeps the current lease must not specify a lease or TTL".to_owned()));
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Leases. Grants and revocations are commands; renewals and remaining times are questions to the leader, whose clock decides.
+//! Leases. Grants and revocations go through the log. Renewals and TTL queries go to the leader, whose clock determines expiry.
 
 use std::time::Duration;
 
@@ -15,42 +15,42 @@ use crate::state::command::{Body, LeaseGrant, LeaseRevoke};
 use crate::state::outcome::Success;
 use crate::state::reader::LeaseInfo;
 
-/// Longest time to live of a lease: etcd's bound, 285 years.
+/// Maximum TTL of a lease: 285 years, as in etcd.
 pub const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
 
-/// A lease that was granted.
+/// The result of a lease grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Granted {
-    /// Its id.
+    /// The lease ID.
     pub id: u64,
-    /// Its time to live.
+    /// The granted TTL.
     pub ttl_ms: u64,
 }
 
 /// The leases at a revision of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leases {
-    /// The revision.
+    /// The revision of the read.
     pub revision: u64,
-    /// By id.
+    /// Sorted by ID.
     pub leases: Vec<LeaseInfo>,
 }
 
 /// One lease at a revision of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lease {
-    /// The revision.
+    /// The revision of the read.
     pub revision: u64,
-    /// Its id and time to live.
+    /// ID and granted TTL.
     pub info: LeaseInfo,
-    /// What is left of its time; `None` if the leader was not asked, because the read is serializable.
+    /// The remaining TTL. `None` for a serializable read, which does not contact the leader.
     pub remaining_ms: Option<u64>,
-    /// What hangs on it, in byte order.
+    /// The attached keys, in byte order.
     pub keys: Vec<Bytes>,
 }
 
 impl Api {
-    /// Grants a lease of 1 ms to [`MAX_TTL`], with an id of the cluster's choice if `id` is 0.
+    /// Grants a lease with a TTL of 1 ms to [`MAX_TTL`]. If `id` is 0, the cluster assigns the ID.
     pub async fn grant_lease(
         &self,
         context: &Context<'_>,
@@ -67,7 +67,7 @@ impl Api {
         })
     }
 
-    /// Ends a lease and deletes its keys, whose number is the result.
+    /// Revokes a lease and returns the number of deleted keys.
     pub async fn revoke_lease(&self, context: &Context<'_>, id: u64, idempotency: Option<IdempotencyKey>) -> Result<Applied<u64>, Refused> {
         let revoke = Body::LeaseRevoke(LeaseRevoke { id });
         let applied = self.0.access.propose(context, revoke, idempotency).await?;
@@ -80,7 +80,7 @@ impl Api {
         })
     }
 
-    /// Renews a lease to its full time to live, which is the result in milliseconds; if `left_ms` is less, to that.
+    /// Renews a lease and returns its granted TTL in milliseconds. `left_ms` caps the new remaining TTL.
     pub async fn keep_lease_alive(&self, context: &Context<'_>, id: u64, left_ms: Option<u64>) -> Result<u64, Refused> {
         let request = LeaderRequest::KeepAlive { lease: id, left_ms };
         let reply = self.0.access.ask_leader(context, request).await?;
@@ -90,7 +90,7 @@ impl Api {
         Ok(ttl_ms)
     }
 
-    /// All leases.
+    /// Lists all leases.
     pub async fn leases(&self, context: &Context<'_>) -> Result<Leases, Refused> {
         let find = |reader: &StateReader| Leases {
             revision: reader.revision(),
@@ -99,7 +99,7 @@ impl Api {
         self.0.access.find(context, Request::Leases, find).await
     }
 
-    /// One lease, with its keys if they are wanted, and, unless the read is serializable, its remaining time, which only the leader's clock knows.
+    /// Returns a lease, optionally with its keys. A linearizable read also gets the remaining TTL from the leader.
     pub async fn lease(&self, context: &Context<'_>, id: u64, wants_keys: bool) -> Result<Lease, Refused> {
         let reader = self.0.access.read(context, Request::Lease(id)).await?;
         let revision = reader.revision();

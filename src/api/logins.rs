@@ -1,4 +1,5 @@
-//! Tokens that are given again for a while to whoever knows the same password: etcd's programs sign in at each start, and a user has room for few.
+//! Cache of login tokens. etcd clients log in at each start and the number of logins per user is limited, so logins with the same password
+//! share one token for 60 seconds.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,25 +10,25 @@ use tokio::time::Instant;
 
 use super::NewToken;
 
-/// The token of one password. Whoever needs one that is being made waits for it.
+/// The cache entry of one password. Concurrent logins wait on the mutex while the token is created.
 pub(super) type Shared = Arc<tokio::sync::Mutex<Login>>;
 
-/// By the id of the password. The tokens are nowhere else, and in no log.
+/// Cache entries by password ID. The secrets exist only here and are never logged.
 #[derive(Default)]
 pub(super) struct Logins(Mutex<HashMap<u64, Shared>>);
 
-/// A token, and until when it is given.
+/// A cached token and the expiry of the cache entry.
 #[derive(Default)]
 pub(super) struct Login(Option<(NewToken, Instant)>);
 
 impl Logins {
-    /// While there are so many, others get a token for each sign-in.
+    /// Cache capacity. If the cache is full, each login creates a token.
     const KEPT: usize = 1024;
 
-    /// The place for a password's token.
+    /// Returns the entry for a password, or `None` if the cache is full.
     pub(super) fn of(&self, password: u64, now: Instant) -> Option<Shared> {
         let mut logins = self.0.lock();
-        // One that cannot be locked is being made.
+        // A locked entry belongs to a login in progress.
         logins.retain(|_, login| Arc::strong_count(login) > 1 || login.try_lock().is_ok_and(|login| login.get(now).is_some()));
         if logins.len() >= Logins::KEPT && !logins.contains_key(&password) {
             return None;
@@ -37,7 +38,7 @@ impl Logins {
 }
 
 impl Login {
-    /// Much less than the token is valid without being used.
+    /// Must be much shorter than the TTL of an unused token.
     const TIME: Duration = Duration::from_secs(60);
 
     pub(super) fn get(&self, now: Instant) -> Option<&NewToken> {
@@ -54,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_given_for_a_minute_and_few_are_kept() {
+    fn tokens_are_cached_for_a_minute_and_the_cache_is_bounded() {
         let (logins, begun) = (Logins::default(), Instant::now());
         let after = |seconds| begun + Duration::from_secs(seconds);
         let token = |id: u64| NewToken {
@@ -75,7 +76,7 @@ mod tests {
         );
         (0..1024).for_each(|password| set(password, after(100)));
         assert!(logins.of(1024, after(159)).is_none() && given(0, after(159)) == Some(0));
-        // One that is being made stays.
+        // An entry in use is not evicted.
         let made = logins.of(5, after(159)).unwrap();
         assert!(logins.of(1024, after(160)).is_some());
         assert!(Arc::ptr_eq(&made, &logins.of(5, after(160)).unwrap()));

@@ -1,5 +1,4 @@
-//! The cluster: its members, their changes, and the leader. Changes are carried out by the leader, and answered once they are applied on
-//! the member that answers.
+//! Member list, membership changes and leadership. The leader executes a change, and this member responds after applying it.
 
 use tokio::time::Instant;
 
@@ -12,84 +11,84 @@ use crate::node::{Node, PeerProgress};
 use crate::state::Applied;
 use crate::state::command::{Body, MemberRecord, MemberRole, MemberUpdate};
 
-/// The members as the one that answers knows them.
+/// The member list according to this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Members {
-    /// The cluster's id.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// Who leads, if anybody is known to.
+    /// The leader, if known.
     pub leader: Option<u64>,
-    /// By id.
+    /// Sorted by ID.
     pub members: Vec<(Member, Health)>,
 }
 
 /// A member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Its name; empty until it has told it.
+    /// The name. Empty until the member publishes it.
     pub name: String,
-    /// Where its peers reach it.
+    /// The URL for peers.
     pub peer_url: String,
-    /// Where clients reach it; empty until it has told it.
+    /// The URL for clients. Empty until the member publishes it.
     pub client_url: String,
-    /// A voter; otherwise a learner.
+    /// True for a voter, false for a learner.
     pub votes: bool,
-    /// It is to be a voter, once it is caught up if it is none yet.
+    /// The member is a voter, or will be promoted when it has caught up.
     pub wanted_as_voter: bool,
-    /// The member that it takes the place of once it is caught up.
+    /// The member to remove when this member has caught up.
     pub replaces: Option<u64>,
 }
 
-/// What the leader knows of a member.
+/// The leader's view of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Health {
-    /// Whether it answered lately; `None` if the leader was not asked.
+    /// Whether the member responded recently. `None` if the leader was not contacted.
     pub healthy: Option<bool>,
-    /// Highest index in its log.
+    /// The highest index replicated to the member.
     pub match_index: Option<u64>,
 }
 
-/// A member whose change was made, or is being made.
+/// The result of a membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changed {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// How far the change is.
+    /// The state of the change.
     pub progress: Progress,
-    /// The member; `None` if it is not known here yet.
+    /// `None` if the local state does not contain the member yet.
     pub member: Option<Member>,
 }
 
-/// How far a change of the members is.
+/// The state of a membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
-    /// It is made.
+    /// The change is applied.
     Done,
-    /// There was nothing to do.
+    /// The change was already in effect.
     Before,
-    /// The leader goes on by itself.
+    /// The leader completes the change automatically.
     Underway,
 }
 
-/// Who leads.
+/// The current leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leader {
-    /// Its id.
+    /// The member ID.
     pub id: u64,
-    /// Since which term.
+    /// The leader's term.
     pub term: u64,
-    /// Where clients reach it, if that is known.
+    /// The URL for clients, if known.
     pub client_url: Option<String>,
 }
 
 impl Api {
-    /// Who the members are, and unless the read is serializable, how the leader finds them.
+    /// Lists the members. A linearizable read also gets their health from the leader.
     pub async fn members(&self, context: &Context<'_>) -> Result<Members, Refused> {
         let reader = self.0.access.read(context, Request::Members).await?;
         let node = self.0.access.look(&context.caller, Request::Members)?;
-        // Without a quorum there is nobody to ask how the others are.
+        // A serializable read must work without a leader.
         let asked = !context.consistency.serializable;
         let peers = if asked {
             self.progress(context).await?
@@ -121,7 +120,7 @@ impl Api {
         Ok(peers)
     }
 
-    /// Adds a member: as a learner, which becomes a voter by itself if it is wanted as one.
+    /// Adds a member as a learner. If it is to be a voter, it is promoted automatically.
     pub async fn add_member(&self, context: &Context<'_>, member: NewMember) -> Result<Changed, Refused> {
         let reply = self.0.access.ask_leader(context, LeaderRequest::AddMember(member)).await?;
         let LeaderReply::Member { id, existed } = reply else {
@@ -131,7 +130,7 @@ impl Api {
         self.changed(id, if existed { Progress::Before } else { Progress::Done })
     }
 
-    /// Puts a new member in the place of another.
+    /// Replaces a member with a new member.
     pub async fn replace_member(&self, context: &Context<'_>, remove: u64, add: NewMember) -> Result<Changed, Refused> {
         let reply = self.0.access.ask_leader(context, LeaderRequest::Replace { remove, add }).await?;
         let (id, progress) = if let LeaderReply::Underway { id } = reply {
@@ -141,38 +140,38 @@ impl Api {
         } else {
             return Err(odd_reply(&reply));
         };
-        // A member that is gone itself cannot ask the others any more.
+        // A removed member cannot complete a read barrier.
         if progress == Progress::Done && remove != self.id() {
             self.applied_here(context.deadline).await?;
         }
         self.changed(id, progress)
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to voter.
     pub async fn promote_member(&self, context: &Context<'_>, id: u64) -> Result<Changed, Refused> {
         self.0.access.ask_leader(context, LeaderRequest::Promote { id }).await?;
         self.applied_here(context.deadline).await?;
         self.changed(id, Progress::Done)
     }
 
-    /// Changes what the cluster knows of a member.
+    /// Updates the record of a member.
     pub async fn update_member(&self, context: &Context<'_>, update: MemberUpdate) -> Result<Changed, Refused> {
         let id = update.id;
         self.0.access.propose(context, Body::MemberUpdate(update), None).await?;
         self.changed(id, Progress::Done)
     }
 
-    /// Removes a member. By `force` also one without whom the others have no quorum that can be reached.
+    /// Removes a member. With `force`, the removal may cause quorum loss.
     pub async fn remove_member(&self, context: &Context<'_>, id: u64, force: bool) -> Result<(), Refused> {
         self.0.access.ask_leader(context, LeaderRequest::Remove { id, force }).await?;
-        // A member that removed itself cannot ask the others any more.
+        // A removed member cannot complete a read barrier.
         if id != self.id() {
             self.removed_here(context.deadline, id).await?;
         }
         Ok(())
     }
 
-    /// Who leads.
+    /// Returns the current leader.
     pub async fn leader(&self, context: &Context<'_>) -> Result<Leader, Refused> {
         self.0.access.read(context, Request::Members).await?;
         let node = self.0.access.look(&context.caller, Request::Members)?;
@@ -181,7 +180,7 @@ impl Api {
         Ok(self.describe_leader(node, id, status.term))
     }
 
-    /// Has another member lead.
+    /// Transfers leadership to another member.
     pub async fn transfer_leadership(&self, context: &Context<'_>, to: u64) -> Result<Leader, Refused> {
         let reply = self.0.access.ask_leader(context, LeaderRequest::Transfer { to }).await?;
         let LeaderReply::Transferred { id, term } = reply else {
@@ -190,13 +189,13 @@ impl Api {
         Ok(self.describe_leader(self.after_change()?, id, term))
     }
 
-    /// Waits until a change that the leader reported is applied here too. The change is made: what goes wrong now leaves it unknown.
+    /// Waits until this member has applied a change that the leader confirmed. An error must report an unknown outcome.
     async fn applied_here(&self, deadline: Instant) -> Result<(), Refused> {
         let caught_up = self.0.access.catch_up(deadline).await;
         caught_up.map_err(|_| Refusal::Timeout(Late::Here).into())
     }
 
-    /// The same for a removal. One that is already applied here asks no quorum: a forced removal may have cost it.
+    /// Waits until this member has applied a removal. Also works without a quorum, which a forced removal may have lost.
     async fn removed_here(&self, deadline: Instant, id: u64) -> Result<(), Refused> {
         let reader = self.after_change()?.reader();
         let is_seen = async {
@@ -214,7 +213,7 @@ impl Api {
         }
     }
 
-    /// What became of a change is told to whoever was permitted to make it. It is made: a refusal now would say that it is not.
+    /// Returns the node without a second permission check: an error would wrongly report the change as not applied.
     fn after_change(&self) -> Result<&Node, Refused> {
         self.0.access.look(&Caller::Local, Request::Members)
     }
@@ -248,7 +247,7 @@ impl Api {
         }
     }
 
-    /// Where clients reach a member. Each publishes it through the log soon after it starts; of itself it knows it before.
+    /// Returns a member's client URL. This member uses its configuration until it has published the URL through the log.
     fn client_url(&self, id: u64, published: String) -> String {
         if published.is_empty() && id == self.id() {
             self.0.config.advertise.client_url.clone()
@@ -258,8 +257,7 @@ impl Api {
     }
 }
 
-/// The leader reaches itself; of the others it says whether they answered lately. Whom it does not know yet has not. `None`: the leader
-/// was not asked.
+/// The leader is always healthy, and a peer is healthy if it responded recently. `None` if the leader was not contacted.
 fn is_healthy(id: u64, leader: Option<u64>, own: u64, progress: Option<&PeerProgress>, asked: bool) -> Option<bool> {
     match progress {
         _ if Some(id) == leader => Some(true),
@@ -270,9 +268,9 @@ fn is_healthy(id: u64, leader: Option<u64>, own: u64, progress: Option<&PeerProg
     }
 }
 
-/// The leader's answer is not of the request's kind: a bug, and for the client an unknown outcome.
+/// Reports a reply of the wrong type. This is a bug, and the client gets an unknown outcome.
 pub(super) fn odd_reply(reply: &LeaderReply) -> Refused {
-    tracing::error!(?reply, "the leader gave another request's answer");
+    tracing::error!(?reply, "leader returned a reply of the wrong type");
     Refusal::Internal.into()
 }
 
@@ -281,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn health_is_what_the_leader_says() {
+    fn health_follows_the_progress_on_the_leader() {
         let progress = PeerProgress {
             id: 2,
             match_index: 5,
@@ -294,7 +292,7 @@ mod tests {
         assert_eq!(
             is_healthy(2, Some(1), 3, None, true),
             Some(false),
-            "added just now: not heard of yet"
+            "a new member has not responded yet"
         );
         assert_eq!(is_healthy(2, None, 3, None, false), None);
     }

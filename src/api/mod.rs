@@ -1,15 +1,14 @@
-//! What can be asked of a member, whoever asks and in whatever protocol: the room between the fronts and the node.
+//! The protocol-independent API of a member, between the API layers (`http`, `etcd`) and the node.
 //!
-//! A front parses a request, calls [`Api`] with a [`Context`], and answers in its protocol's own words. Nothing else of a front reaches the
-//! replicated state, the node or the leader; types of theirs that are right as they are have their names here, too.
+//! An API layer parses a request, calls [`Api`] with a [`Context`], and encodes the result. It has no other access to the replicated state,
+//! the node or the leader. The types that it needs from those modules are re-exported here.
 //!
 //! Invariants:
-//! - Every request passes [`access`] before anything is done for it, and an answer that goes on for long passes it again for each piece:
-//!   that is where a caller's rights are judged.
-//! - [`Refusal::outcome`] says whether a refused change can still happen, and it is never [`Outcome::NotApplied`] for a command that was
-//!   handed to raft.
-//! - Limits that hold for every protocol are checked here. A front may check them earlier, to name the field or to save an upload.
-//! - No status codes, headers or JSON.
+//! - [`access`] checks permissions before a request has any effect, and again for each chunk of a streamed response.
+//! - [`Refusal::outcome`] reports whether a failed write can still be applied. It is never [`Outcome::NotApplied`] for a proposal whose
+//!   result is unknown.
+//! - Limits common to all protocols are checked here. An API layer may check them earlier, to name the field or to avoid an upload.
+//! - This module contains no status codes, headers or JSON.
 
 mod access;
 mod auth;
@@ -77,33 +76,33 @@ pub use crate::state::reader::{LeaseInfo, RangePage, RangeQuery};
 pub use crate::state::watch::{Change, Changes, Encoded, Event, EventKind, WatchFilter, WatchMark};
 pub use crate::transport::{PeerMetrics, StreamMetrics};
 
-/// Who administrates a cluster before anybody else does.
+/// Authentication settings that do not come from the replicated state.
 #[derive(Debug, Clone, Default)]
 pub struct Administration {
-    /// Hash of the token for whoever can read the member's data directory.
+    /// Hash of `admin-token` in the data directory.
     pub local_token: Option<[u8; 32]>,
-    /// Set while the cluster has users, or is to begin with them, and this member does not know them yet: nobody is served until then.
+    /// Set while the cluster requires authentication and this member has not loaded the users. All requests fail until then.
     pub awaits_users: Option<Arc<AtomicBool>>,
 }
 
-/// Everything a front can ask of this member. Cheap to clone.
+/// The operations available to the API layers. Cheap to clone.
 #[derive(Clone)]
 pub struct Api(Arc<Inner>);
 
 struct Inner {
     access: Access,
     config: Arc<Config>,
-    /// Hash of the token for whoever can read the data directory.
+    /// Hash of `admin-token` in the data directory.
     local_token: Option<[u8; 32]>,
     renewals: Renewals,
     logins: Logins,
-    /// Open watches, waits and backups.
+    /// Open watches, long polls and backups.
     watchers: AtomicUsize,
     started: Instant,
 }
 
 impl Api {
-    /// Over a running node, with a checked configuration.
+    /// Creates the API for a running node.
     pub fn new(node: Node, config: Arc<Config>, administration: Administration) -> Api {
         let Administration { local_token, awaits_users } = administration;
         Api(Arc::new(Inner {
@@ -117,33 +116,33 @@ impl Api {
         }))
     }
 
-    /// When an answer is due: at most `limits.max_timeout` after the request, and `limits.request_timeout` if it names no time.
+    /// Returns the deadline of a request. The timeout defaults to `limits.request_timeout` and is capped at `limits.max_timeout`.
     pub fn deadline(&self, arrived: Instant, timeout: Option<Duration>) -> Instant {
         let limits = &self.0.config.limits;
         arrived + timeout.unwrap_or(limits.request_timeout).min(limits.max_timeout)
     }
 
-    /// This member's id.
+    /// Returns the ID of this member.
     pub fn id(&self) -> u64 {
         self.0.access.id()
     }
 
-    /// The newest term that this member knows of.
+    /// Returns the current term of this member.
     pub fn term(&self) -> u64 {
         self.0.access.term()
     }
 
-    /// The revision that this member has applied.
+    /// Returns the revision that this member has applied.
     pub fn revision(&self) -> u64 {
         self.0.access.revision()
     }
 
-    /// Open watches, waits and backups.
+    /// Returns the number of open watches, long polls and backups.
     pub fn watchers(&self) -> usize {
         self.0.watchers.load(Ordering::Relaxed)
     }
 
-    /// Takes a place among the open watches, waits and backups (`limits.max_watchers`).
+    /// Acquires a permit for a watch, long poll or backup (`limits.max_watchers`).
     fn place(&self) -> Result<Place, Refused> {
         let max = self.0.config.limits.max_watchers;
         if self.0.watchers.fetch_add(1, Ordering::Relaxed) >= max {
@@ -154,7 +153,7 @@ impl Api {
     }
 }
 
-/// A place among the open watches, waits and backups, until it is dropped.
+/// A permit for a watch, long poll or backup. Released on drop.
 struct Place(Api);
 
 impl Place {
@@ -169,12 +168,12 @@ impl Drop for Place {
     }
 }
 
-/// Runs what may read much on a thread that may block.
+/// Runs a potentially large read on the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Refused> + Send + 'static) -> Result<T, Refused> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
         Err(cause) => {
-            tracing::error!(%cause, "a blocking read did not finish");
+            tracing::error!(%cause, "blocking read task failed");
             Err(Refusal::Internal.into())
         }
     }

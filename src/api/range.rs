@@ -1,4 +1,4 @@
-//! Many keys: pages, a whole range as a stream of them, and the range delete.
+//! Key ranges: paginated reads, streamed reads and range deletes.
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
@@ -12,23 +12,23 @@ use crate::state::command::{Body, DeleteRange};
 use crate::state::outcome::{KeyValue, Success};
 use crate::state::reader::{Pin, RangePage, RangeQuery};
 
-/// What a stream reads at a time.
+/// Maximum number of keys in a chunk of a stream.
 const CHUNK_KEYS: usize = 512;
-/// Keys and values of a piece of a stream end about here.
+/// Approximate size limit of the keys and values in a chunk of a stream.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
-/// What a range delete came to.
+/// The result of a range delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeletedRange {
     /// Number of keys deleted.
     pub deleted: u64,
-    /// What was there, if it was asked for.
+    /// The deleted key-values, if requested.
     pub prev: Vec<KeyValue>,
 }
 
 impl Api {
-    /// A page of a range. `answer` makes what the front sends of it, on the thread that read it: both take long if the page
-    /// is large, and more than one key has a thread of its own.
+    /// Reads a page of a range. Reading and encoding a large page is slow, so both the read and `answer` run on the blocking thread pool,
+    /// unless the range is a single key.
     pub async fn range<T: Send + 'static>(
         &self,
         context: &Context<'_>,
@@ -38,7 +38,7 @@ impl Api {
         let access = &self.0.access;
         let reader = access.read(context, Request::Range(&query.span)).await?.clone();
         let span = query.span.clone();
-        // Quicker than waking a thread for it.
+        // Reading one key is faster than waking a thread.
         let is_quick = span.is_single();
         let read = move || {
             let page = reader.range(&query)?;
@@ -49,8 +49,8 @@ impl Api {
         answer
     }
 
-    /// A whole range, or its first `limit` keys, all of one revision. That is held against compaction for at most `limits.max_stream`; a stream that
-    /// takes longer goes on until it is compacted.
+    /// Streams a range, or its first `limit` keys, at one revision. The revision is protected from compaction for `limits.max_stream`. A
+    /// slower stream continues until the revision is compacted.
     pub async fn stream_range(&self, context: &Context<'_>, mut query: RangeQuery, limit: Option<u64>) -> Result<RangeStream, Refused> {
         let reader = self.0.access.read(context, Request::Range(&query.span)).await?;
         let pin = reader.pin(query.revision)?;
@@ -68,7 +68,7 @@ impl Api {
         })
     }
 
-    /// Deletes a range of at most `limits.max_range_delete` keys. The limits in `delete` are set here, whatever they are.
+    /// Deletes a range of at most `limits.max_range_delete` keys. Overwrites the limits in `delete`.
     pub async fn delete_range(
         &self,
         context: &Context<'_>,
@@ -89,31 +89,31 @@ impl Api {
     }
 }
 
-/// A range on its way out, page by page, all of one revision.
+/// A stream of the pages of a range at one revision.
 pub struct RangeStream {
     api: Api,
     caller: Caller,
     revision: u64,
     query: RangeQuery,
-    /// Key-values still wanted; `None` for all.
+    /// Number of key-values left to return. `None` is unlimited.
     remaining: Option<u64>,
     is_over: bool,
-    /// Its drop releases the revision.
+    /// Unpins the revision on drop.
     _pinned: oneshot::Sender<()>,
 }
 
 impl RangeStream {
-    /// The revision of all pages.
+    /// Returns the revision of all pages.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// Whether there is no further page. If the last one says that there is `more`, the limit cut it off.
+    /// Returns whether the stream has ended. If the last page has `more` set, the limit was reached.
     pub fn is_over(&self) -> bool {
         self.is_over
     }
 
-    /// The next page; none comes after a refusal.
+    /// Returns the next page. An error ends the stream.
     pub async fn next(&mut self) -> Result<RangePage, Refused> {
         let page = self.read().await;
         match &page {
@@ -136,7 +136,7 @@ impl RangeStream {
         }
     }
 
-    /// Goes on behind a page.
+    /// Advances the query past a page.
     fn pass(&mut self, page: &RangePage) {
         if let Some(left) = &mut self.remaining {
             *left = left.saturating_sub(page.kvs.len() as u64);
@@ -144,7 +144,7 @@ impl RangeStream {
         match page.kvs.last().filter(|_| page.more && self.remaining != Some(0)) {
             Some(last) => {
                 self.query.after = Some(last.key.to_vec());
-                // The whole range is counted once.
+                // Only the first page counts the range.
                 self.query.with_count = self.query.count_only;
             }
             None => self.is_over = true,
@@ -152,8 +152,7 @@ impl RangeStream {
     }
 }
 
-/// Keeps a revision pinned until its stream is dropped, but no longer than the deadline: a client that reads nothing at all must
-/// not keep the history for ever.
+/// Pins a revision until the stream is dropped or the deadline passes, so that a stalled client cannot block compaction.
 fn hold(pin: Pin, deadline: Instant) -> oneshot::Sender<()> {
     let (held, dropped) = oneshot::channel();
     tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! Why a request was not done, and whether it may still be.
+//! Request errors, and whether a failed write can still be applied.
 
 use bytes::Bytes;
 
@@ -10,108 +10,108 @@ use crate::state::auth::AuthRefusal;
 use crate::state::outcome::{self, ConflictCode};
 use crate::state::reader::ReadError;
 
-/// Every refusal. Fronts have their own words for them, and their own codes; [`outcome`](Self::outcome) is the same in all.
+/// The cause of a failed request. Each API layer maps it to its own codes and messages. [`outcome`](Self::outcome) is common to all.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(missing_docs, reason = "the fields say what they are")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum Refusal {
-    /// Something in it cannot be; a sentence says what.
+    /// The request is invalid. Contains the message.
     Invalid(String),
-    /// Keys have at least one byte.
+    /// The key is empty.
     EmptyKey,
-    /// Longer than [`super::MAX_KEY_BYTES`].
+    /// The key exceeds [`super::MAX_KEY_BYTES`].
     KeyTooLarge { bytes: usize },
-    /// Over `limits.max_value_bytes`.
+    /// The value exceeds `limits.max_value_bytes`.
     ValueTooLarge { max: u64 },
-    /// There is no such key.
+    /// The key does not exist.
     NotFound,
-    /// A condition does not hold: the key is at this revision, or is not there.
+    /// A condition failed. `current` is the key's revision, or `None` if the key does not exist.
     PreconditionFailed { current: Option<u64> },
-    /// There is no such lease.
+    /// The lease does not exist.
     LeaseNotFound { id: u64 },
-    /// Users: who asks is not known or may not, or a change of them cannot be.
+    /// Authentication, authorization or a change of users, roles or tokens failed.
     Auth(AuthRefusal),
-    /// The id that was asked for is taken.
+    /// The requested lease ID is in use.
     LeaseExists { id: u64 },
-    /// There is no such member.
+    /// The member does not exist.
     MemberNotFound { id: u64 },
-    /// A change of the membership that cannot be.
+    /// The membership change is not possible.
     Conflict { code: ConflictCode, detail: String },
-    /// A range delete over `limits.max_range_delete`.
+    /// A range delete exceeds `limits.max_range_delete`.
     RangeTooLarge { keys: u64, max: u64 },
     /// A list of a transaction is longer than `limits.max_txn_ops`.
     TooManyOperations { list: TxnList, length: usize, max: usize },
-    /// So many transactions may be within each other.
+    /// Transactions are nested deeper than `max`.
     TxnTooDeep { max: usize },
     /// A branch of a transaction puts a key twice.
     PutTwice { list: TxnList, key: Bytes },
     /// A branch of a transaction puts and deletes a key.
     PutAndDeleted { list: TxnList, key: Bytes },
-    /// The gets of a transaction would answer more bytes than one may.
+    /// The response to a transaction would exceed `max` bytes.
     AnswerTooLarge { max: u64 },
-    /// The ranges of a transaction hold more keys than it may look at.
+    /// The ranges of a transaction contain more than `max` keys.
     TooManyKeys { max: u64 },
-    /// The revision is not there yet.
+    /// The requested revision is in the future.
     FutureRevision { current: u64 },
-    /// What was asked for is older than the history that is kept.
+    /// The requested revision is compacted.
     Compacted { compacted_revision: u64 },
-    /// The idempotency key came before with another request.
+    /// The idempotency key was used for a different request.
     IdempotencyKeyReused,
-    /// No more idempotency keys are remembered now.
+    /// The idempotency table is full.
     IdempotencyTableFull,
-    /// `raft.proposal_queue` changes wait already.
+    /// The proposal queue (`raft.proposal_queue`) is full.
     QueueFull,
-    /// Too many passwords wait to be compared.
+    /// The queue of password checks is full.
     TooManySignIns,
-    /// `limits.max_watchers` watches and waits are open.
+    /// `limits.max_watchers` is reached.
     TooManyWatchers { max: usize },
-    /// No leader was found in time, and the request was handed to nobody.
+    /// No leader was found before the deadline. The request was not forwarded.
     NoLeader,
-    /// The member is about to stop.
+    /// The member is shutting down.
     ShuttingDown,
-    /// The member cannot serve yet; a sentence says why.
+    /// The member is not ready. Contains the reason.
     NotReady(String),
-    /// Some member is of a release that does not know such a request; a sentence says what to do.
+    /// The request needs a higher feature level. Contains the remedy.
     NotCapable(String),
-    /// The member's state differs from that of the others.
+    /// The member's state differs from that of its peers.
     Quarantined(String),
     /// The store or the disk is full.
     QuotaExceeded(String),
-    /// Not done at the deadline.
+    /// The deadline passed.
     Timeout(Late),
-    /// A bug or a failed disk. The cause is logged where it is found, and not told to clients.
+    /// A bug or a disk failure. The cause is logged, and not returned to the client.
     Internal,
 }
 
-/// What was not done at the deadline.
+/// The stage at which a request timed out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Late {
-    /// A command that was handed to raft has no result yet.
+    /// A proposed command has no result yet.
     Command,
     /// A command was applied, and its result is no longer known.
     Result,
-    /// The leader has not finished what it was asked for.
+    /// The leader has not completed the request.
     Leader,
-    /// The leader has made the change, and this member has not seen it applied.
+    /// The leader completed the change, but this member has not applied it yet.
     Here,
     /// A quorum did not confirm a read.
     Read,
-    /// This member has not reached the revision that a read demands.
+    /// This member has not reached the minimum revision of a read.
     Behind,
 }
 
-/// What became of a change that was refused.
+/// The outcome of a failed write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is not made and never will be: to ask again is safe.
+    /// The write will never be applied. A retry is safe.
     NotApplied,
-    /// It may be made, now or later.
+    /// The write may have been applied, or may be applied later.
     Unknown,
-    /// Only reads are refused so.
+    /// The error occurs only for reads.
     NotAMutation,
 }
 
 impl Refusal {
-    /// Whether the change that was refused may still happen.
+    /// Returns whether the failed write can still be applied.
     pub fn outcome(&self) -> Outcome {
         match self {
             Refusal::Invalid(_)
@@ -151,14 +151,14 @@ impl Refusal {
     }
 }
 
-/// A refusal, and what its answer carries besides.
+/// A request error with its response metadata.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Refused {
-    /// Why.
+    /// The cause.
     pub refusal: Refusal,
-    /// The revision that the answer reflects, where one was read or made.
+    /// The revision at which the request failed, if any.
     pub revision: Option<u64>,
-    /// An earlier request with this idempotency key was refused so.
+    /// The error is that of an earlier request with the same idempotency key.
     pub replayed: bool,
 }
 
@@ -173,7 +173,7 @@ impl From<Refusal> for Refused {
 }
 
 impl Refusal {
-    /// As it was at a revision.
+    /// Adds the revision at which the request failed.
     pub(super) fn at(self, revision: u64) -> Refused {
         Refused {
             revision: Some(revision),
@@ -218,7 +218,7 @@ impl From<ReadError> for Refused {
             ReadError::FutureRevision { current, .. } => Refusal::FutureRevision { current },
             ReadError::State(StateError::Replaced) => Refusal::NotReady("this member is installing a snapshot".into()),
             ReadError::State(cause) => {
-                tracing::error!(%cause, "a read failed");
+                tracing::error!(%cause, "read failed");
                 Refusal::Internal
             }
         }
@@ -241,7 +241,7 @@ impl From<LeaderError> for Refused {
     }
 }
 
-/// What was decided at apply.
+/// Converts an error from apply.
 impl From<outcome::Refusal> for Refusal {
     fn from(refusal: outcome::Refusal) -> Refusal {
         match refusal {
@@ -261,7 +261,7 @@ impl From<outcome::Refusal> for Refusal {
             outcome::Refusal::Auth(refusal) => Refusal::Auth(refusal),
             outcome::Refusal::AlreadyApplied => Refusal::Timeout(Late::Result),
             outcome::Refusal::Void => {
-                tracing::error!("a client's command came back void");
+                tracing::error!("client command was discarded as void");
                 Refusal::Internal
             }
         }

@@ -1,11 +1,12 @@
-//! What each request needs. With [`needs::of_command`], which apply asks, too, this is all that knows it: who adds a request says it here.
+//! The permissions that each request requires. Commands are covered by [`needs::of_command`], which apply also uses. No other code defines
+//! requirements.
 
 use super::access::Request;
 use crate::node::{LeaderRequest, NewMember};
 use crate::state::auth::command::Access;
 use crate::state::auth::needs::{self, BuiltIn, Need, Span};
 
-/// Tells `need` of everything that a request needs, until that gives an error.
+/// Calls `need` for each requirement of a request. Stops at the first error.
 pub(super) fn of_request<'a, E>(request: Request<'a>, need: &mut dyn FnMut(Need<'a>) -> Result<(), E>) -> Result<(), E> {
     match request {
         Request::Command(body) => needs::of_command(body, need),
@@ -26,7 +27,7 @@ fn of_leader(request: &LeaderRequest) -> Need<'_> {
     match request {
         LeaderRequest::KeepAlive { lease, .. } => Need::Lease(Access::Write, *lease),
         LeaderRequest::TimeToLive { lease } => Need::Lease(Access::Read, *lease),
-        // A member that registers itself names its data directory.
+        // A joining member that registers itself sends its incarnation.
         LeaderRequest::AddMember(NewMember { incarnation: Some(_), .. }) => Need::Role(BuiltIn::Join),
         LeaderRequest::AddMember(NewMember { incarnation: None, .. })
         | LeaderRequest::Promote { .. }

@@ -1,4 +1,4 @@
-//! Who a caller is. A token is compared wherever rights are; a password here, once for each request, and the caller goes on as one who knew it.
+//! Authentication and login. A token is verified with each permission check. A password is verified here, once per request.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,20 +16,21 @@ use super::{Api, AuthDone, Consistency, NewToken, Stages};
 use crate::state::auth::command::{AuthChange, ChangePassword, CreateToken};
 use crate::state::auth::{AuthRefusal, Credentials};
 
-/// Between two looks at whether a stream that is open is signed in for long enough.
+/// Interval at which an open stream checks whether its token needs renewal.
 const STREAM_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long a login is valid.
+/// The lifetime of a login token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lasting {
-    /// For twelve hours.
+    /// Twelve hours.
     HalfADay,
-    /// Until ten minutes after it was used, as programs expect that sign in again by themselves. For a minute, the same password gets the same one.
+    /// Ten minutes, renewed by use. For etcd clients, which log in again automatically. Logins with the same password share one token for
+    /// 60 seconds.
     WhileUsed,
 }
 
 impl Lasting {
-    /// From the login on.
+    /// Returns the initial TTL.
     pub fn ttl(self) -> Duration {
         Duration::from_secs(match self {
             Lasting::HalfADay => 12 * 3600,
@@ -38,30 +39,30 @@ impl Lasting {
     }
 }
 
-/// What becomes of a user's password.
+/// The change to a user's password.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum NewPassword<'a> {
-    /// It stays.
+    /// Keep the password.
     Same,
-    /// There is none from now on.
+    /// Remove the password.
     Removed,
-    /// It is this.
+    /// Set this password.
     Text(&'a str),
 }
 
-/// When the time of a token may begin again, for each that does so when it is used.
+/// The earliest time of the next renewal, by token ID.
 #[derive(Default)]
 pub(super) struct Renewals(Mutex<HashMap<u64, Instant>>);
 
 impl Renewals {
-    /// Of more tokens, those are forgotten now and then whose time has come: they are asked for once too often.
+    /// Above this size, entries that are due are evicted periodically. The cost is at most one extra proposal per token.
     const KEPT: usize = 4096;
-    /// The state allows it every five minutes, by the leader's clock.
+    /// The state machine allows one renewal every five minutes of cluster time.
     const INTERVAL: Duration = Duration::from_secs(301);
-    /// Another member may have done it, or nobody could.
+    /// Delay after an attempt that failed or that another member preceded.
     const RETRY: Duration = Duration::from_secs(60);
 
-    /// Whether to ask now. Nobody else does for a while.
+    /// Returns whether to propose a renewal now. If so, other requests skip it for [`Self::RETRY`].
     fn is_due(&self, token: u64, now: Instant) -> bool {
         let mut next = self.0.lock();
         let is_due = next.get(&token).is_none_or(|next| *next <= now);
@@ -71,14 +72,14 @@ impl Renewals {
         is_due
     }
 
-    /// It has begun just now.
+    /// Records a successful renewal.
     fn note(&self, token: u64, now: Instant) {
         Renewals::wait(&mut self.0.lock(), token, now, Renewals::INTERVAL);
     }
 
     fn wait(next: &mut HashMap<u64, Instant>, token: u64, now: Instant, time: Duration) {
         next.insert(token, now + time);
-        // Seldom enough that each pass is paid for by the tokens that came since the last one.
+        // Scanning only at powers of two amortizes the cost.
         if next.len() >= Renewals::KEPT && next.len().is_power_of_two() {
             next.retain(|_, next| *next > now);
         }
@@ -86,8 +87,7 @@ impl Renewals {
 }
 
 impl Api {
-    /// Whether anybody is behind this caller: asked before a request is looked at, of all but the open ones, which goes on as the caller that
-    /// is answered.
+    /// Authenticates a request and returns the verified caller. Called first on all routes that require credentials.
     pub async fn sign_in(&self, context: &Context<'_>) -> Result<Caller, Refused> {
         let access = &self.0.access;
         let mut context = context.clone();
@@ -101,7 +101,7 @@ impl Api {
         Ok(context.caller)
     }
 
-    /// The same for a token that this member knows, without a wait.
+    /// Fast path of [`sign_in`](Self::sign_in) for a token that is valid in the local state.
     pub fn knows_token(&self, caller: &Caller) -> bool {
         let is_known = caller.token().is_some() && self.knows(caller);
         if is_known {
@@ -110,7 +110,7 @@ impl Api {
         is_known
     }
 
-    /// A token for whoever knows a user's password, or has a token of that user. It does not matter who else the caller is.
+    /// Returns a login token for a user's password or token. Ignores the caller in `context`.
     pub async fn login(&self, context: &Context<'_>, user: &str, password: &str, lasting: Lasting) -> Result<NewToken, Refused> {
         let mut context = context.clone();
         context.caller = Caller::Known(Arc::new(Credentials::new(Some(user), password)));
@@ -119,13 +119,13 @@ impl Api {
         let shared = known.filter(|_| lasting == Lasting::WhileUsed);
         let shared = shared.and_then(|password| self.0.logins.of(password, Instant::now()));
         if shared.is_some() || self.name_of(&context.caller).is_none() {
-            // This member may not know a new token yet, or that the shared one has ended.
+            // The local state may lack a new token, or the revocation of the cached token.
             self.0.access.catch_up(context.deadline).await?;
         }
         let Some(shared) = shared else {
             return self.new_login(&context, lasting).await;
         };
-        // Somebody else may be making the token, and have more time for it.
+        // A concurrent login with a later deadline may hold the lock.
         let late = |_elapsed| Refusal::NoLeader;
         let mut shared = timeout_at(context.deadline, shared.lock()).await.map_err(late)?;
         let is_valid = |token: &&NewToken| self.name_of(&Caller::with_token(&token.text)).is_some();
@@ -156,22 +156,22 @@ impl Api {
 
     // ---- passwords
 
-    /// What is kept of a new password, if it can be one.
+    /// Validates and hashes a new password.
     pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, Refused> {
         let min = self.0.config.auth.min_password;
         let wrong = match password.len() {
-            length if length < min => format!("a password has at least {min} bytes (`auth.min_password`)"),
-            length if length > MAX_PASSWORD_BYTES => format!("a password has at most {MAX_PASSWORD_BYTES} bytes"),
+            length if length < min => format!("a password must have at least {min} bytes (`auth.min_password`)"),
+            length if length > MAX_PASSWORD_BYTES => format!("a password must have at most {MAX_PASSWORD_BYTES} bytes"),
             _ if Credentials::new(None, password).is_token() => "a password must not look like a token".to_owned(),
             _ => return self.0.access.hash_password(context, password).await,
         };
         Err(Refusal::Invalid(wrong).into())
     }
 
-    /// Changes the password of a user who knows the old one, and needs no other right.
+    /// Changes a user's own password. Requires the old password and no permission.
     pub async fn change_password(&self, context: &Context<'_>, user: &str, old: &str, new: &str) -> Result<AuthDone, Refused> {
         let access = &self.0.access;
-        // Nobody finds out somebody else's here.
+        // Prevents guessing the passwords of other users through this route.
         access.admit(context, Request::Account(user)).await?;
         access.catch_up(context.deadline).await?;
         let Some(known) = access.check_password(context, user, old).await? else {
@@ -185,9 +185,9 @@ impl Api {
         Ok(self.change(context, AuthChange::ChangePassword(change)).await?.result)
     }
 
-    // ---- tokens that are valid while they are used
+    // ---- token renewal
 
-    /// Lets the time of a token begin again that is of this kind, if it is time for that. The caller does not wait.
+    /// Renews a renewable token in the background if the renewal is due.
     fn note_use(&self, caller: &Caller) {
         let token = caller
             .credentials()
@@ -205,7 +205,7 @@ impl Api {
                 consistency: Consistency::default(),
                 stages: &stages,
             };
-            // If it fails, the next use tries again.
+            // After a failure, a later use retries.
             if let Ok(done) = api.change(&context, AuthChange::RenewToken(token)).await
                 && done.result.token == token
             {
@@ -214,7 +214,7 @@ impl Api {
         });
     }
 
-    /// A stream uses the token that it was opened with until what is answered is dropped. `None`: it does not matter to the token.
+    /// Keeps renewing the token of a stream until the receiver is dropped. Returns `None` if the token is not renewable.
     pub fn stay_signed_in(&self, caller: &Caller) -> Option<oneshot::Receiver<()>> {
         self.0.access.renewed_token(caller.credentials()?)?;
         let (mut open, stream) = oneshot::channel();
@@ -250,7 +250,7 @@ mod tests {
         };
         let renewed: Vec<u64> = (1..900).filter(is_renewed).collect();
         assert_eq!(renewed, [301, 602]);
-        // Those that nobody uses any more are forgotten.
+        // Unused tokens are evicted.
         (0..10_000).for_each(|token| renewals.note(token, begun));
         (10_000..20_000).for_each(|token| renewals.note(token, after(400)));
         assert!(renewals.0.lock().len() < 16_384);

@@ -1,4 +1,4 @@
-//! Who answers, and whether somebody leads: what etcd's clients are told with every answer.
+//! Member identity and leader status, for the response headers of the etcd API.
 
 use std::time::Duration;
 
@@ -6,24 +6,24 @@ use tokio::time::timeout;
 
 use super::Api;
 
-/// Without a leader for so many election timeouts, a stream that needs one ends.
+/// A stream that requires a leader ends after this many election timeouts without one.
 const ELECTIONS: u32 = 3;
 
-/// Who answers.
+/// Identity and Raft status of the responding member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Standing {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// This member.
+    /// The member ID.
     pub member: u64,
-    /// The term that it is in.
+    /// The current term.
     pub term: u64,
-    /// Who leads, if anybody is known to.
+    /// The leader, if known.
     pub leader: Option<u64>,
 }
 
 impl Api {
-    /// Who answers, as it is now: cheap enough for every answer.
+    /// Returns the current values. Cheap enough to call for every response.
     pub fn standing(&self) -> Standing {
         let leader = self.0.access.leader();
         Standing {
@@ -34,13 +34,13 @@ impl Api {
         }
     }
 
-    /// Resolves when there has been no leader for longer than an election takes.
+    /// Resolves after three election timeouts without a leader.
     pub async fn leaderless(&self) {
         let raft = &self.0.config.raft;
         let longest: Duration = raft.tick * raft.election_ticks as u32 * ELECTIONS;
         let mut leaderships = self.0.access.leaderships();
         loop {
-            // An error means that the node is gone.
+            // An error means that the node has stopped.
             if leaderships.wait_for(|(_, leader)| *leader == 0).await.is_err() {
                 return;
             }

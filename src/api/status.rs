@@ -1,4 +1,4 @@
-//! How this member is, and maintenance of its store.
+//! Member status, health checks and store maintenance.
 
 use std::time::Duration;
 
@@ -12,38 +12,38 @@ use crate::node::NodeStatus;
 use crate::state::command::{Body, Compact, FEATURE_LEVEL, Leap};
 use crate::state::outcome::Success;
 
-/// How long [`Api::ready`] waits for the leader's word on what is committed: several heartbeats.
+/// Timeout of the read barrier in [`Api::ready`]: several heartbeats.
 const READY_WITHIN: Duration = Duration::from_millis(500);
 
-/// How a member is.
+/// The status of a member.
 #[derive(Debug, Clone)]
 pub struct Status {
-    /// Its name, or one made of its id.
+    /// The member name, by default derived from the ID.
     pub name: String,
-    /// The cluster's id.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// Its part in the protocol, and its log.
+    /// Raft role and log positions.
     pub node: NodeStatus,
     /// The current revision.
     pub revision: u64,
-    /// History below it is gone.
+    /// History before this revision is compacted.
     pub compacted_revision: u64,
     /// Logical bytes of keys, values and history.
     pub store_bytes: u64,
-    /// Leases that are granted.
+    /// Number of leases.
     pub leases: usize,
-    /// Open watches, waits and backups.
+    /// Open watches, long polls and backups.
     pub watchers: usize,
     /// The cluster's feature level.
     pub feature_level: u32,
-    /// The highest that this build knows.
+    /// The highest feature level that this build supports.
     pub own_feature_level: u32,
-    /// Since it serves.
+    /// Time since the member started serving.
     pub uptime: Duration,
 }
 
 impl Api {
-    /// How this member is, without asking another.
+    /// Returns the local status without contacting a peer.
     pub fn status(&self, caller: &Caller) -> Result<Status, Refused> {
         let node = self.0.access.look(caller, Request::Status)?;
         let reader = node.reader();
@@ -71,14 +71,14 @@ impl Api {
         })
     }
 
-    /// Returns when the members have said who they are and what they can do, or soon after this one's start. Clients of etcd know no cluster that has
-    /// not begun.
+    /// Waits until all members have published their names and feature levels, at most until 5 seconds after the start. etcd clients expect
+    /// an initialized cluster.
     pub async fn settle(&self) {
         self.0.access.settle().await;
     }
 
-    /// Whether this member has a leader and is caught up: refused with the reason if not. What it knows to be committed may be old (it has just
-    /// started): only a read that its leader confirmed shows it. `status` is what the answer is about.
+    /// Checks that this member has a leader and has caught up. The local commit index in `status` may be stale after a restart, so the
+    /// check includes a read barrier.
     pub async fn ready(&self, status: &NodeStatus) -> Result<(), Refusal> {
         if let Some(reason) = &status.quarantined {
             return Err(Refusal::Quarantined(reason.clone()));
@@ -88,27 +88,27 @@ impl Api {
             return Err(Refusal::NotReady(reason.to_owned()));
         }
         let caught_up = self.0.access.catch_up(Instant::now() + READY_WITHIN).await;
-        caught_up.map_err(|_| Refusal::NotReady("not caught up with what its leader has committed yet".to_owned()))
+        caught_up.map_err(|_| Refusal::NotReady("not caught up with the commit index of the leader yet".to_owned()))
     }
 
-    /// Whether this member answers linearizable reads, which every probe may ask.
+    /// Checks that this member serves linearizable reads. Requires no credentials.
     pub async fn healthy(&self, deadline: Instant) -> Result<(), Refused> {
         self.0.access.catch_up(deadline).await?;
-        // It answers none before it knows the users.
+        // Reads fail until the users are loaded.
         self.0.access.look(&Caller::Local, Request::Status).map(drop)
     }
 
-    /// Why writes that need room are refused, if they are: the disk is nearly full, or the store as large as it may be.
+    /// Returns the reason if writes are rejected because of low disk space or the store quota.
     pub fn write_refusal(&self) -> Option<String> {
         self.0.access.write_refusal()
     }
 
-    /// Whether the caller may have this member's store looked after. There is nothing to do: space is freed all the time.
+    /// Checks the permission for store maintenance. No work is needed, because space is reclaimed continuously.
     pub async fn look_after_store(&self, context: &Context<'_>) -> Result<(), Refused> {
         self.0.access.admit(context, Request::Upkeep).await.map(drop)
     }
 
-    /// Forgets the history before a revision; the result is the revision below which it is gone.
+    /// Compacts the history before a revision and returns the compacted revision.
     pub async fn compact(
         &self,
         context: &Context<'_>,
@@ -120,13 +120,13 @@ impl Api {
         applied.of_kind(compacted)
     }
 
-    /// Goes on at a later revision, and forgets all history; the result is the revision below which it is gone.
+    /// Jumps to a later revision, compacts all history and returns the compacted revision.
     pub async fn leap(&self, context: &Context<'_>, revision: u64, idempotency: Option<IdempotencyKey>) -> Result<Applied<u64>, Refused> {
         let applied = self.0.access.propose(context, Body::Leap(Leap { revision }), idempotency).await?;
         applied.of_kind(compacted)
     }
 
-    /// Returns when nothing is left in this member's store of what was compacted up to a revision.
+    /// Waits until this member has deleted the history that was compacted up to a revision.
     pub async fn wait_collected(&self, context: &Context<'_>, revision: u64) -> Result<(), Refused> {
         let node = self.0.access.look(&context.caller, Request::Status)?;
         tokio::select! {
@@ -136,7 +136,7 @@ impl Api {
         }
     }
 
-    /// The digest of the store's content at a revision, or now; with that revision. Equal on every member.
+    /// Returns a revision (by default the current one) and the hash of the store at that revision. The hash is equal on all members.
     pub async fn hash(&self, context: &Context<'_>, revision: Option<u64>) -> Result<(u64, u128), Refused> {
         let reader = self.0.access.read(context, Request::Hash).await?.clone();
         let hash = blocking(move || Ok(reader.hash(revision)?)).await?;
@@ -145,7 +145,7 @@ impl Api {
     }
 }
 
-/// What a compaction made, and a leap.
+/// Extracts the result of a compaction or revision jump.
 fn compacted(success: Success) -> Result<u64, Success> {
     if let Success::Compact { compacted_revision } = success {
         Ok(compacted_revision)

@@ -1,7 +1,7 @@
-//! Transactions: compares, then one of two branches, as one command. One that only reads is no command, and needs no log.
+//! Transactions: comparisons and one of two branches, applied as one command. Read-only transactions bypass the log.
 //!
-//! A branch runs in order; a get sees what the operations before it did. A key that a transaction changes twice has two changes in one revision: a
-//! front that does not want that asks [`changes_each_key_once`].
+//! The operations of a branch run in order, and a get sees earlier writes. A key that is written twice has two events in one revision. An
+//! API layer can forbid that with [`changes_each_key_once`].
 
 use std::sync::Arc;
 
@@ -16,38 +16,39 @@ use crate::config::LimitsConfig;
 use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
 use crate::state::outcome::{Success, TxnResponse};
 
-/// What the gets of a transaction may answer together, unless one request or one value may be larger: as much as a page of a list.
+/// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
 const MAX_ANSWER_BYTES: u64 = 16 << 20;
-/// Keys that its gets and deletes may look at together, unless one delete may remove more: about a fifth of a second during which nothing else is applied.
+/// Limit on the keys that the gets and deletes of a transaction visit. This many keys block apply for about 200 ms. A larger
+/// `limits.max_range_delete` raises it.
 const MAX_KEYS: u64 = 1_000_000;
-/// Transactions within each other, the outermost one included. Members read what the log holds with a bound of its own on depth.
+/// Maximum nesting depth, including the outermost transaction. Must stay below the recursion limit of the log decoder.
 pub const MAX_TXN_DEPTH: usize = 16;
 
-/// Reading no more keys than this is quicker than waking a thread for it.
+/// Reading up to this many keys is faster than waking a thread.
 const FEW_KEYS: usize = 16;
 
 /// The lists of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TxnList {
-    /// What has to hold.
+    /// The comparisons.
     Compare,
-    /// What is done if it does.
+    /// The operations that run if all comparisons are true.
     Then,
-    /// What is done otherwise.
+    /// The operations that run otherwise.
     Else,
 }
 
-/// What a transaction came to.
+/// The result of a transaction.
 #[derive(Debug, Clone, PartialEq)]
 pub struct TxnResult {
-    /// All compares held.
+    /// All comparisons were true.
     pub succeeded: bool,
-    /// One for each operation of the branch that was run.
+    /// One response per executed operation.
     pub responses: Vec<TxnResponse>,
 }
 
 impl Api {
-    /// Compares, and runs one of two branches. The limits in `txn` are set here, whatever they are.
+    /// Executes a transaction. Overwrites the limits in `txn`.
     pub async fn txn(
         &self,
         context: &Context<'_>,
@@ -90,13 +91,13 @@ fn into_result(success: Success) -> Result<TxnResult, Success> {
     }
 }
 
-/// Whether a transaction has gets only, and none within it.
+/// Returns whether all operations are gets. A nested transaction counts as a write.
 fn only_reads(txn: &Txn) -> bool {
     let mut ops = txn.then.iter().chain(&txn.or_else);
     ops.all(|op| matches!(op.body, Some(TxnOpBody::Get(_))))
 }
 
-/// Whether a transaction is not worth a thread of its own: reading a few single keys is quicker than that.
+/// Returns whether a transaction reads at most [`FEW_KEYS`] single keys.
 fn reads_few_keys(txn: &Txn) -> bool {
     let mut ops = txn.then.iter().chain(&txn.or_else);
     let reads_one = |op: &TxnOp| matches!(&op.body, Some(TxnOpBody::Get(get)) if get.span.is_single());
@@ -104,12 +105,12 @@ fn reads_few_keys(txn: &Txn) -> bool {
     is_short && txn.compare.iter().all(|compare| compare.span.is_none()) && ops.all(reads_one)
 }
 
-/// What the key-values of an answer to a change may take.
+/// Returns the size limit of the key-values in the response to a write.
 pub(super) fn max_answer_bytes(limits: &LimitsConfig) -> u64 {
     MAX_ANSWER_BYTES.max(limits.max_request_bytes).max(limits.max_value_bytes)
 }
 
-/// Checks a transaction, and sets the limits that it is applied with.
+/// Validates a transaction and sets the limits for apply.
 pub(crate) fn check_txn(txn: &mut Txn, limits: &LimitsConfig) -> Result<(), Refusal> {
     check_level(txn, limits, limits.max_txn_ops, MAX_TXN_DEPTH)?;
     txn.max_answer_bytes = max_answer_bytes(limits);
@@ -117,7 +118,7 @@ pub(crate) fn check_txn(txn: &mut Txn, limits: &LimitsConfig) -> Result<(), Refu
     Ok(())
 }
 
-/// One transaction with those within it: they share `max` operations with the longest list of each that they are in.
+/// Validates one nesting level. Nested transactions get `max` minus the length of the longest list of their parent.
 fn check_level(txn: &mut Txn, limits: &LimitsConfig, max: usize, depth: usize) -> Result<(), Refusal> {
     if depth == 0 {
         return Err(Refusal::TxnTooDeep { max: MAX_TXN_DEPTH });
@@ -147,7 +148,7 @@ fn check_level(txn: &mut Txn, limits: &LimitsConfig, max: usize, depth: usize) -
     Ok(())
 }
 
-/// Checks that no branch puts a key twice, or puts and deletes one. Transactions within the transaction count for themselves.
+/// Checks that no branch puts a key twice, or puts and deletes the same key. Nested transactions are checked separately.
 pub fn changes_each_key_once(txn: &Txn) -> Result<(), Refusal> {
     changes_once(TxnList::Then, &txn.then)?;
     changes_once(TxnList::Else, &txn.or_else)?;
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_changed_once_a_branch() {
+    fn a_branch_may_change_a_key_only_once() {
         let key = || Bytes::from("a");
         let list = TxnList::Then;
         let twice = checked(ops([put("a", ""), put("b", ""), put("a", "x")]), Vec::new());
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold_and_are_set() {
+    fn limits_are_enforced_and_set() {
         let txn = checked(ops([get(), get(), delete(b"a")]), Vec::new()).unwrap();
         assert_eq!((txn.max_answer_bytes, txn.max_keys), (MAX_ANSWER_BYTES, MAX_KEYS));
         assert!(matches!(&txn.then[2].body, Some(TxnOpBody::Delete(delete)) if delete.max_keys == 100));
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_txn_within_another_has_the_operations_that_are_left_and_the_same_limits() {
+    fn nested_txn_gets_the_remaining_operations_and_the_same_limits() {
         let inner = |ops| Txn {
             or_else: ops,
             ..Txn::default()
@@ -288,7 +289,7 @@ mod tests {
         assert_eq!(large, Err(Refusal::ValueTooLarge { max: 8 }));
     }
 
-    /// What is refused here must be far from what members cannot read: they would all stop at it.
+    /// An entry that cannot be decoded would stop all members.
     #[test]
     fn the_deepest_transaction_can_be_read_from_the_log() {
         use prost::Message;

@@ -1,4 +1,4 @@
-//! Waiting for a key to change.
+//! Long polls on a single key.
 
 use tokio::time::{Instant, sleep_until};
 
@@ -12,9 +12,9 @@ use crate::state::reader::ReadError;
 use crate::state::watch::WatchFilter;
 
 impl Api {
-    /// The key once it has changed after a revision; `None` if it has not when the time is over. Reads nothing first: [`get`](Api::get) does.
+    /// Returns the key after its first change after a revision, or `None` on timeout. Call [`get`](Api::get) first for the read barrier.
     pub async fn next_change(&self, context: &Context<'_>, key: &[u8], after: u64, until: Instant) -> Result<Option<Seen>, Refused> {
-        // However long it takes, it is not slow.
+        // Excludes the long poll from the slow request log.
         context.stages.note(|times| times.waited = true);
         let _place: Place = self.place()?;
         let reader = self.0.access.read_on(&context.caller, Request::Key(key))?;
@@ -36,13 +36,13 @@ impl Api {
             Err(error) => Err(error),
         };
         match changed {
-            // Compacted past the wait: whatever happened, the key as it is now is the answer.
+            // After a compaction the changes are unknown, so return the current value.
             Ok(()) | Err(ReadError::Compacted { .. }) => self.look_again(&context.caller, key).map(Some),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// The key once it has changed after a revision, or as it is when the time is over. `seen` is how it was when the request came.
+    /// Returns the key after a change after a revision, or unchanged on timeout. `seen` is the result of the initial read.
     pub async fn change_after(&self, context: &Context<'_>, key: &[u8], after: u64, seen: Seen, until: Instant) -> Result<Seen, Refused> {
         let current = seen.revision;
         if after > current {
@@ -51,7 +51,7 @@ impl Api {
         let from = match seen.kv.as_ref().map(|kv| kv.mod_revision) {
             Some(changed) if changed > after => return Ok(seen),
             Some(_) => current,
-            // Whether one that is not there was deleted since, its history knows.
+            // Only the history shows whether a missing key was deleted after `after`.
             None => after.max(1),
         };
         match self.next_change(context, key, from, until).await? {

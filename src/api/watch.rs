@@ -1,6 +1,6 @@
-//! Watches: whole revisions in order, without gaps, from history if the reader is slow.
+//! Watches deliver complete revisions in order and without gaps. Slow watchers read from history.
 //!
-//! A watch is pulled: whoever does not ask for changes costs no memory and nobody's time.
+//! Events are produced on demand, so a client that does not read costs no memory or CPU time.
 
 use std::net::IpAddr;
 
@@ -14,7 +14,7 @@ use crate::node::Stages;
 use crate::state::command::KeySpan;
 use crate::state::watch::{Changes, WatchFilter, WatchMark, Watcher};
 
-/// A watch that was asked for and has its place, before anything is known of the store.
+/// A requested watch that has not read the store yet.
 pub struct NewWatch {
     place: Place,
     caller: Caller,
@@ -22,7 +22,7 @@ pub struct NewWatch {
     consistency: Consistency,
     filter: WatchFilter,
     after: Option<u64>,
-    /// `after` may be still to come.
+    /// `after` may be a future revision.
     is_ahead: bool,
 }
 
@@ -36,7 +36,7 @@ pub struct Watch {
 }
 
 impl Api {
-    /// Takes a place for a watch of the changes after a revision, or from now on. It begins with [`NewWatch::open`].
+    /// Prepares a watch of the changes after a revision, by default the current one. [`NewWatch::open`] starts it.
     pub fn watch(&self, context: &Context<'_>, filter: WatchFilter, after: Option<u64>) -> Result<NewWatch, Refused> {
         Ok(NewWatch {
             place: self.place()?,
@@ -49,7 +49,7 @@ impl Api {
         })
     }
 
-    /// The same from a revision on, which may be still to come: until then the watch says nothing.
+    /// Prepares a watch that starts at a revision. For a future revision, the watch is silent until then.
     pub fn watch_from(&self, context: &Context<'_>, filter: WatchFilter, revision: u64) -> Result<NewWatch, Refused> {
         Ok(NewWatch {
             is_ahead: true,
@@ -59,14 +59,14 @@ impl Api {
 }
 
 impl Api {
-    /// As [`Watch::confirm`], while another task waits for the changes of the watch.
+    /// Like [`Watch::confirm`], for use while another task owns the watch.
     pub fn confirm_watch(&self, caller: &Caller, span: &KeySpan) -> Result<(), Refused> {
         self.0.access.confirm(caller, Request::Range(span))
     }
 }
 
 impl NewWatch {
-    /// Returns when the watch can begin: this member's state is as current as asked for. May be tried again.
+    /// Waits until the local state has the requested consistency. May be retried.
     pub async fn ready(&self, deadline: Instant, stages: &Stages) -> Result<(), Refused> {
         let context = Context {
             caller: self.caller.clone(),
@@ -79,7 +79,7 @@ impl NewWatch {
         Ok(())
     }
 
-    /// Begins it.
+    /// Starts the watch.
     pub fn open(self) -> Result<Watch, Refused> {
         let span = self.filter.span.clone();
         let reader = self.place.access().read_on(&self.caller, Request::Range(&span))?;
@@ -97,44 +97,44 @@ impl NewWatch {
         })
     }
 
-    /// Resolves when the member begins to stop.
+    /// Resolves when graceful shutdown begins.
     pub async fn shutting_down(&self) {
         self.place.access().shutting_down().await;
     }
 }
 
 impl Watch {
-    /// The revision that it began after.
+    /// Returns the revision after which the watch started.
     pub fn after(&self) -> u64 {
         self.after
     }
 
-    /// Every change up to this revision was returned or does not pass the filter. Says nothing before a watch begins that was opened ahead.
+    /// Returns the revision up to which all matching events were returned. Undefined until a future start revision is reached.
     pub fn position(&self) -> u64 {
         self.watcher.position()
     }
 
-    /// Tells how far it is while another task waits for its changes: [`WatchMark::common_position`].
+    /// Returns a handle through which another task reads the position. See [`WatchMark::common_position`].
     pub fn mark(&self) -> WatchMark {
         self.watcher.mark()
     }
 
-    /// Whether the caller may still be told of changes that it was given before: the reader may have been slow.
+    /// Checks permissions again before buffered events are sent to a slow watcher.
     pub fn confirm(&self) -> Result<(), Refused> {
         self.place.access().confirm(&self.caller, Request::Range(&self.span))
     }
 
-    /// The next changes, or `None` if there were none until then. Nothing is lost if the future is dropped.
+    /// Returns the next events, or `None` at `until`. Cancel safe.
     pub async fn next(&mut self, until: Instant) -> Result<Option<Changes>, Refused> {
         let access = self.place.access();
         let changes = tokio::select! {
-            // In this order: a connection that could not be written to for a while has changes waiting, and needs no sign of life.
+            // After a blocked connection resumes, pending events take priority over a progress notification.
             biased;
             () = access.shutting_down() => Err(Refusal::ShuttingDown.into()),
             changes = self.watcher.next() => changes.map(Some).map_err(Refused::from),
             () = sleep_until(until) => Ok(None),
         };
-        // Why the member does not serve says more than what it came to.
+        // The reason why the member is not serving is more useful than the watcher's error.
         access.read_on(&self.caller, Request::Range(&self.span))?;
         changes
     }

@@ -1,29 +1,27 @@
-//! Text as editors, shells and spreadsheets save it, made UTF-8: whatever reads text that somebody wrote (configuration, JSON bodies,
-//! transactions, imports, scripts) reads it through here.
+//! Converts user-written text to UTF-8: configuration files, JSON bodies, transactions, imports, scripts and credentials.
 //!
 //! *Invariants*
-//! - Only what the text says of itself counts: a byte-order mark, or a NUL beside its first character, which is UTF-16 without a mark. Texts
-//!   that are read here begin with ASCII and have no NUL.
-//! - What is not UTF-16 passes as it is, without its mark: whether it is UTF-8 is for its reader to say, who knows the line.
-//! - A reader holds a piece of the text, never the whole.
+//! - The encoding is detected only from a byte-order mark, or from a NUL in the first two bytes (UTF-16 without a mark). This assumes that
+//!   texts start with an ASCII character and contain no NUL.
+//! - Input other than UTF-16 is passed through without its mark. The caller validates it, because the caller can report the line.
+//! - [`Utf8Reader`] buffers one chunk at a time.
 
 use std::borrow::Cow;
 use std::io::{self, Read};
 use std::path::Path;
 
 /// Bytes of UTF-16 converted at once.
-const PIECE_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 
-/// How a text is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Encoding {
-    /// UTF-8, or whatever its reader says to it.
+    /// UTF-8, not validated.
     Plain,
     Utf16Le,
     Utf16Be,
 }
 
-/// The encoding of a text that begins so, and the length of its mark.
+/// Returns the encoding and the length of the byte-order mark.
 fn recognise(head: &[u8]) -> (Encoding, usize) {
     match head {
         [0xef, 0xbb, 0xbf, ..] => (Encoding::Plain, 3),
@@ -35,10 +33,10 @@ fn recognise(head: &[u8]) -> (Encoding, usize) {
     }
 }
 
-/// The text as UTF-8, without a byte-order mark.
+/// Converts the text to UTF-8 and removes a byte-order mark.
 ///
 /// # Errors
-/// It is UTF-16, and broken.
+/// The text is invalid UTF-16.
 pub fn to_utf8(text: &[u8]) -> io::Result<Cow<'_, [u8]>> {
     match recognise(text) {
         (Encoding::Plain, mark) => Ok(Cow::Borrowed(text.get(mark..).unwrap_or_default())),
@@ -50,31 +48,31 @@ pub fn to_utf8(text: &[u8]) -> io::Result<Cow<'_, [u8]>> {
     }
 }
 
-/// The text of a small file.
+/// Reads a small text file.
 ///
 /// # Errors
-/// It cannot be read, or is no text.
+/// The file cannot be read, or is neither UTF-8 nor UTF-16.
 pub fn read_file(path: &Path) -> io::Result<String> {
     let text = std::fs::read(path)?;
     let text = String::from_utf8(to_utf8(&text)?.into_owned());
     text.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Reads a text as [`to_utf8`] does, in pieces.
+/// The streaming version of [`to_utf8`].
 #[derive(Debug)]
 pub struct Utf8Reader<R> {
     input: R,
-    /// None before the first bytes came.
+    /// `None` before the first read.
     encoding: Option<Encoding>,
-    /// UTF-8 that is still to be handed out, from `given` on.
+    /// Converted output. The bytes before `given` were already returned.
     ready: Vec<u8>,
     given: usize,
-    /// UTF-16 that waits for its other half.
+    /// An incomplete code unit or surrogate pair.
     rest: Vec<u8>,
 }
 
 impl<R: Read> Utf8Reader<R> {
-    /// A reader of this text.
+    /// Wraps `input`.
     pub fn new(input: R) -> Utf8Reader<R> {
         Utf8Reader {
             input,
@@ -85,7 +83,7 @@ impl<R: Read> Utf8Reader<R> {
         }
     }
 
-    /// Looks at the first bytes, waiting for no more than it takes.
+    /// Detects the encoding from as few bytes as possible, so that a pipe does not block needlessly.
     fn begin(&mut self) -> io::Result<Encoding> {
         let mut head = Vec::new();
         while matches!(head[..], [] | [_] | [0xef, 0xbb]) {
@@ -105,13 +103,13 @@ impl<R: Read> Utf8Reader<R> {
         Ok(encoding)
     }
 
-    /// Converts the next piece of UTF-16 into `ready`, which stays empty at the end.
+    /// Converts the next chunk of UTF-16 into `ready`, which stays empty at the end of the input.
     fn convert(&mut self, unit: fn([u8; 2]) -> u16) -> io::Result<()> {
-        let mut piece = vec![0; PIECE_BYTES];
+        let mut chunk = vec![0; CHUNK_BYTES];
         (self.given, self.ready) = (0, Vec::new());
         while self.ready.is_empty() {
-            let read = read_some(&mut self.input, &mut piece)?;
-            self.rest.extend_from_slice(piece.get(..read).unwrap_or_default());
+            let read = read_some(&mut self.input, &mut chunk)?;
+            self.rest.extend_from_slice(chunk.get(..read).unwrap_or_default());
             let is_end = read == 0;
             if is_end && self.rest.is_empty() {
                 return Ok(());
@@ -124,7 +122,7 @@ impl<R: Read> Utf8Reader<R> {
                 left.splice(0..0, pairs.last().copied().unwrap_or_default());
             }
             let text = String::from_utf16(&units).ok().filter(|_| !is_end || odd.is_empty());
-            let text = text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "it is UTF-16, and broken: save it as UTF-8"))?;
+            let text = text.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "invalid UTF-16: save the text as UTF-8"))?;
             self.ready = text.into_bytes();
             self.rest = left;
         }
@@ -164,7 +162,7 @@ impl<R: Read> Read for Utf8Reader<R> {
 mod tests {
     use super::*;
 
-    /// A text longer than a piece, with characters of one to four bytes.
+    /// Returns a text longer than one chunk, with characters of one to four bytes.
     fn long() -> String {
         "{\"a\":\"ä€𝄞\"}\r\n".repeat(3_000)
     }
@@ -173,7 +171,7 @@ mod tests {
         text.encode_utf16().flat_map(bytes).collect()
     }
 
-    /// Gives a few bytes at a time, as a pipe may.
+    /// Simulates the short reads of a pipe.
     struct Dripping<'a>(&'a [u8], usize);
 
     impl Read for Dripping<'_> {
@@ -184,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_the_same_however_it_was_saved() {
+    fn all_encodings_yield_the_same_text() {
         for text in ["", "a", "ab", "{}", "[raft]\n", &long()] {
             let marked = |text: &str| format!("\u{feff}{text}");
             let mut saved = vec![text.as_bytes().to_vec(), marked(text).into_bytes()];
@@ -204,14 +202,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_utf16_passes_as_it_is() {
+    fn input_other_than_utf16_is_unchanged() {
         for bytes in [&b"\xffabc"[..], b"\0\0\0\0", b"\xef\xbb", b"caf\xe9", b"\xfe"] {
             assert_eq!(to_utf8(bytes).unwrap(), bytes);
         }
     }
 
     #[test]
-    fn broken_utf16_is_an_error() {
+    fn invalid_utf16_is_an_error() {
         for bytes in [&b"\xff\xfe{\0}"[..], b"\xff\xfe\0\xd8", b"\xff\xfe\0\xdc{\0"] {
             let error = to_utf8(bytes).unwrap_err().to_string();
             assert!(error.contains("UTF-16"), "{bytes:?}: {error}");

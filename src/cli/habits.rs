@@ -1,13 +1,13 @@
-//! What other tools call a command or a flag, and what it is here. These are translations, not guesses: they may name a command that
-//! changes data, because that is what was asked for. None is carried out.
+//! Equivalents of the commands and flags of other tools, for error messages. Unlike spelling suggestions, an equivalent can be a command
+//! that changes data, because the intent is clear. Equivalents are never executed.
 
-/// The words that etcdctl, consul, redis-cli and others begin with, and how it is typed here.
+/// Commands of etcdctl, consul, redis-cli and other tools, with their metcd equivalents.
 const COMMANDS: &[(&str, &str)] = &[
-    // The same words in capitals.
+    // These match uppercase input.
     ("get", "get KEY"),
     ("put", "put KEY VALUE"),
     ("del", "del KEY"),
-    // Everywhere.
+    // Common synonyms
     ("set", "put KEY VALUE"),
     ("write", "put KEY VALUE"),
     ("delete", "del KEY"),
@@ -114,21 +114,18 @@ const COMMANDS: &[(&str, &str)] = &[
     ("config list", "config show"),
 ];
 
-/// What there is no command for, and why.
+/// Commands without an equivalent, with an explanation.
 const NO_COMMAND: &[(&str, &str)] = &[
-    (
-        "auth",
-        "the token to sign in with stands in METCD_TOKEN: metcd login NAME prints one",
-    ),
-    ("acl", "users and what they may: metcd user, metcd role"),
-    ("defrag", "nothing is to be done: files use their space again after a compaction"),
-    ("select", "there is one key space: begin keys with a name and a slash"),
-    ("shutdown", "end the server's process: SIGTERM or Ctrl-C"),
-    ("stop", "end the server's process: SIGTERM or Ctrl-C"),
-    ("restart", "end the server's process with SIGTERM or Ctrl-C, and start it again"),
+    ("auth", "to authenticate, set METCD_TOKEN to the output of metcd login NAME"),
+    ("acl", "manage users and permissions with metcd user and metcd role"),
+    ("defrag", "not needed: disk space is reused after a compaction"),
+    ("select", "there is one key space: separate applications by key prefixes"),
+    ("shutdown", "stop the server with SIGTERM or Ctrl-C"),
+    ("stop", "stop the server with SIGTERM or Ctrl-C"),
+    ("restart", "stop the server with SIGTERM or Ctrl-C, then start it again"),
 ];
 
-/// The same for flags, and for the words that redis puts behind a value.
+/// Equivalents of client flags and of the options of the Redis command SET.
 const FLAGS: &[(&str, &str)] = &[
     ("-w", "--output json"),
     ("--write-out", "--output json"),
@@ -139,10 +136,10 @@ const FLAGS: &[(&str, &str)] = &[
     ("--keys-only", "the command metcd ls PREFIX"),
     ("--count-only", "the command metcd ls PREFIX --count"),
     ("--from-key", "the command metcd ls --start KEY"),
-    ("--print-value-only", "what get does by itself"),
-    ("--raw", "what get does by itself"),
-    ("--order", "--desc, of ls"),
-    ("--sort-by", "--desc, of ls: keys come in their order"),
+    ("--print-value-only", "the default output of get"),
+    ("--raw", "the default output of get"),
+    ("--order", "ls --desc"),
+    ("--sort-by", "ls --desc, which sorts by key"),
     ("--consistency", "--serializable"),
     ("--command-timeout", "--timeout"),
     ("--dial-timeout", "--timeout"),
@@ -160,7 +157,7 @@ const FLAGS: &[(&str, &str)] = &[
     ("xx", "--if-match '*'"),
 ];
 
-/// The flags of other servers.
+/// Equivalents of server flags.
 const SERVER_FLAGS: &[(&str, &str)] = &[
     ("--port", "--listen-client 127.0.0.1:PORT"),
     ("--host", "--listen-client IP:3379"),
@@ -170,11 +167,8 @@ const SERVER_FLAGS: &[(&str, &str)] = &[
     ("--listen-peer-urls", "--listen-peer IP:3380"),
     ("--advertise-client-urls", "--advertise-client-url URL"),
     ("--initial-advertise-peer-urls", "--advertise-peer-url URL"),
-    ("--initial-cluster", "--member ID=PEER_URL, once for each"),
-    (
-        "--initial-cluster-state",
-        "--join CLIENT_URL, for a member that is new to a cluster",
-    ),
+    ("--initial-cluster", "--member ID=PEER_URL, once per member"),
+    ("--initial-cluster-state", "--join CLIENT_URL, for a joining member"),
     ("--initial-cluster-token", "--set cluster.name=NAME"),
     ("--retry-join", "--join CLIENT_URL"),
     ("--config-file", "--config FILE"),
@@ -184,7 +178,7 @@ const SERVER_FLAGS: &[(&str, &str)] = &[
     ("--key-file", "--set tls.client.key=FILE"),
 ];
 
-/// What the commands below `member`, `lease` and others are called elsewhere, and what may be meant here.
+/// Synonyms of subcommands, with the candidates in order of preference.
 const SUBCOMMANDS: &[(&str, &[&str])] = &[
     ("ls", &["list"]),
     ("get", &["show", "list"]),
@@ -196,7 +190,7 @@ const SUBCOMMANDS: &[(&str, &[&str])] = &[
     ("delete", &["remove", "revoke"]),
 ];
 
-/// How it is typed here what these words mean elsewhere; the longest beginning that is known counts.
+/// Returns the equivalent of the longest known prefix of `words`.
 pub(super) fn command(words: &[String]) -> Option<&'static str> {
     (1..=words.len()).rev().find_map(|count| {
         let typed = words.get(..count)?.join(" ");
@@ -204,12 +198,12 @@ pub(super) fn command(words: &[String]) -> Option<&'static str> {
     })
 }
 
-/// Why there is no such command here.
+/// Returns the explanation for a command without an equivalent.
 pub(super) fn no_command(typed: &str) -> Option<&'static str> {
     NO_COMMAND.iter().find(|(elsewhere, _)| *elsewhere == typed).map(|(_, why)| *why)
 }
 
-/// The command's own words in how it is typed: those before a flag, a placeholder or a remark.
+/// Returns the command name in `usage`, without flags, placeholders and remarks.
 pub(super) fn name(usage: &str) -> &str {
     let is_name = |word: &str| word.bytes().all(|byte| byte.is_ascii_lowercase());
     let mut end = 0;
@@ -219,13 +213,13 @@ pub(super) fn name(usage: &str) -> &str {
     usage.get(..end.saturating_sub(1)).unwrap_or(usage)
 }
 
-/// Which of these subcommands that is, by another name.
+/// Returns the subcommand in `names` that is a synonym of `typed`.
 pub(super) fn subcommand(typed: &str, names: &[&str]) -> Option<&'static str> {
     let (_, meant) = SUBCOMMANDS.iter().find(|(elsewhere, _)| *elsewhere == typed)?;
     meant.iter().copied().find(|meant| names.contains(meant))
 }
 
-/// What a flag is called here; `of_server`: of a command that takes the settings of a member.
+/// Returns the equivalent of a flag. `of_server` selects the server flags.
 pub(super) fn flag(typed: &str, of_server: bool) -> Option<&'static str> {
     let typed = typed.to_ascii_lowercase();
     let flags = if of_server { SERVER_FLAGS } else { FLAGS };

@@ -1,7 +1,7 @@
-//! The command line: one binary is the server, the client and the tools.
+//! The command line of the server, the client and the offline tools.
 //!
-//! Exit codes: 0 done, 1 refused or failed, 2 wrong usage, 3 not found or condition not met. What goes wrong is one line on stderr
-//! that says what to do next.
+//! Exit codes: 0 success, 1 failure, 2 usage error, 3 not found or condition not met. Each error is one line on stderr and includes the
+//! remedy.
 
 mod backup;
 mod cert;
@@ -25,7 +25,7 @@ use serde_json::json;
 
 use client::output::{self, Format};
 
-/// A replicated key-value server with etcd's guarantees, spoken to with plain HTTP.
+/// A replicated key-value server with etcd's guarantees and an HTTP API.
 #[derive(Debug, Parser)]
 #[command(name = "metcd", version, about, after_help = EXAMPLES, arg_required_else_help = true, max_term_width = 120)]
 struct Cli {
@@ -37,21 +37,21 @@ struct Cli {
 
 const EXAMPLES: &str = "\
 Examples:
-  metcd serve                               # a single node on 127.0.0.1:3379, data in ./metcd-data
-  metcd serve --config config/node1.toml    # the first of three
-  metcd config check config/node1.toml      # would this file be accepted?
+  metcd serve                               # a single member on 127.0.0.1:3379, data in ./metcd-data
+  metcd serve --config config/node1.toml    # member 1 of a cluster of three
+  metcd config check config/node1.toml      # validate a configuration file
   metcd put greeting hello                  # set a key
   metcd get greeting                        # read it
-  metcd status                              # how every member is
+  metcd status                              # show the status of all members
   metcd shell                               # an interactive console
 
-Exit codes: 0 done, 1 refused or failed, 2 wrong usage, 3 not found or condition not met.";
+Exit codes: 0 success, 1 failure, 2 usage error, 3 not found or condition not met.";
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run a member of a cluster, or a single node.
+    /// Run a member.
     Serve(Box<serve::ServeArgs>),
-    /// Check a configuration file, or show the configuration in force.
+    /// Check a configuration file, or show the effective configuration.
     #[command(
         subcommand,
         after_help = "Examples:\n  metcd config check config/node1.toml\n  metcd config show --set log.level=debug"
@@ -59,24 +59,24 @@ enum Command {
     Config(config::ConfigCommand),
     #[command(flatten)]
     Client(client::ClientCommand),
-    /// Certificates and secrets for TLS.
+    /// Create and inspect TLS certificates and peer secrets.
     #[command(
         subcommand,
         after_help = "Examples:\n  metcd cert new secure --member 1=https://10.0.0.1:3380\n  metcd cert show secure/member1/cert.pem"
     )]
     Cert(cert::CertCommand),
-    /// Make the one member that is left a cluster of its own, when a quorum is lost for ever.
+    /// Create a new cluster from a surviving member after permanent quorum loss.
     Recover(backup::RecoverArgs),
-    /// Look into a log directory that no server has open; nothing in it is changed.
+    /// Inspect the write-ahead log of a stopped member (read-only).
     #[command(
         subcommand,
         after_help = "Examples:\n  metcd wal verify metcd-data\n  metcd wal dump metcd-data | less"
     )]
     Wal(WalCommand),
-    /// Print the version and what this build contains.
+    /// Print the version and the available storage engines.
     #[command(after_help = "Examples:\n  metcd version\n  metcd version --output json")]
     Version,
-    /// Print the completion script of a shell.
+    /// Print a shell completion script.
     #[command(after_help = "Example:\n  metcd completions bash > /etc/bash_completion.d/metcd")]
     Completions {
         /// The shell.
@@ -87,47 +87,47 @@ enum Command {
 /// `metcd wal …`
 #[derive(Debug, Subcommand)]
 enum WalCommand {
-    /// Print what the log holds, one line an entry.
+    /// Print the log, one line per entry.
     #[command(after_help = "Example:\n  metcd wal dump metcd-data/wal")]
     Dump {
-        /// The log's directory.
+        /// Data directory or log directory.
         dir: PathBuf,
     },
-    /// Check that the log is whole: exit code 1 if it is not.
+    /// Verify the log. Exits with code 1 if it is corrupted.
     #[command(after_help = "Example:\n  metcd wal verify metcd-data/wal")]
     Verify {
-        /// The log's directory.
+        /// Data directory or log directory.
         dir: PathBuf,
     },
 }
 
-/// Why a command did not succeed; becomes the exit code.
+/// The error of a command. Determines the exit code.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// Refused or failed: exit code 1.
+    /// The command failed: exit code 1.
     #[error("{0}")]
     Failed(String),
-    /// The command line is wrong: exit code 2.
+    /// The command line is invalid: exit code 2.
     #[error("{0}")]
     Usage(String),
     /// Not found, or a condition is not met: exit code 3.
     #[error("{0}")]
     NotMet(String),
-    /// A command that was run for the user failed: its own exit code.
+    /// A child process failed. Its exit code is passed on.
     #[error("{trouble}")]
     Command {
-        /// Its exit code.
+        /// The exit code.
         code: u8,
-        /// What to say.
+        /// The error message.
         trouble: String,
     },
-    /// What went wrong was said when it did; the exit code.
+    /// The error was already printed. Contains the exit code.
     #[error("failed")]
     Reported(u8),
-    /// A signal of this number ended it: the exit code that a shell would tell of a process that it kills.
+    /// Interrupted by this signal: exit code 128 plus the signal number.
     #[error("interrupted")]
     Interrupted(u8),
-    /// Nobody reads stdout any more (`metcd watch … | head`): no error, and nothing more to do.
+    /// The reader closed stdout, as in `metcd watch … | head`: exit code 0.
     #[error("stdout was closed")]
     ReaderGone,
 }
@@ -144,16 +144,16 @@ impl CliError {
         }
     }
 
-    /// One line on stderr, unless there is nothing to say.
+    /// Prints the message, if any, as one line on stderr.
     fn say(&self) {
         if !matches!(self, Self::Reported(_) | Self::Interrupted(_) | Self::ReaderGone) {
-            // Nobody is left to tell if stderr is gone.
+            // A failure to write to stderr cannot be reported.
             let _ = writeln!(io::stderr(), "metcd: {}", one_line(&self.to_string()));
         }
     }
 }
 
-/// Runs the command line `args`, the program's name first.
+/// Runs a command line. The first element of `args` is the program name.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
     let command = command();
@@ -210,16 +210,16 @@ fn run(cli: &Cli) -> Result<(), CliError> {
         Command::Cert(command) => cert::run(&cli.client, command),
         Command::Client(command) => client::run(&cli.client, command),
         Command::Recover(args) => backup::recover(args),
-        Command::Wal(command) => look_into_wal(command),
+        Command::Wal(command) => inspect_wal(command),
         Command::Version => version(cli.client.format()),
         Command::Completions { shell } => completions(*shell),
     }
 }
 
-fn look_into_wal(command: &WalCommand) -> Result<(), CliError> {
+fn inspect_wal(command: &WalCommand) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     let (WalCommand::Dump { dir } | WalCommand::Verify { dir }) = command;
-    // Whoever names the data directory means the log in it.
+    // Accept the data directory as well.
     let inside = dir.join("wal");
     let dir = if inside.is_dir() { &inside } else { dir };
     let looked = match command {
@@ -227,15 +227,15 @@ fn look_into_wal(command: &WalCommand) -> Result<(), CliError> {
         WalCommand::Verify { .. } => wal::verify(dir, &mut stdout),
     };
     match looked {
-        Ok(wal::EXIT_WHOLE) => Ok(()),
+        Ok(wal::EXIT_VALID) => Ok(()),
         Ok(_) => Err(CliError::Failed(format!(
-            "the log in {} is not whole (what is wrong is on stdout): add this member anew under another id",
+            "the log in {} is corrupted (details on stdout): replace this member with a new member ID",
             dir.display()
         ))),
-        Err(wal::LookError::Out(error)) if error.kind() == io::ErrorKind::BrokenPipe => Err(CliError::ReaderGone),
-        Err(wal::LookError::Out(error)) => Err(CliError::Failed(format!("cannot write to stdout: {error}"))),
-        Err(wal::LookError::Log(error)) => Err(CliError::Failed(format!(
-            "{error}: name the data directory, or the log in it, of a member that is not running"
+        Err(wal::InspectError::Out(error)) if error.kind() == io::ErrorKind::BrokenPipe => Err(CliError::ReaderGone),
+        Err(wal::InspectError::Out(error)) => Err(CliError::Failed(format!("cannot write to stdout: {error}"))),
+        Err(wal::InspectError::Log(error)) => Err(CliError::Failed(format!(
+            "{error}: specify the data directory or log directory of a stopped member"
         ))),
     }
 }
@@ -296,8 +296,7 @@ mod tests {
         Cli::command().debug_assert();
     }
 
-    /// The words of the commands of this program in a piece of shell, without its comments. Whatever the shell would put in the place of
-    /// `$name` is 7.
+    /// Returns the arguments of each `metcd` command in a shell script. Skips comments and expands every variable to 7.
     fn commands(script: &str) -> Vec<Vec<String>> {
         let mut words: Vec<Option<String>> = Vec::new();
         let mut rest = script.chars().peekable();
@@ -330,7 +329,7 @@ mod tests {
 
     #[test]
     fn the_examples_of_every_command_can_be_pasted_into_a_shell() {
-        /// Each command's path with the lines of its help that are indented, as they come when nobody knows how wide they may be.
+        /// Collects the path and the example lines of each command. Checks that the default help width does not wrap them.
         fn examples(command: &clap::Command, path: &str, found: &mut Vec<(String, String)>) {
             let path = format!("{path} {}", command.get_name());
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
@@ -338,7 +337,7 @@ mod tests {
             let shown = command.clone().term_width(100).render_long_help().to_string();
             for line in &lines {
                 assert!(line.chars().count() <= 100, "{path}: {line}");
-                assert!(shown.lines().any(|shown| shown == *line), "{path}: it is broken: {line}");
+                assert!(shown.lines().any(|shown| shown == *line), "{path}: wrapped: {line}");
             }
             found.push((path.clone(), lines.iter().map(|line| format!("{}\n", line.trim())).collect()));
             command.get_subcommands().for_each(|command| examples(command, &path, found));
@@ -359,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn the_commands_of_an_example_are_what_a_shell_makes_of_it() {
+    fn examples_are_split_like_shell_commands() {
         let script = "id=$(metcd lease grant 30s) && A=1 metcd put a 'b # c' --lease $id # why\nzcat x | metcd a \\\nb > c\n# metcd x\n";
         let words = commands(script);
         let words: Vec<String> = words.iter().map(|words| words.join(",")).collect();
@@ -367,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_call_it_is_a_command_here() {
+    fn suggested_equivalents_exist() {
         let command = command();
         for usage in habits::usages() {
             let mut words = habits::name(usage).split(' ');

@@ -1,8 +1,8 @@
-//! Command lines: read as people type them, and told in one line what is wrong with them.
+//! Command line parsing and one-line usage errors.
 //!
-//! - A value may begin with a dash. What was understood without that goes on meaning the same.
-//! - An error shows nothing of what may be a value: it could be a secret, and errors end in logs.
-//! - A guess never names a command that changes data. A translation of what another tool calls it may.
+//! - A value can start with a dash, unless it is a valid or misspelled flag.
+//! - Errors never include a possible value, because values can be secrets and errors are often logged.
+//! - A spelling suggestion is never a command that changes data. The equivalent of another tool's command can be.
 
 use std::ffi::OsString;
 
@@ -10,22 +10,22 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::{CliError, habits, one_line, print};
 
-/// In the place of what is not shown.
+/// Replaces a redacted argument.
 const HIDDEN: &str = "…";
-/// What parsers say of numbers, and what it means.
+/// Clearer replacements for the messages of number parsers.
 const PLAIN_WORDS: [(&str, &str); 4] = [
-    ("invalid digit found in string", "write a whole number"),
-    ("cannot parse integer from empty string", "write a whole number"),
-    ("number too large to fit in target type", "it is too large"),
-    ("0 is not in 1..18446744073709551615", "it is at least 1"),
+    ("invalid digit found in string", "expected an integer"),
+    ("cannot parse integer from empty string", "expected an integer"),
+    ("number too large to fit in target type", "the number is too large"),
+    ("0 is not in 1..18446744073709551615", "must be at least 1"),
 ];
-/// Longer words are no command, flag or number that somebody mistyped.
+/// Longer arguments are redacted, because they cannot be a misspelled command, flag or number.
 const SHOWN: usize = 60;
 
-/// The positionals that are, or contain, what is stored.
+/// Positional arguments that contain stored values.
 const VALUES: [&str; 3] = ["value", "source", "json"];
 
-/// Commands that no guess names.
+/// Commands that are excluded from spelling suggestions.
 const CHANGE_DATA: [&str; 18] = [
     "set",
     "put",
@@ -47,10 +47,10 @@ const CHANGE_DATA: [&str; 18] = [
     "restore",
 ];
 
-/// Reads a command line.
+/// Parses a command line.
 ///
 /// # Errors
-/// It is not understood, or asks for help.
+/// The command line is invalid, or requests the help or the version.
 pub(super) fn read(command: &clap::Command, args: &[OsString]) -> Result<clap::ArgMatches, clap::Error> {
     let error = match command.clone().try_get_matches_from(args) {
         Ok(matches) => return Ok(matches),
@@ -68,7 +68,7 @@ pub(super) fn read(command: &clap::Command, args: &[OsString]) -> Result<clap::A
     with_dashes.try_get_matches_from(args).map_err(|_| error)
 }
 
-/// Help and version are answers; everything else is wrong usage, in one line instead of clap's several.
+/// Prints the help or the version. Converts any other clap error to a one-line usage error.
 pub(super) fn explain(mut error: clap::Error, command: &clap::Command, args: &[OsString]) -> Result<(), CliError> {
     if [ErrorKind::DisplayHelp, ErrorKind::DisplayVersion].contains(&error.kind()) {
         return print(&error.to_string());
@@ -77,7 +77,7 @@ pub(super) fn explain(mut error: clap::Error, command: &clap::Command, args: &[O
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         let names = place.level.get_subcommands().map(clap::Command::get_name);
         let names: Vec<&str> = names.filter(|name| *name != "help").collect();
-        // The program's own are too many for a line.
+        // The top-level commands do not fit on one line.
         let choice = match place.level.get_name() == command.get_name() {
             true => String::new(),
             false => format!(" ({})", names.join(", ")),
@@ -88,7 +88,7 @@ pub(super) fn explain(mut error: clap::Error, command: &clap::Command, args: &[O
         .or_else(|| by_position(&error, command, &place))
         .or_else(|| meant(&error, &place));
     if error.kind() == ErrorKind::InvalidSubcommand {
-        // clap's own guesses know nothing of what a command does.
+        // clap would also suggest commands that change data.
         error.remove(ContextKind::SuggestedSubcommand);
         error.remove(ContextKind::Suggested);
     }
@@ -107,7 +107,7 @@ pub(super) fn explain(mut error: clap::Error, command: &clap::Command, args: &[O
         None => (message, None),
     };
     let advice = advice.or(tips).map(|advice| format!(" ({advice})")).unwrap_or_default();
-    // In the shell that would be a command of its own.
+    // The shell would parse `--help` as a command name.
     let is_no_command = command.is_no_binary_name_set() && error.kind() == ErrorKind::InvalidSubcommand;
     let help = if is_no_command { "help" } else { "--help" };
     let what = PLAIN_WORDS
@@ -116,13 +116,13 @@ pub(super) fn explain(mut error: clap::Error, command: &clap::Command, args: &[O
     Err(CliError::Usage(format!("{what}{advice}: see {help}")))
 }
 
-/// Where in the command line it went wrong.
+/// The position of an error in the command line.
 struct Place<'a> {
-    /// The command that the words before name.
+    /// The innermost command before the error.
     level: &'a clap::Command,
-    /// Its name, unless it is the program, then the word that is wrong and those that follow; in small letters and without flags.
+    /// The command path, the invalid argument and the arguments after it, in lowercase and without flags.
     words: Vec<String>,
-    /// What is wrong, as it was typed: clap cuts flags short.
+    /// The complete invalid argument. clap truncates flags.
     typed: Option<&'a str>,
 }
 
@@ -154,7 +154,7 @@ impl<'a> Place<'a> {
         positionals.any(|argument| VALUES.contains(&argument.get_id().as_str()))
     }
 
-    /// What the flag that is wrong is called here; behind a value it may be one of redis's words.
+    /// Returns the equivalent of an unknown flag, or of a Redis option after a value.
     fn flag_here(&self) -> Option<&'static str> {
         let typed = self.typed?.split('=').next()?;
         let of_server = self.level.get_arguments().any(|argument| argument.get_id() == "listen_client");
@@ -169,7 +169,7 @@ fn text(error: &clap::Error, kind: ContextKind) -> Option<&str> {
     Some(text)
 }
 
-/// A flag that was mistyped, and so is no value: at most one slip in three letters.
+/// Returns the intended flag if the argument is a typo, with at most one edit per three letters.
 fn slip(error: &clap::Error) -> Option<&str> {
     let typed = text(error, ContextKind::InvalidArg)?.trim_start_matches('-');
     let flag = text(error, ContextKind::SuggestedArg)?;
@@ -177,18 +177,18 @@ fn slip(error: &clap::Error) -> Option<&str> {
     (slips * 3 <= typed.len()).then_some(flag)
 }
 
-/// Takes out of an error what may be a value.
+/// Redacts possible values in an error.
 fn hide_values(error: &mut clap::Error, place: &Place<'_>) {
     let is_harmless = |text: &str| text.chars().count() <= SHOWN && !text.contains(char::is_control);
     let is_word = |text: &str| is_harmless(text) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let hide = |error: &mut clap::Error, kind| {
         error.insert(kind, ContextValue::String(HIDDEN.to_owned()));
-        // It says the same again.
+        // The suggestion repeats the value.
         error.remove(ContextKind::Suggested);
     };
-    // redis-cli's `auth` has a password there.
+    // The argument of `auth` in redis-cli is a password.
     let may_be_secret = |typed: &str| !is_word(typed) || ["auth", "token"].contains(&place.level.get_name());
-    // Of a command without its subcommand this is the command.
+    // For a missing subcommand, this context contains the parent command, which needs no redaction.
     if error.kind() == ErrorKind::InvalidSubcommand && text(error, ContextKind::InvalidSubcommand).is_some_and(may_be_secret) {
         hide(error, ContextKind::InvalidSubcommand);
     }
@@ -203,10 +203,10 @@ fn hide_values(error: &mut clap::Error, place: &Place<'_>) {
     }
 }
 
-/// A command or a flag that was typed by the name it has elsewhere, which no likeness of letters would find.
+/// Returns a hint for a command or flag of another tool.
 fn by_habit(error: &clap::Error, command: &clap::Command, place: &Place<'_>) -> Option<String> {
     if error.kind() == ErrorKind::UnknownArgument {
-        return place.flag_here().map(|here| format!("here that is {here}"));
+        return place.flag_here().map(|here| format!("the equivalent is {here}"));
     }
     text(error, ContextKind::InvalidSubcommand)?;
     let Some(usage) = habits::command(&place.words) else {
@@ -222,13 +222,13 @@ fn by_habit(error: &clap::Error, command: &clap::Command, place: &Place<'_>) -> 
     })
 }
 
-/// A word too many, or one too few.
+/// Returns a hint for a missing or surplus argument.
 fn by_position(error: &clap::Error, command: &clap::Command, place: &Place<'_>) -> Option<String> {
     if error.kind() == ErrorKind::MissingRequiredArgument {
         let Some(ContextValue::Strings(missing)) = error.get(ContextKind::InvalidArg) else {
             return None;
         };
-        // Elsewhere that is a backup's, and here an old value's.
+        // `restore` restores a backup in other tools, and an old value in metcd.
         if place.words.first().is_some_and(|word| word == "restore") && missing.iter().any(|name| name.starts_with("--revision")) {
             return habits::command(&place.words).map(|usage| format!("did you mean '{}'? metcd {usage}", habits::name(usage)));
         }
@@ -237,7 +237,7 @@ fn by_position(error: &clap::Error, command: &clap::Command, place: &Place<'_>) 
             false => "- reads it from standard input, ",
         };
         let is_value = missing.iter().any(|name| name == "<VALUE>");
-        return is_value.then(|| format!("{from_input}'' is an empty one, and one that reads like a flag stands after --"));
+        return is_value.then(|| format!("{from_input}'' is an empty value, and a value that looks like a flag must follow --"));
     }
     if error.kind() != ErrorKind::UnknownArgument || slip(error).is_some() {
         return None;
@@ -245,23 +245,23 @@ fn by_position(error: &clap::Error, command: &clap::Command, place: &Place<'_>) 
     let is_word = !text(error, ContextKind::InvalidArg)?.starts_with('-');
     // As in `metcd lock backup ./backup.sh`.
     if is_word && place.level.get_positionals().any(clap::Arg::is_last_set) {
-        return Some("a command to run stands after --".to_owned());
+        return Some("put the command to run after --".to_owned());
     }
     if place.takes_values() {
         let about_keys = if is_word {
             ""
         } else {
-            ", and a key that begins with a dash stands after --"
+            ", and put a key that starts with a dash after --"
         };
-        return Some(format!("a value with blanks goes in quotes{about_keys}"));
+        return Some(format!("quote a value that contains spaces{about_keys}"));
     }
-    (is_word && place.level.get_name() == "del").then(|| "one key at a time, or --prefix and how they begin".to_owned())
+    (is_word && place.level.get_name() == "del").then(|| "specify one key, or --prefix PREFIX".to_owned())
 }
 
-/// The subcommand that is two slips of the fingers or less from the one that was typed, or begins so.
+/// Suggests the subcommand that is within two edits of the input, or starts with it.
 fn meant(error: &clap::Error, place: &Place<'_>) -> Option<String> {
     let typed = text(error, ContextKind::InvalidSubcommand)?;
-    // What a load writes is its own.
+    // A benchmark changes only its own keys.
     let is_load = place.level.get_name() == "bench";
     let names: Vec<&str> = place.level.get_subcommands().map(clap::Command::get_name).collect();
     let slip = names

@@ -1,6 +1,6 @@
-//! `metcd wal dump DIR` and `metcd wal verify DIR`: what is in a log directory, and whether it is whole.
+//! `metcd wal dump` and `metcd wal verify`.
 //!
-//! Both look at a copy and change nothing. The log must not be open in a server.
+//! Both commands read a copy of the log and leave the original unchanged. The member must be stopped.
 
 use std::{
     io::{self, Write},
@@ -14,48 +14,48 @@ use crate::wal::{
     inspect::{Facts, inspect},
 };
 
-/// The log is whole.
-pub const EXIT_WHOLE: u8 = 0;
-/// The log is damaged or has lost entries.
-pub const EXIT_DAMAGED: u8 = 1;
-/// Entries read at once.
+/// The log is valid.
+pub const EXIT_VALID: u8 = 0;
+/// The log is corrupted or has lost entries.
+pub const EXIT_CORRUPTED: u8 = 1;
+/// Batch size for reading entries.
 const READ_BYTES: u64 = 1024 * 1024;
 
-/// Writes marker, fence, hard state and one line for each entry to `out`; returns the exit code.
+/// Writes the engine, the durability record, the hard state and one line per entry to `out`. Returns the exit code.
 ///
 /// # Errors
-/// See [`LookError`]; damage is none.
-pub fn dump(dir: &Path, out: &mut dyn Write) -> Result<u8, LookError> {
+/// See [`InspectError`]. Corruption is reported by the exit code.
+pub fn dump(dir: &Path, out: &mut dyn Write) -> Result<u8, InspectError> {
     look(dir, out, true)
 }
 
-/// Like [`dump`] without the entries: every one is read and verified all the same.
+/// Like [`dump`], but verifies the entries without printing them.
 ///
 /// # Errors
-/// See [`LookError`]; damage is none.
-pub fn verify(dir: &Path, out: &mut dyn Write) -> Result<u8, LookError> {
+/// See [`InspectError`]. Corruption is reported by the exit code.
+pub fn verify(dir: &Path, out: &mut dyn Write) -> Result<u8, InspectError> {
     look(dir, out, false)
 }
 
-/// Why nothing can be said about a log.
+/// The log could not be inspected.
 #[derive(Debug, thiserror::Error)]
-pub enum LookError {
-    /// The directory holds none, or a server has it open.
+pub enum InspectError {
+    /// The directory contains no log, or a running member uses it.
     #[error(transparent)]
     Log(#[from] WalError),
-    /// Where it should be said cannot be written to.
+    /// Writing the output failed.
     #[error(transparent)]
     Out(#[from] io::Error),
 }
 
-fn look(dir: &Path, out: &mut dyn Write, with_entries: bool) -> Result<u8, LookError> {
+fn look(dir: &Path, out: &mut dyn Write, with_entries: bool) -> Result<u8, InspectError> {
     let inspected = inspect(dir)?;
     write_facts(inspected.facts(), out)?;
     match inspected.wal() {
         Ok(wal) => Ok(write_log(wal, out, with_entries)?),
         Err(error) => {
-            writeln!(out, "damage      {error}")?;
-            Ok(EXIT_DAMAGED)
+            writeln!(out, "corrupted   {error}")?;
+            Ok(EXIT_CORRUPTED)
         }
     }
 }
@@ -66,18 +66,18 @@ fn write_facts(facts: &Facts, out: &mut dyn Write) -> io::Result<()> {
         Ok(fence) => {
             writeln!(
                 out,
-                "fence       unit {}, term {}, vote {}, last index {}",
+                "durable     unit {}, term {}, vote {}, last index {}",
                 fence.seq, fence.term, fence.vote, fence.last_index
             )?;
             match fence.is_damaged {
                 true => writeln!(
                     out,
-                    "            one of its two copies is damaged, by a crash in its last write or by the disk; it is written anew at the next start"
+                    "            one of the two copies of the durability record is corrupted, and is rewritten at the next start"
                 ),
                 false => Ok(()),
             }
         }
-        Err(error) => writeln!(out, "fence       {error}"),
+        Err(error) => writeln!(out, "durable     {error}"),
     }
 }
 
@@ -91,7 +91,7 @@ fn write_log(wal: &dyn Wal, out: &mut dyn Write, with_entries: bool) -> io::Resu
     )?;
     writeln!(
         out,
-        "begins      after index {}, term {}",
+        "starts      after index {}, term {}",
         recovered.start.index, recovered.start.term
     )?;
     writeln!(out, "last index  {}", recovered.last_index)?;
@@ -100,8 +100,8 @@ fn write_log(wal: &dyn Wal, out: &mut dyn Write, with_entries: bool) -> io::Resu
         let entries = match wal.entries(next, recovered.last_index + 1, READ_BYTES) {
             Ok(entries) => entries,
             Err(error) => {
-                writeln!(out, "damage      {error}")?;
-                return Ok(EXIT_DAMAGED);
+                writeln!(out, "corrupted   {error}")?;
+                return Ok(EXIT_CORRUPTED);
             }
         };
         next += entries.len() as u64;
@@ -116,8 +116,8 @@ fn write_log(wal: &dyn Wal, out: &mut dyn Write, with_entries: bool) -> io::Resu
             )?;
         }
     }
-    writeln!(out, "whole")?;
-    Ok(EXIT_WHOLE)
+    writeln!(out, "OK")?;
+    Ok(EXIT_VALID)
 }
 
 fn type_name(entry: &Entry) -> &'static str {
@@ -141,7 +141,7 @@ mod tests {
         wal::{self, WalBatch},
     };
 
-    /// The engines of this build, each with what is its own in a log's directory.
+    /// The engines of this build, with their files in the log directory.
     const ENGINES: &[(WalEngine, &[&str])] = &[
         (WalEngine::Sled, &["sled", "journal-0", "journal-1"]),
         (WalEngine::RaftEngine, &["raft-engine"]),
@@ -175,15 +175,15 @@ mod tests {
         found
     }
 
-    /// The exit code and what was written.
-    fn looked(look: fn(&Path, &mut dyn Write) -> Result<u8, LookError>, dir: &Path) -> (u8, String) {
+    /// Returns the exit code and the output.
+    fn looked(look: fn(&Path, &mut dyn Write) -> Result<u8, InspectError>, dir: &Path) -> (u8, String) {
         let mut out = Vec::new();
         let code = look(dir, &mut out).unwrap();
         (code, String::from_utf8(out).unwrap())
     }
 
     #[test]
-    fn dump_lists_every_entry_and_leaves_the_log_as_it_is() {
+    fn dump_lists_every_entry_and_leaves_the_log_unchanged() {
         for (engine, _) in ENGINES {
             let place = tempfile::tempdir().unwrap();
             let dir = place.path().join("log");
@@ -191,7 +191,7 @@ mod tests {
             let before = content(&dir);
             for _ in 0..2 {
                 let (code, text) = looked(dump, &dir);
-                assert_eq!(code, EXIT_WHOLE);
+                assert_eq!(code, EXIT_VALID);
                 assert_eq!(text.matches("normal").count(), 3, "{text}");
                 assert!(text.contains("last index  3"), "{text}");
                 assert!(text.contains(&format!("engine      {}\n", engine.name())), "{text}");
@@ -221,26 +221,26 @@ mod tests {
             drop(log);
             for look in [dump, verify] {
                 let (code, text) = looked(look, &dir);
-                assert_eq!(code, EXIT_WHOLE);
+                assert_eq!(code, EXIT_VALID);
                 assert!(text.contains("hard state  term 5, vote 3, commit 2\n"), "{text}");
             }
         }
     }
 
     #[test]
-    fn verify_names_what_was_lost() {
+    fn verify_reports_lost_entries() {
         for (engine, own_files) in ENGINES {
             let place = tempfile::tempdir().unwrap();
             let dir = place.path().join("log");
             written(*engine, &dir);
             let fence = std::fs::read(dir.join("fence")).unwrap();
             let (code, text) = looked(verify, &dir);
-            assert_eq!(code, EXIT_WHOLE);
-            assert!(!text.contains("damaged"), "{text}");
+            assert_eq!(code, EXIT_VALID);
+            assert!(!text.contains("corrupted"), "{text}");
             std::fs::write(dir.join("fence"), &fence[..fence.len() / 2]).unwrap();
             let (code, text) = looked(verify, &dir);
-            assert_eq!(code, EXIT_WHOLE);
-            assert!(text.contains("one of its two copies is damaged"), "{text}");
+            assert_eq!(code, EXIT_VALID);
+            assert!(text.contains("durability record is corrupted"), "{text}");
             std::fs::write(dir.join("fence"), &fence).unwrap();
             for name in *own_files {
                 let path = dir.join(name);
@@ -250,7 +250,7 @@ mod tests {
                 }
             }
             let (code, text) = looked(verify, &dir);
-            assert_eq!(code, EXIT_DAMAGED, "{text}");
+            assert_eq!(code, EXIT_CORRUPTED, "{text}");
             assert!(text.contains("entry 3") && text.contains("new id"), "{text}");
         }
     }
@@ -262,29 +262,29 @@ mod tests {
         written(WalEngine::Sled, &dir);
         std::fs::remove_dir_all(dir.join("sled")).unwrap();
         let (code, text) = looked(verify, &dir);
-        assert_eq!(code, EXIT_WHOLE, "{text}");
+        assert_eq!(code, EXIT_VALID, "{text}");
     }
 
     #[test]
-    fn what_a_killed_start_left_is_no_damage_and_stays() {
+    fn temporary_files_of_a_crashed_start_are_ignored_and_kept() {
         let place = tempfile::tempdir().unwrap();
         let dir = place.path().join("log");
         written(WalEngine::Sled, &dir);
         std::fs::write(dir.join("sled/snap.FFFFFFFFFFFFFFFF.generating"), b"half").unwrap();
         let before = content(&dir);
         let (code, text) = looked(verify, &dir);
-        assert_eq!(code, EXIT_WHOLE, "{text}");
+        assert_eq!(code, EXIT_VALID, "{text}");
         assert!(content(&dir) == before);
         assert_eq!(wal::open(WalEngine::Sled, &dir, false).unwrap().recovered().last_index, 3);
     }
 
     #[test]
-    fn what_is_no_log_is_said_to_be_none() {
+    fn directory_without_a_log_is_an_error() {
         let place = tempfile::tempdir().unwrap();
         let mut out = Vec::new();
         let error = verify(place.path(), &mut out).unwrap_err();
         assert!(
-            matches!(error, LookError::Log(_)) && error.to_string().contains("FORMAT"),
+            matches!(error, InspectError::Log(_)) && error.to_string().contains("FORMAT"),
             "{error}"
         );
     }

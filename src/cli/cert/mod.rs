@@ -1,4 +1,4 @@
-//! `metcd cert`: certificates and secrets for a cluster that is spoken to over TLS.
+//! `metcd cert`: creates and inspects TLS certificates and peer secrets.
 
 mod new;
 mod show;
@@ -17,9 +17,9 @@ use crate::tls::PeerSecret;
 /// `metcd cert …`
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
-    /// Make all that the members of a secure cluster need, a directory for each.
+    /// Create certificates, secrets and a configuration file for each member of a secure cluster.
     New(new::NewArgs),
-    /// Say what is in a certificate, and what is wrong with it.
+    /// Show a certificate and its problems. Exits with code 1 if there are any.
     #[command(
         after_help = "Examples:\n  metcd cert show secure/member1/cert.pem\n  metcd cert show https://127.0.0.1:3379 --cacert secure/ca.pem"
     )]
@@ -28,13 +28,14 @@ pub enum CertCommand {
         #[arg(value_name = "FILE|URL")]
         what: String,
     },
-    /// Make a secret for the members, by which they know each other.
+    /// Create a peer secret, which members use to authenticate each other.
     #[command(
-        after_help = "Example:\n  metcd cert secret peer.secret\n\nThe file may hold several: the first is used, all are accepted. To replace one in a running cluster, add the new one\n\
-                      at the end of the file on every member, then put it first on every member, then take the old one out."
+        after_help = "Example:\n  metcd cert secret peer.secret\n\nThe file can contain several secrets. The first is used, and all are \
+         accepted. To rotate the secret, complete each step on all members: append the new secret, move it to the first line, \
+         remove the old secret."
     )]
     Secret {
-        /// A new file; without one it is printed.
+        /// File to create [default: standard output].
         file: Option<PathBuf>,
     },
 }
@@ -52,7 +53,7 @@ fn secret_line() -> String {
     format!("{}\n", PeerSecret::random().reveal())
 }
 
-/// For keys and secrets.
+/// File mode of keys and secrets.
 const PRIVATE: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
@@ -60,23 +61,23 @@ fn failed(path: &Path, error: impl Display) -> CliError {
     CliError::Failed(format!("{}: {error}", path.display()))
 }
 
-/// Makes a directory that others of the machine cannot look into, and those above it.
+/// Creates a directory and its parents, accessible only to the owner.
 fn make_directory(path: &Path) -> Result<(), CliError> {
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(|error| failed(path, error))
 }
 
-/// Writes a file that was not there.
+/// Creates a file. Fails if the file exists.
 fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
     let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
     written.map_err(|error| failed(path, error))
 }
 
-/// Puts a file in the place of the one that is there, whole.
+/// Replaces a file atomically.
 fn replace(path: &Path, text: &str, mode: u32) -> Result<(), CliError> {
     let next = path.with_extension("new");
-    // Left by an attempt that was cut off.
+    // An interrupted run may have left the temporary file.
     let _ = std::fs::remove_file(&next);
     write_new(&next, text, mode)?;
     std::fs::rename(&next, path).map_err(|error| failed(path, error))

@@ -1,4 +1,4 @@
-//! `metcd cert new`: a directory for each member with all it needs, and files for people.
+//! `metcd cert new`: creates a directory for each member, and the credentials of the administrator.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use crate::state::auth::first_token;
 use crate::tls::{Authority, Issued, SERVER_DAYS, describe_pem};
 
 const DEFAULT_PEER_PORT: u16 = 3380;
-/// Of the directory: root's token, for people. Of a member: its hash.
+/// In the top directory this file contains the root token. In a member's directory it contains the hash of the token.
 const ROOT_TOKEN: &str = "root.token";
 const JOIN_TOKEN: &str = "join.token";
 
@@ -23,33 +23,33 @@ const JOIN_TOKEN: &str = "join.token";
 Examples:
   metcd cert new secure --member 1=https://10.0.0.1:3380 \\
       --member 2=https://10.0.0.2:3380 --member 3=https://10.0.0.3:3380
-  metcd cert new secure --member 4=https://10.0.0.4:3380    # one more, for the running cluster
-  metcd cert new secure --renew                             # before the certificates end
+  metcd cert new secure --member 4=https://10.0.0.4:3380    # add a member to the cluster
+  metcd cert new secure --renew                             # before the certificates expire
 
 Copy each member's directory to its machine and start it there with `metcd serve --config member1/metcd.toml`. A running member takes
 new files of a certificate within ten seconds.")]
 pub struct NewArgs {
-    /// Where to put it all. A directory made by this command gets more members.
+    /// Output directory. If it already contains a cluster, the members are added to that cluster.
     dir: PathBuf,
-    /// A member, and where the others reach it; clients do at the port before that one.
+    /// ID and peer URL of a member. Its client port is the peer port minus 1. Can be repeated.
     #[arg(long = "member", value_name = "ID=PEER_URL", value_parser = member)]
     members: Vec<Member>,
-    /// One more name or address by which clients reach the members, such as kv.example.com.
+    /// Additional host name or IP address for the certificates, such as kv.example.com. Can be repeated.
     #[arg(long = "san", value_name = "NAME")]
     names: Vec<String>,
-    /// How long the certificates are valid.
+    /// Validity period of the certificates.
     #[arg(long, value_name = "DAYS", default_value_t = SERVER_DAYS, value_parser = clap::value_parser!(u16).range(1..))]
     days: u16,
-    /// New certificates for the members that are there, with the names that they have.
+    /// Renew the certificates of the existing members, keeping their names.
     #[arg(long)]
     renew: bool,
 }
 
-/// A member as it was typed, or is found in a directory.
+/// A member from the command line or from an existing directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Member {
     id: u64,
-    /// As in a URL: an IPv6 address in brackets.
+    /// In URL syntax, with brackets around an IPv6 address.
     host: String,
     peer_port: u16,
 }
@@ -67,7 +67,7 @@ impl Member {
         within.join(format!("member{}", self.id))
     }
 
-    /// Where it listens: on this machine alone if that is where it is reached, else everywhere.
+    /// Returns the listen address: loopback for a loopback host, otherwise all interfaces.
     fn listens_on(&self) -> String {
         let host = self.host.trim_matches(['[', ']']);
         match host.parse::<IpAddr>() {
@@ -79,9 +79,9 @@ impl Member {
     }
 }
 
-/// `1=https://10.0.0.1:3380`, also without scheme or port.
+/// Parses `1=https://10.0.0.1:3380`. Scheme and port are optional.
 fn member(text: &str) -> Result<Member, String> {
-    let wrong = || "write it like 1=https://10.0.0.1:3380".to_owned();
+    let wrong = || "expected ID=PEER_URL, such as 1=https://10.0.0.1:3380".to_owned();
     let (id, url) = text.split_once('=').ok_or_else(wrong)?;
     let url = if url.contains("://") {
         url.to_owned()
@@ -111,7 +111,7 @@ fn member(text: &str) -> Result<Member, String> {
 pub(super) fn run(args: &NewArgs) -> Result<(), CliError> {
     if args.members.is_empty() && !args.renew {
         return Err(CliError::Usage(
-            "name the members: --member 1=https://10.0.0.1:3380, once for each".to_owned(),
+            "no members specified: use --member 1=https://10.0.0.1:3380 once per member".to_owned(),
         ));
     }
     make_directory(&args.dir)?;
@@ -126,12 +126,12 @@ pub(super) fn run(args: &NewArgs) -> Result<(), CliError> {
     for member in &args.members {
         let id = member.id;
         if there.contains_key(&id) || new.insert(id, member.clone()).is_some() {
-            let message = format!("member {id} is there already, and an id is never used twice; --renew makes new certificates");
+            let message = format!("member {id} already exists, and IDs cannot be reused: use --renew to renew its certificate");
             return Err(CliError::Usage(message));
         }
     }
     let secret = secret(&args.dir, there.values().next())?;
-    // A new cluster begins with users.
+    // A new cluster starts with authentication enabled.
     let token = there.is_empty().then(|| first_token(rand::random()));
     if let Some((text, _)) = &token {
         write_new(&args.dir.join(ROOT_TOKEN), &format!("{text}\n"), PRIVATE)?;
@@ -157,14 +157,14 @@ fn read(path: &Path) -> Result<String, CliError> {
     std::fs::read_to_string(path).map_err(|error| failed(path, error))
 }
 
-/// The CA of the directory, made if there is none.
+/// Loads the CA of the directory, or creates it.
 fn authority(dir: &Path) -> Result<Authority, CliError> {
     let (cert, key) = (dir.join("ca.pem"), dir.join("ca-key.pem"));
     if cert.exists() {
         let files = Issued {
             cert: read(&cert)?,
             key: read(&key)
-                .map_err(|error| CliError::Failed(format!("{error}: put the key of the CA there while you make certificates")))?,
+                .map_err(|error| CliError::Failed(format!("{error}: copy the key of the CA to this path to issue certificates")))?,
         };
         return Authority::load(&files).map_err(|error| failed(&key, error));
     }
@@ -174,7 +174,7 @@ fn authority(dir: &Path) -> Result<Authority, CliError> {
     Ok(authority)
 }
 
-/// The members that have a directory, as their configurations say.
+/// Reads the existing members from their configuration files.
 fn members_in(dir: &Path) -> Result<BTreeMap<u64, Member>, CliError> {
     let mut members = BTreeMap::new();
     for entry in std::fs::read_dir(dir).map_err(|error| failed(dir, error))? {
@@ -186,7 +186,7 @@ fn members_in(dir: &Path) -> Result<BTreeMap<u64, Member>, CliError> {
         let id = table.get("node").and_then(|node| node.get("id")?.as_integer());
         let url = table.get("advertise").and_then(|advertise| advertise.get("peer_url")?.as_str());
         let found = id.zip(url).and_then(|(id, url)| member(&format!("{id}={url}")).ok());
-        let found = found.ok_or_else(|| failed(&path, "it has no node.id or advertise.peer_url"))?;
+        let found = found.ok_or_else(|| failed(&path, "node.id or advertise.peer_url is missing"))?;
         members.insert(found.id, found);
     }
     Ok(members)
@@ -199,7 +199,7 @@ fn secret(dir: &Path, other: Option<&Member>) -> Result<String, CliError> {
     }
 }
 
-/// The host, the machine itself, and what was asked for.
+/// Returns the subject alternative names: the host, the loopback names, and `more`.
 fn names_of(member: &Member, more: &[String]) -> Vec<String> {
     let host = member.host.trim_matches(['[', ']']).to_owned();
     let own = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
@@ -214,10 +214,10 @@ fn names_of(member: &Member, more: &[String]) -> Vec<String> {
 
 fn sign(authority: &Authority, names: Vec<String>, days: u16) -> Result<Issued, CliError> {
     let issued = authority.sign_server(&names, days);
-    issued.map_err(|error| CliError::Usage(format!("no certificate can be made for {}: {error}", names.join(", "))))
+    issued.map_err(|error| CliError::Usage(format!("cannot create a certificate for {}: {error}", names.join(", "))))
 }
 
-/// The key goes first: a member that looks in between finds two that do not fit, and keeps the old ones until they do.
+/// Replaces the key, then the certificate. A member that reloads in between detects the mismatch and keeps the old pair.
 fn renew(args: &NewArgs, authority: &Authority, member: &Member) -> Result<(), CliError> {
     let directory = member.directory(&args.dir);
     let cert = directory.join("cert.pem");
@@ -226,7 +226,7 @@ fn renew(args: &NewArgs, authority: &Authority, member: &Member) -> Result<(), C
     let issued = sign(authority, names_of(member, &[names, args.names.clone()].concat()), args.days)?;
     replace(&directory.join("key.pem"), &issued.key, PRIVATE)?;
     replace(&cert, &issued.cert, PUBLIC)?;
-    print(&format!("{}: new certificate and key\n", directory.display()))
+    print(&format!("{}: certificate and key renewed\n", directory.display()))
 }
 
 fn configuration(member: &Member, new: &BTreeMap<u64, Member>, there: &BTreeMap<u64, Member>) -> String {
@@ -250,8 +250,8 @@ fn configuration(member: &Member, new: &BTreeMap<u64, Member>, there: &BTreeMap<
     };
     format!(
         "\
-# A member of a secure cluster, made by `metcd cert new`. The files named here are looked for beside this one; the data directory is made where the
-# program is started.
+# Created by `metcd cert new`. Certificate, key and token paths are relative to this file.
+# The data directory is relative to the working directory.
 
 [node]
 id = {id}
@@ -279,7 +279,7 @@ secret_file = \"peer.secret\"
     )
 }
 
-/// What curl needs to know, so that nobody has to type it.
+/// Writes a curl configuration file with the CA and the root token.
 fn curlrc(dir: &Path, token: &str) -> Result<(), CliError> {
     let path = dir.join("curlrc");
     let ca = std::fs::canonicalize(dir.join("ca.pem")).map_err(|error| failed(dir, error))?;
@@ -301,13 +301,13 @@ fn what_next(dir: &Path, new: &BTreeMap<u64, Member>, there: &BTreeMap<u64, Memb
     let endpoint = there.values().next().unwrap_or(first).client_url();
     let environment = format!("export METCD_ENDPOINTS={endpoint} METCD_CACERT={dir}/ca.pem METCD_TOKEN=$(cat {dir}/{ROOT_TOKEN})");
     if there.is_empty() {
-        text += &format!("Copy each to its machine, and start it there:  metcd serve --config member{id}/metcd.toml\n");
+        text += &format!("Copy each directory to its machine and start the member:  metcd serve --config member{id}/metcd.toml\n");
         text += &format!("Then:  curl -K {dir}/curlrc {endpoint}/hello -XPUT -d world\n  or:  {environment}\n");
-        text += &format!("Keep {dir}/ca-key.pem elsewhere: who has it can pose as any member. {dir}/{ROOT_TOKEN} may everything.\n");
+        text += &format!("Store {dir}/ca-key.pem offline: this key can impersonate any member. {dir}/{ROOT_TOKEN} gives full access.\n");
     } else {
-        text += &format!("It needs a token to join with:  {environment}\n");
+        text += &format!("Create a join token for the new member:  {environment}\n");
         text += &format!("  metcd user add joiner --role join && metcd token new joiner > {dir}/member{id}/{JOIN_TOKEN}\n");
-        text += &format!("Then copy it to its machine, and start it there:  metcd serve --config member{id}/metcd.toml\n");
+        text += &format!("Then copy the directory to its machine and start the member:  metcd serve --config member{id}/metcd.toml\n");
     }
     text
 }
@@ -317,7 +317,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_an_id_and_where_it_is() {
+    fn member_argument_is_parsed_with_defaults() {
         let read = |text: &str| member(text).map(|member| (member.id, member.peer_url(), member.listens_on()));
         let expected = |id, url: &str, listens: &str| Ok((id, url.to_owned(), listens.to_owned()));
         assert_eq!(read("1=https://10.0.0.1:3380"), expected(1, "https://10.0.0.1:3380", "0.0.0.0"));

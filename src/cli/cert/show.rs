@@ -21,33 +21,33 @@ pub(super) fn run(client: &ClientArgs, what: &str) -> Result<(), CliError> {
         (describe_pem(&pem), None)
     };
     if chain.is_empty() {
-        return Err(CliError::Failed(format!("{what} holds no certificate in PEM form")));
+        return Err(CliError::Failed(format!("{what} contains no certificate in PEM format")));
     }
     match client.format() {
         Format::Json => output::json(&as_json(&chain, refused.as_deref()))?,
         Format::Plain | Format::Table => print(&as_text(&chain, refused.as_deref()))?,
     }
     let is_fine = refused.is_none() && chain.iter().all(|one| one.flaws.is_empty());
-    // What is wrong stands among the rest.
+    // The output already lists the problems.
     if is_fine { Ok(()) } else { Err(CliError::Reported(1)) }
 }
 
 fn as_text(chain: &[Description], refused: Option<&str>) -> String {
     let mut text = String::new();
     for one in chain {
-        // A string takes everything.
-        let _ = writeln!(text, "{}{}", one.subject, if one.is_ca { "  (a CA)" } else { "" });
-        let _ = writeln!(text, "  made by  {}", one.issuer);
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "{}{}", one.subject, if one.is_ca { "  (CA)" } else { "" });
+        let _ = writeln!(text, "  issuer   {}", one.issuer);
         let _ = writeln!(text, "  valid    {} to {}", one.begins.date(), one.ends.date());
         if !one.names.is_empty() {
-            let _ = writeln!(text, "  for      {}", one.names.join(", "));
+            let _ = writeln!(text, "  names    {}", one.names.join(", "));
         }
         for flaw in &one.flaws {
-            let _ = writeln!(text, "  WRONG    {flaw}");
+            let _ = writeln!(text, "  ERROR    {flaw}");
         }
     }
     if let Some(refused) = refused {
-        let _ = writeln!(text, "WRONG: {refused}");
+        let _ = writeln!(text, "ERROR: {refused}");
     }
     text
 }

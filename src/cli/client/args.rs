@@ -1,4 +1,4 @@
-//! The flags that all client commands have, and readers of arguments.
+//! Options shared by all client commands, and argument parsers.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
@@ -16,25 +16,26 @@ use crate::member_url::MemberUrl;
 use crate::tls::Trust;
 
 const ENDPOINTS_VARIABLE: &str = "METCD_ENDPOINTS";
-/// A token to sign in with. No flag: others can see what a command was given.
+/// There is no flag for the token, because command lines are visible to other users.
 const TOKEN_VARIABLE: &str = "METCD_TOKEN";
 const CACERT_VARIABLE: &str = "METCD_CACERT";
-/// What other programs have for it.
+/// Likely misspellings of `METCD_ENDPOINTS`.
 const MISTAKEN_FOR_ENDPOINTS: [&str; 5] = ["METCD_ENDPOINT", "METCD_URL", "METCD_ADDR", "METCD_HOST", "METCD_SERVER"];
 
-/// Under which these flags stand in the help.
+/// Help heading of [`ClientArgs`].
 pub const CLIENT_OPTIONS: &str = "Client options";
 
-/// Flags of the commands that speak to a cluster; they may stand before or after the command.
+/// Options of the client commands, accepted before or after the command name.
 #[derive(Debug, Clone, Default, Args)]
 pub struct ClientArgs {
-    /// Client URLs of the cluster, tried in turn [env: METCD_ENDPOINTS] [default: http://127.0.0.1:3379].
+    /// Client URLs of the cluster, tried in order [env: METCD_ENDPOINTS] [default: http://127.0.0.1:3379].
     #[arg(long, global = true, value_name = "URL", value_delimiter = ',', help_heading = CLIENT_OPTIONS)]
     endpoints: Vec<String>,
-    /// The CA of servers that speak https, if the system does not know it; endpoints without a scheme are https then [env: METCD_CACERT].
+    /// CA certificate for verifying servers. Makes https the default scheme [env: METCD_CACERT].
     #[arg(long, global = true, overrides_with = "cacert", value_name = "FILE", help_heading = CLIENT_OPTIONS)]
     cacert: Option<PathBuf>,
-    /// Speak to the member on this machine: address, certificate and a token that may everything come from its files [default file: /etc/metcd/metcd.toml].
+    /// Connect to the local member as root, with the address, certificate and admin token from its files [default file:
+    /// /etc/metcd/metcd.toml].
     #[arg(
         long,
         global = true,
@@ -45,16 +46,16 @@ pub struct ClientArgs {
         help_heading = CLIENT_OPTIONS
     )]
     local: Option<Option<PathBuf>>,
-    /// The certificate of the server, and of no other.
+    /// Pinned server certificate, set by `--local`.
     #[arg(skip)]
     certificate: Option<PathBuf>,
-    /// Of the member on this machine.
+    /// Admin token, set by `--local`.
     #[arg(skip)]
     token: Option<String>,
     /// The command sends a password.
     #[arg(skip)]
     pub(super) sends_password: bool,
-    /// How to print [default: plain].
+    /// Output format [default: plain].
     #[arg(
         long,
         short = 'o',
@@ -65,19 +66,19 @@ pub struct ClientArgs {
         help_heading = CLIENT_OPTIONS
     )]
     output: Option<Format>,
-    /// How long to try, such as 500ms, 5s, 1m; connections that all endpoints refuse are an error at once [default: 5s].
+    /// Time limit including retries, such as 500ms or 1m. If no endpoint accepts connections, the command fails immediately [default: 5s].
     #[arg(long, global = true, overrides_with = "timeout", value_parser = duration, value_name = "TIME", help_heading = CLIENT_OPTIONS)]
     timeout: Option<Duration>,
-    /// Read the answering member's own state: needs no quorum, may be stale.
+    /// Read the local state of the member. Works without a quorum, but the result can be stale.
     #[arg(long, global = true, help_heading = CLIENT_OPTIONS)]
     serializable: bool,
 }
 
 impl ClientArgs {
-    /// Wrong usage if one of these flags stands with a command that does not speak to a cluster; `--output` may, where there is a choice.
+    /// Validates the options for a command that is not a client command. `has_formats` allows `--output`.
     ///
     /// # Errors
-    /// So it does.
+    /// A client option is set.
     pub fn refuse_elsewhere(&self, has_formats: bool) -> Result<(), CliError> {
         let given = [
             ("--endpoints", !self.endpoints.is_empty()),
@@ -88,12 +89,12 @@ impl ClientArgs {
             ("--serializable", self.serializable),
         ];
         match given.iter().find(|(_, given)| *given) {
-            Some((name, _)) => Err(CliError::Usage(format!("{name} belongs to the client commands: see --help"))),
+            Some((name, _)) => Err(CliError::Usage(format!("{name} applies only to client commands: see --help"))),
             None => Ok(()),
         }
     }
 
-    /// The same with what `--local` stands for.
+    /// Returns a copy with `--local` resolved to an endpoint, a certificate and a token.
     pub(super) fn located(&self) -> Result<ClientArgs, CliError> {
         let mut args = self.clone();
         if let Some(file) = args.local.take() {
@@ -103,7 +104,7 @@ impl ClientArgs {
         Ok(args)
     }
 
-    /// The base URLs, unchecked. Never empty.
+    /// Returns at least one base URL, without validation.
     pub(super) fn endpoints(&self) -> Vec<String> {
         let typed = if self.endpoints.is_empty() {
             std::env::var(ENDPOINTS_VARIABLE).ok().filter(|text| !text.trim().is_empty())
@@ -113,18 +114,18 @@ impl ClientArgs {
         match typed.as_deref().map(|typed| self.spelled_out(typed)) {
             None => {
                 if let Some(name) = MISTAKEN_FOR_ENDPOINTS.iter().find(|name| std::env::var_os(name).is_some()) {
-                    warn(&format!("warning: {name} is not read: did you mean {ENDPOINTS_VARIABLE}?"));
+                    warn(&format!("warning: {name} is ignored: did you mean {ENDPOINTS_VARIABLE}?"));
                 }
                 let scheme = if self.cacert().is_some() { "https" } else { "http" };
                 vec![DEFAULT_ENDPOINT.replacen("http", scheme, 1)]
             }
-            // Not the default: whoever wrote a list of nothing meant something else.
+            // An empty list is a mistake and must not select the default endpoint.
             Some(urls) if urls.is_empty() => vec![String::new()],
             Some(urls) => urls,
         }
     }
 
-    /// What was typed as URLs. A token or a password leaves this machine in plain text only where somebody wrote `http://`.
+    /// Adds missing schemes. Credentials are sent to another machine in plaintext only if the endpoint starts with `http://`.
     fn spelled_out(&self, typed: &str) -> Vec<String> {
         let (plain, secure) = (spelled_out_as("http", typed), spelled_out_as("https", typed));
         let (has_ca, has_secret) = (self.cacert().is_some(), self.sends_password || self.token().is_some());
@@ -141,13 +142,12 @@ impl ClientArgs {
             .collect()
     }
 
-    /// The file that names the CA.
     fn cacert(&self) -> Option<PathBuf> {
         let variable = || std::env::var_os(CACERT_VARIABLE).filter(|path| !path.is_empty());
         self.cacert.clone().or_else(|| variable().map(PathBuf::from))
     }
 
-    /// Whose certificates the servers may have.
+    /// Returns the certificates that are trusted when connecting to a server.
     pub fn trust(&self) -> Result<Trust, CliError> {
         let (file, trust): (_, fn(&[u8]) -> _) = match (&self.certificate, self.cacert()) {
             (Some(own), _) => (own.clone(), Trust::exactly),
@@ -159,7 +159,7 @@ impl ClientArgs {
         trust(&pem).map_err(|error| wrong(&error))
     }
 
-    /// These flags again, for a command that is to speak to the same cluster.
+    /// Returns the flags that select the same cluster, for use in a suggested command.
     fn again(&self) -> String {
         let mut flags = match self.endpoints.is_empty() {
             true => String::new(),
@@ -188,23 +188,22 @@ impl ClientArgs {
         })
     }
 
-    /// What signs in: the token that goes with `--local`, or the environment's, which may have ended when the other one is needed.
+    /// Returns the token. The admin token of `--local` takes precedence, because `METCD_TOKEN` may have expired.
     pub(super) fn token(&self) -> Option<String> {
         let given = || std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.trim().is_empty());
         self.token.clone().or_else(given)
     }
 
-    /// How long to try.
+    /// Returns the time limit of a request, including retries.
     pub fn timeout_or_default(&self) -> Duration {
         self.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
-    /// What was given as `--timeout`.
     pub(super) fn timeout(&self) -> Option<Duration> {
         self.timeout
     }
 
-    /// How to print.
+    /// Returns the output format.
     pub fn format(&self) -> Format {
         self.output.unwrap_or(Format::Plain)
     }
@@ -214,15 +213,15 @@ impl ClientArgs {
     }
 }
 
-/// `150ms`, `10s`, `1h30m`, `7d`; a bare number is seconds.
+/// Parses a positive duration such as `150ms`, `1h30m` or `7d`. The default unit is seconds.
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
     match duration_or_none(text) {
-        Ok(duration) if duration.is_zero() => Err("it must be longer than nothing".to_owned()),
+        Ok(duration) if duration.is_zero() => Err("must be greater than zero".to_owned()),
         other => other,
     }
 }
 
-/// The same, and `0s`.
+/// Like [`duration`], but accepts zero.
 pub(super) fn duration_or_none(text: &str) -> Result<Duration, String> {
     let is_bare = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     let read = if is_bare {
@@ -230,10 +229,10 @@ pub(super) fn duration_or_none(text: &str) -> Result<Duration, String> {
     } else {
         read_duration(text)
     };
-    read.ok_or_else(|| "write it like 500ms, 30s, 5m, 1h30m or 7d".to_owned())
+    read.ok_or_else(|| "expected a duration such as 500ms, 30s, 5m, 1h30m or 7d".to_owned())
 }
 
-/// The id of a lease: decimal, or as etcdctl prints it, which is hexadecimal with 16 digits.
+/// Parses a lease ID in decimal, or in the 16-digit hexadecimal format of etcdctl.
 pub(super) fn lease_id(text: &str) -> Result<u64, String> {
     let is_hexadecimal = text.bytes().all(|byte| byte.is_ascii_hexdigit())
         && (text.bytes().any(|byte| byte.is_ascii_alphabetic()) || (text.len() == 16 && text.starts_with('0')));
@@ -241,19 +240,18 @@ pub(super) fn lease_id(text: &str) -> Result<u64, String> {
     u64::from_str_radix(text, radix).map_err(|error| error.to_string())
 }
 
-/// How keys begin, in whichever order it is typed: `--prefix P`, `--prefix=P`, `P --prefix`.
+/// Accepts `--prefix P`, `--prefix=P` and `P --prefix`.
 #[derive(Debug, Args)]
 pub(super) struct PrefixFlag {
-    /// All keys that begin so; '' is every key.
+    /// Select all keys with this prefix. '' selects every key.
     #[arg(long, value_name = "PREFIX", num_args = 0..=1)]
     prefix: Option<Option<OsString>>,
 }
 
-/// What a command is about.
+/// The keys that a command operates on.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Keys<'a> {
     One(&'a OsStr),
-    /// All that begin so.
     Prefix(&'a OsStr),
 }
 
@@ -262,55 +260,53 @@ impl PrefixFlag {
         self.prefix.is_some()
     }
 
-    /// All keys that begin as either says; every key if neither does.
+    /// Returns the range of the positional prefix or of the flag. Defaults to all keys.
     pub(super) fn or_all(&self, begins: Option<&OsString>) -> Result<Range, CliError> {
         match (begins, self.prefix.as_ref().and_then(Option::as_ref)) {
-            (Some(_), Some(_)) => Err(CliError::Usage("say once how the keys begin: see --help".to_owned())),
+            (Some(_), Some(_)) => Err(CliError::Usage("the prefix is specified twice: see --help".to_owned())),
             (begins, flag) => Ok(prefix(begins.or(flag))),
         }
     }
 
-    /// The key, or the prefix that is either the flag's or stands where the key would.
+    /// Returns the key or the prefix. If the flag has no value, the positional argument is the prefix.
     pub(super) fn or_key<'a>(&'a self, key: Option<&'a OsString>) -> Result<Keys<'a>, CliError> {
         match (key, &self.prefix) {
             (Some(key), None) => Ok(Keys::One(key)),
             (Some(prefix), Some(None)) | (None, Some(Some(prefix))) => Ok(Keys::Prefix(prefix)),
-            (None, None) => Err(CliError::Usage(
-                "name a key, or --prefix and how the keys begin: see --help".to_owned(),
-            )),
+            (None, None) => Err(CliError::Usage("specify a key or --prefix PREFIX: see --help".to_owned())),
             (None, Some(None)) => Err(CliError::Usage(
-                "say how the keys begin: --prefix P, or --prefix '' for every key".to_owned(),
+                "missing prefix: use --prefix PREFIX, or --prefix '' for every key".to_owned(),
             )),
-            (Some(_), Some(Some(_))) => Err(CliError::Usage("name either a key or a prefix: see --help".to_owned())),
+            (Some(_), Some(Some(_))) => Err(CliError::Usage("specify either a key or a prefix: see --help".to_owned())),
         }
     }
 }
 
-/// `512`, `64KiB`, `1M`: bytes.
+/// Parses a size in bytes, such as `512`, `64KiB` or `1M`.
 pub(super) fn size(text: &str) -> Result<u32, String> {
     let bytes = parse_size(text)?;
-    u32::try_from(bytes).map_err(|_| "that is more than 4 GiB".to_owned())
+    u32::try_from(bytes).map_err(|_| "must be less than 4 GiB".to_owned())
 }
 
-/// The bytes of a key as the shell gave them: any but NUL.
+/// Returns the raw bytes of an argument, which need not be UTF-8.
 pub(super) fn bytes(argument: &(impl AsRef<OsStr> + ?Sized)) -> &[u8] {
     argument.as_ref().as_bytes()
 }
 
-/// A key: not empty.
+/// Returns the bytes of a key argument. Rejects the empty key.
 pub(super) fn key(argument: &(impl AsRef<OsStr> + ?Sized)) -> Result<&[u8], CliError> {
     match bytes(argument) {
-        b"" => Err(CliError::Usage("a key is not empty".to_owned())),
+        b"" => Err(CliError::Usage("the key must not be empty".to_owned())),
         key => Ok(key),
     }
 }
 
-/// All keys that begin so; nothing given is every key.
+/// Returns the range of a prefix. Defaults to all keys.
 pub(super) fn prefix(argument: Option<&(impl AsRef<OsStr> + ?Sized)>) -> Range {
     Range::Prefix(argument.map(|prefix| bytes(prefix).to_vec()).unwrap_or_default())
 }
 
-/// A file, or standard input for `-`.
+/// Reads a file, or standard input for `-`.
 pub(super) fn read_input(file: &Path) -> Result<Vec<u8>, CliError> {
     let mut content = Vec::new();
     let read = if file == Path::new("-") {
@@ -327,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_goes_to_other_machines_by_tls_unless_somebody_wrote_otherwise() {
+    fn remote_endpoints_default_to_https_with_a_token() {
         let args = |token: Option<&str>| ClientArgs {
             token: token.map(str::to_owned),
             ..ClientArgs::default()
@@ -356,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_named_in_decimal_or_as_etcdctl_prints_it() {
+    fn lease_id_is_decimal_or_etcdctl_hexadecimal() {
         for (typed, meant) in [
             ("10", 10),
             ("0000000000000010", 16),

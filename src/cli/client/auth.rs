@@ -14,29 +14,29 @@ use super::{Session, password, print};
 use crate::cli::CliError;
 use crate::client::{NewToken, Role, Token, User};
 
-/// The role that may everything, and the first user who has it.
+/// Name of the administrator role and of the first administrator.
 const ROOT: &str = "root";
 
 /// `metcd auth …`
 #[derive(Debug, Subcommand)]
 pub enum AuthCommand {
-    /// Turn users on: makes `root` with a token, which is shown this once.
+    /// Enable authentication. Creates the user `root` and prints its token once.
     #[command(after_help = "Example:\n  metcd auth enable")]
     Enable,
-    /// Turn users off: everybody may do everything.
+    /// Disable authentication. All clients get full access.
     #[command(after_help = "Example:\n  metcd auth disable")]
     Disable,
-    /// Whether users are on.
+    /// Show whether authentication is enabled.
     #[command(after_help = "Example:\n  metcd auth status")]
     Status,
-    /// Whether a user, or whoever asks, may read or write a key, or all keys that begin so.
+    /// Check whether a user has permission for a key or prefix.
     #[command(after_help = "Examples:\n  metcd auth check write app/greeting\n  metcd auth check read --prefix app/ --user alice")]
     Check {
-        /// To do what.
+        /// Permission type.
         access: Access,
         #[command(flatten)]
         keys: KeysArgs,
-        /// The user; yourself if it is left out.
+        /// User to check [default: the current user].
         #[arg(long, value_name = "USER")]
         user: Option<String>,
     },
@@ -48,50 +48,49 @@ pub enum UserCommand {
     /// List the users with their roles.
     #[command(after_help = "Example:\n  metcd user list --output table")]
     List,
-    /// Make a user; `anonymous` is whoever does not sign in.
+    /// Create a user. The user `anonymous` applies to requests without credentials.
     #[command(after_help = "Examples:\n  metcd user add alice --role app\n  metcd user add anonymous --role monitor")]
     Add {
-        /// Its name.
+        /// User name.
         name: String,
-        /// What it may; can be given several times.
+        /// Role to grant. Can be repeated.
         #[arg(long = "role", value_name = "ROLE")]
         roles: Vec<String>,
-        /// Give it a password: typed at the terminal, or a line of standard input.
+        /// Set a password, read from the terminal or from the first line of standard input.
         #[arg(long)]
         password: bool,
     },
-    /// Give a user a new password, typed at the terminal or a line of standard input; it ends the user's logins.
+    /// Change a password and revoke the user's logins. Reads the password from the terminal or standard input.
     #[command(after_help = "Examples:\n  metcd user password alice\n  metcd user password")]
     Password {
-        /// The user; yourself by default, and then the old one is asked for, too.
+        /// User name. If omitted, changes your own password and requires the old password.
         name: Option<String>,
     },
-    /// Give a user a role.
+    /// Grant a role to a user.
     #[command(after_help = "Example:\n  metcd user grant alice app")]
     Grant {
-        /// The user.
+        /// User name.
         name: String,
-        /// The role.
+        /// Role name.
         role: String,
     },
-    /// Take a role from a user.
+    /// Revoke a role from a user.
     #[command(after_help = "Example:\n  metcd user revoke alice app")]
     Revoke {
-        /// The user.
+        /// User name.
         name: String,
-        /// The role.
+        /// Role name.
         role: String,
     },
-    /// Remove a user; its tokens end.
+    /// Remove a user and revoke the user's tokens.
     #[command(after_help = "Example:\n  metcd user remove alice")]
     Remove {
-        /// The user.
+        /// User name.
         name: String,
     },
 }
 
 impl UserCommand {
-    /// See there.
     pub(super) fn sends_password(&self) -> bool {
         matches!(self, UserCommand::Add { password: true, .. } | UserCommand::Password { .. })
     }
@@ -100,37 +99,37 @@ impl UserCommand {
 /// `metcd role …`
 #[derive(Debug, Subcommand)]
 pub enum RoleCommand {
-    /// List the roles with what they permit.
+    /// List the roles with their permissions.
     #[command(after_help = "Example:\n  metcd role list --output table")]
     List,
-    /// Make a role, which permits nothing yet.
+    /// Create a role without permissions.
     #[command(after_help = "Example:\n  metcd role add app")]
     Add {
-        /// Its name.
+        /// Role name.
         name: String,
     },
-    /// Permit a role to read or write a key, or all keys that begin so.
+    /// Grant a role permission for a key or prefix.
     #[command(after_help = "Examples:\n  metcd role grant app readwrite --prefix app/\n  metcd role grant app read config/app")]
     Grant {
-        /// The role.
+        /// Role name.
         name: String,
-        /// To do what.
+        /// Permission type.
         access: Access,
         #[command(flatten)]
         keys: KeysArgs,
     },
-    /// Take back what was granted, with the same key or prefix.
+    /// Revoke a permission. Specify the same key or prefix as in the grant.
     #[command(after_help = "Example:\n  metcd role revoke app --prefix app/")]
     Revoke {
-        /// The role.
+        /// Role name.
         name: String,
         #[command(flatten)]
         keys: KeysArgs,
     },
-    /// Remove a role, from its users too.
+    /// Remove a role and revoke it from all users.
     #[command(after_help = "Example:\n  metcd role remove app")]
     Remove {
-        /// The role.
+        /// Role name.
         name: String,
     },
 }
@@ -138,42 +137,42 @@ pub enum RoleCommand {
 /// `metcd token …`
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// List the tokens: all for `root`, otherwise your own.
+    /// List your tokens. Administrators see the tokens of all users.
     #[command(after_help = "Example:\n  metcd token list --output table")]
     List,
-    /// Make a token for a user, or for yourself; it is shown this once.
+    /// Create a token and print it once.
     #[command(after_help = "Examples:\n  metcd token new alice --label laptop\n  METCD_TOKEN=$(metcd token new alice --ttl 8h) metcd ls")]
     New {
-        /// The user.
+        /// Owner of the token [default: the current user].
         user: Option<String>,
-        /// What it is for.
+        /// Description of the token.
         #[arg(long, default_value = "")]
         label: String,
-        /// How long it is valid; for ever if it is left out.
+        /// Validity period. By default, the token is valid as long as the credentials that create it.
         #[arg(long, value_parser = duration, value_name = "TIME")]
         ttl: Option<Duration>,
     },
-    /// End a token.
+    /// Revoke a token.
     #[command(after_help = "Example:\n  metcd token remove 7")]
     Remove {
-        /// Its id: the number in `mct_7_…`.
+        /// Token ID, such as 7 for `mct_7_…`.
         id: String,
     },
 }
 
-/// What a role may do.
+/// Permission type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Access {
-    /// Read, and hear of changes.
+    /// Get, list and watch.
     Read,
     /// Put and delete.
     Write,
-    /// Both.
+    /// Read and write.
     Readwrite,
 }
 
 impl Access {
-    /// The permission to do this with some keys.
+    /// Returns the JSON permission of this type for `keys`.
     fn to(self, mut keys: Value) -> Value {
         keys["access"] = match self {
             Access::Read => "read",
@@ -185,7 +184,7 @@ impl Access {
     }
 }
 
-/// Which keys.
+/// The key or prefix of a permission.
 #[derive(Debug, Args)]
 pub struct KeysArgs {
     /// The key.
@@ -195,7 +194,7 @@ pub struct KeysArgs {
 }
 
 impl KeysArgs {
-    /// As a permission names them.
+    /// Returns the JSON fields that identify the keys in a permission.
     fn describe(&self) -> Result<Value, CliError> {
         let (name, bytes) = match self.prefix.or_key(self.key.as_ref())? {
             Keys::One(key) => ("key", super::args::key(key)?),
@@ -213,14 +212,18 @@ pub(super) async fn auth(session: &Session, command: &AuthCommand) -> Result<(),
         AuthCommand::Enable => enable(session).await,
         AuthCommand::Disable => {
             session.client.enable_auth(false).await?;
-            say(session, "users are off: everybody may do everything", &json!({"enabled": false}))
+            say(
+                session,
+                "authentication is disabled: all clients have full access",
+                &json!({"enabled": false}),
+            )
         }
         AuthCommand::Status => {
             let status = session.client.auth_status().await?;
             let text = if status["enabled"] == true {
-                "users are on"
+                "authentication is enabled"
             } else {
-                "users are off"
+                "authentication is disabled"
             };
             say(session, text, &status)
         }
@@ -244,12 +247,12 @@ async fn check(session: &Session, user: Option<&str>, permission: &Value) -> Res
     )))
 }
 
-/// Whoever has the token may everything from now on, and nobody else anything.
+/// Creates the user `root` with a token, then enables authentication.
 async fn enable(session: &Session) -> Result<(), CliError> {
     let client = &session.client;
     if client.auth_status().await?["enabled"] == true {
         return Err(CliError::Failed(
-            "users are on already; `metcd token new` makes another token".to_owned(),
+            "authentication is already enabled: use `metcd token new` to create another token".to_owned(),
         ));
     }
     if client.add_user(ROOT, &[ROOT.to_owned()]).await?.is_none() {
@@ -262,13 +265,13 @@ async fn enable(session: &Session) -> Result<(), CliError> {
             .await?;
     }
     let token = client.new_token(Some(ROOT), "metcd auth enable", None).await?;
-    // Shown before it is needed: whatever happens now, nobody is locked out.
+    // Print the token first, so that a later failure cannot lock out the administrator.
     show_new(session, &token)?;
     let warnings = client.enable_auth(true).await?;
     for warning in &warnings {
         hint(&format!("warning: {warning}"));
     }
-    hint("users are on. Keep this token: it may do everything, and is not shown again. To use it: export METCD_TOKEN=…");
+    hint("authentication is enabled. Save this token: it gives full access and is not shown again. To use it: export METCD_TOKEN=…");
     Ok(())
 }
 
@@ -282,7 +285,7 @@ pub(super) async fn user(session: &Session, command: &UserCommand) -> Result<(),
             } else {
                 client.add_user(name, roles).await?
             };
-            added.ok_or_else(|| CliError::NotMet(format!("there is a user {name} already: `metcd user grant` gives it roles")))?
+            added.ok_or_else(|| CliError::NotMet(format!("user {name} already exists: use `metcd user grant` to add roles")))?
         }
         UserCommand::Password { name } => password::set(session, name.as_deref()).await?,
         UserCommand::Grant { name, role } => {
@@ -328,7 +331,7 @@ pub(super) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
         RoleCommand::List => return roles(session, &client.roles().await?),
         RoleCommand::Add { name } => {
             let added = client.add_role(name, &[]).await?;
-            added.ok_or_else(|| CliError::NotMet(format!("there is a role {name} already")))?
+            added.ok_or_else(|| CliError::NotMet(format!("role {name} already exists")))?
         }
         RoleCommand::Grant { name, access, keys } => {
             let keys = keys.describe()?;
@@ -345,7 +348,7 @@ pub(super) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
             let permits = |role: &Role| role.name == *name && role.permissions.iter().any(|permission| is_about(permission, &keys));
             if !client.roles().await?.iter().any(permits) {
                 return Err(CliError::NotMet(format!(
-                    "the role {name} has no permission for just that: see `metcd role list`"
+                    "role {name} has no permission for exactly this key or prefix: see `metcd role list`"
                 )));
             }
             client
@@ -360,7 +363,7 @@ pub(super) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
     roles(session, &[role])
 }
 
-/// Whether a permission is for just these keys.
+/// Returns whether the permission applies to exactly these keys.
 fn is_about(permission: &Value, keys: &Value) -> bool {
     let mut of = permission.clone();
     of.as_object_mut().and_then(|fields| fields.shift_remove("access"));
@@ -381,7 +384,7 @@ fn roles(session: &Session, roles: &[Role]) -> Result<(), CliError> {
                 .collect::<String>(),
         ),
         Format::Table => {
-            let mut table = Table::new(&["ROLE", "PERMITS"]);
+            let mut table = Table::new(&["ROLE", "PERMISSIONS"]);
             for role in roles {
                 table.row([role.name.clone(), permitted(role)]);
             }
@@ -409,7 +412,7 @@ pub(super) async fn token(session: &Session, command: &TokenCommand) -> Result<(
         TokenCommand::New { user, label, ttl } => show_new(session, &session.client.new_token(user.as_deref(), label, *ttl).await?),
         TokenCommand::Remove { id } => {
             session.client.remove_token(id).await?;
-            say(session, &format!("token {id} ended"), &json!({"id": id, "removed": true}))
+            say(session, &format!("token {id} revoked"), &json!({"id": id, "removed": true}))
         }
     }
 }
@@ -418,7 +421,7 @@ fn tokens(session: &Session, tokens: &[Token]) -> Result<(), CliError> {
     let left = |token: &Token| {
         token
             .remaining
-            .map_or_else(|| "for ever".to_owned(), |left| output::age(left as u64))
+            .map_or_else(|| "no expiry".to_owned(), |left| output::age(left as u64))
     };
     match session.format {
         Format::Json => output::json(&json!({"tokens": tokens})),
@@ -438,7 +441,7 @@ fn tokens(session: &Session, tokens: &[Token]) -> Result<(), CliError> {
     }
 }
 
-/// The token alone, so that a script can take it.
+/// Prints a new token. The plain format contains only the token, for use in scripts.
 pub(super) fn show_new(session: &Session, token: &NewToken) -> Result<(), CliError> {
     match session.format {
         Format::Json => output::json(token),

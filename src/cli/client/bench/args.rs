@@ -14,69 +14,69 @@ use super::super::args::{duration, duration_or_none, size};
                         metcd bench put --endpoints http://127.0.0.1:8080/kv    # any server with PUT and GET of a path"
 )]
 pub enum BenchCommand {
-    /// Writes.
+    /// Measure writes.
     #[command(after_help = "Example:\n  metcd bench put --connections 64 --value-size 512 --duration 30s")]
     Put(LoadArgs),
-    /// Reads; the keys are written first.
+    /// Measure reads. The keys are written first.
     #[command(after_help = "Example:\n  metcd bench get --connections 64 --distribution zipf")]
     Get(LoadArgs),
-    /// Reads and writes.
+    /// Measure a mix of reads and writes.
     #[command(after_help = "Example:\n  metcd bench mixed --reads 90 --rate 5000")]
     Mixed {
         #[command(flatten)]
         load: LoadArgs,
-        /// How many of a hundred requests read.
+        /// Percentage of reads.
         #[arg(long, default_value_t = 90, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
         reads: u8,
     },
-    /// How long a change takes to reach watchers.
+    /// Measure the latency from a write to its watch event.
     #[command(after_help = "Example:\n  metcd bench watch --watchers 100 --rate 200")]
     Watch(WatchArgs),
 }
 
-/// What all loads have.
+/// Options of `bench put`, `bench get` and `bench mixed`.
 #[derive(Debug, Clone, Args)]
 pub struct LoadArgs {
-    /// Connections, each with one request at a time; spread over the endpoints.
+    /// Number of connections, distributed over the endpoints. Each has one request in flight.
     #[arg(short, long, default_value_t = 16, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) connections: u32,
-    /// How long to measure.
+    /// Duration of the measurement.
     #[arg(short, long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(super) duration: Duration,
-    /// Stop after so many requests, if that comes first.
+    /// Stop after N requests, even if the duration has not elapsed.
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) requests: Option<u64>,
-    /// Requests a second in all, sent on time however slow the answers are: latency then includes the wait for a free connection.
+    /// Total requests per second (open loop). Latency then includes the wait for a free connection.
     #[arg(long, value_name = "N", value_parser = positive)]
     pub(super) rate: Option<f64>,
-    /// Load before measuring begins.
+    /// Duration of the load before the measurement starts.
     #[arg(long, default_value = "1s", value_parser = duration_or_none, value_name = "TIME")]
     pub(super) warm_up: Duration,
-    /// How many different keys.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     pub(super) keys: u64,
-    /// Bytes of a key.
+    /// Key size.
     #[arg(long, default_value_t = 16, value_name = "BYTES", value_parser = clap::value_parser!(u16).range(1..=4096))]
     pub(super) key_size: u16,
-    /// Bytes of a value.
+    /// Value size.
     #[arg(long, default_value_t = 128, value_name = "BYTES", value_parser = size)]
     pub(super) value_size: u32,
-    /// How keys are chosen.
+    /// Key distribution.
     #[arg(long, value_enum, default_value_t = Choice::Uniform)]
     pub(super) distribution: Choice,
-    /// How unequal zipf is: 0 is uniform, nearly 1 is very.
+    /// Skew of the zipf distribution, from 0 (uniform) to just below 1.
     #[arg(long, default_value_t = 0.99, value_parser = theta, value_name = "THETA")]
     pub(super) theta: f64,
-    /// How the keys begin.
+    /// Key prefix.
     #[arg(long, default_value = "bench-", value_name = "PREFIX", value_parser = prefix)]
     pub(super) prefix: String,
-    /// Threads of the load generator.
+    /// Number of load generator threads.
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(super) threads: u32,
-    /// Do not write the keys before reading them; a key that is not there (404) counts as an answer.
+    /// Do not write the keys before reading them. A 404 response counts as a success.
     #[arg(long)]
     pub(super) no_fill: bool,
-    /// The same keys in the same order each time.
+    /// Random seed. The same seed produces the same key sequence.
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(super) seed: u64,
 }
@@ -84,28 +84,28 @@ pub struct LoadArgs {
 /// `--distribution`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Choice {
-    /// All keys alike.
+    /// All keys are equally likely.
     Uniform,
-    /// Few keys often.
+    /// A few hot keys get most requests.
     Zipf,
 }
 
 /// `metcd bench watch`
 #[derive(Debug, Clone, Args)]
 pub struct WatchArgs {
-    /// Watches of the same keys, each with a connection of its own.
+    /// Number of watchers, each with its own connection.
     #[arg(short, long, default_value_t = 10, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) watchers: u32,
-    /// Changes a second, put on time however slow the answers are, as long as no more than 256 are under way.
+    /// Writes per second (open loop), with at most 256 in flight.
     #[arg(long, default_value_t = 100.0, value_name = "N", value_parser = positive)]
     pub(super) rate: f64,
-    /// How long to measure.
+    /// Duration of the measurement.
     #[arg(short, long, default_value = "10s", value_parser = duration, value_name = "TIME")]
     pub(super) duration: Duration,
-    /// Bytes of a value.
+    /// Value size.
     #[arg(long, default_value_t = 128, value_name = "BYTES", value_parser = size)]
     pub(super) value_size: u32,
-    /// The key that changes.
+    /// Key to write and watch.
     #[arg(long, default_value = "bench-watch", value_parser = prefix)]
     pub(super) key: String,
 }
@@ -113,22 +113,22 @@ pub struct WatchArgs {
 fn positive(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(number) if number.is_finite() && number > 0.0 => Ok(number),
-        _ => Err("it must be a number above 0".to_owned()),
+        _ => Err("must be a number above 0".to_owned()),
     }
 }
 
 fn theta(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(number) if (0.0..1.0).contains(&number) => Ok(number),
-        _ => Err("it must be at least 0 and below 1".to_owned()),
+        _ => Err("must be at least 0 and below 1".to_owned()),
     }
 }
 
-/// These go into a URL as they are.
+/// Accepts only characters that need no percent-encoding.
 fn prefix(text: &str) -> Result<String, String> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte);
     match text.bytes().all(plain) {
         true => Ok(text.to_owned()),
-        false => Err("only letters, digits and -._~/ here".to_owned()),
+        false => Err("only letters, digits and -._~/ are allowed".to_owned()),
     }
 }

@@ -1,5 +1,5 @@
-//! One HTTP/1.1 connection that asks one thing after another, and costs as little as it can: requests are written from a buffer that is
-//! used again, answers are parsed in place and their bodies skipped. The generator shares its machine with what it measures.
+//! A minimal HTTP/1.1 client connection. The load generator often shares the CPU with the server, so it reuses buffers, parses responses in
+//! place and skips their bodies.
 
 use std::io;
 
@@ -7,13 +7,11 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::tls::Socket;
 
-/// Answers with more headers are refused.
 const MAX_HEADERS: usize = 64;
-/// Larger heads are refused.
+/// Maximum size of the status line and headers of a response.
 const MAX_HEAD: usize = 64 << 10;
 const READ_BUFFER: usize = 16 << 10;
 
-/// An open connection.
 pub(super) struct Connection {
     stream: Socket,
     buffer: Vec<u8>,
@@ -21,12 +19,12 @@ pub(super) struct Connection {
     closing: bool,
 }
 
-/// How a body ends.
+/// Delimits the response body.
 #[derive(Debug, PartialEq, Eq)]
 enum Framing {
     Length(usize),
     Chunked,
-    /// With the connection.
+    /// The body extends until the connection closes.
     Close,
 }
 
@@ -52,18 +50,18 @@ impl Connection {
         }
     }
 
-    /// Whether the server will close it: no more requests.
+    /// Returns whether the server closes the connection after the last response.
     pub(super) fn is_closing(&self) -> bool {
         self.closing
     }
 
-    /// Sends a request, reads the whole answer, returns its status.
+    /// Sends a request, reads the complete response and returns its status.
     pub(super) async fn exchange(&mut self, request: &[u8]) -> io::Result<u16> {
         self.stream.write_all(request).await?;
         self.stream.flush().await?;
         let head = loop {
             match parse_head(self.buffer.get(..self.filled).unwrap_or_default())? {
-                // An interim answer: the real one follows.
+                // Skip informational responses.
                 Some(head) if head.status < 200 => self.consume(head.bytes),
                 Some(head) => break head,
                 None => self.fill().await?,
@@ -82,7 +80,7 @@ impl Connection {
     async fn fill(&mut self) -> io::Result<()> {
         if self.filled == self.buffer.len() {
             if self.buffer.len() >= MAX_HEAD {
-                return Err(invalid("the answer's head is too large"));
+                return Err(invalid("response headers are too large"));
             }
             self.buffer.resize(self.buffer.len() * 2, 0);
         }
@@ -117,9 +115,9 @@ impl Connection {
     async fn skip_chunks(&mut self) -> io::Result<()> {
         loop {
             let line = self.line().await?;
-            let text = std::str::from_utf8(&line).map_err(|_| invalid("a chunk's size is not text"))?;
+            let text = std::str::from_utf8(&line).map_err(|_| invalid("chunk size is not text"))?;
             let digits = text.split(';').next().unwrap_or_default().trim();
-            let size = usize::from_str_radix(digits, 16).map_err(|_| invalid("a chunk's size is not a number"))?;
+            let size = usize::from_str_radix(digits, 16).map_err(|_| invalid("chunk size is not a number"))?;
             if size == 0 {
                 while !self.line().await?.is_empty() {}
                 return Ok(());
@@ -128,7 +126,7 @@ impl Connection {
         }
     }
 
-    /// A line without its end.
+    /// Reads a line and strips the CRLF.
     async fn line(&mut self) -> io::Result<Vec<u8>> {
         loop {
             let filled = self.buffer.get(..self.filled).unwrap_or_default();
@@ -142,7 +140,7 @@ impl Connection {
     }
 }
 
-/// The head at the beginning of `bytes`, once it is all there.
+/// Parses the status line and headers. Returns `None` if they are incomplete.
 fn parse_head(bytes: &[u8]) -> io::Result<Option<Head>> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut response = httparse::Response::new(&mut headers);
@@ -181,7 +179,7 @@ mod tests {
 
     use super::*;
 
-    /// A connection to a server that gives `answers`, one byte at a time if asked, whatever is asked.
+    /// Connects to a mock server with fixed responses. With `dribble`, the server writes one byte at a time.
     async fn connection(answers: &'static [&'static str], dribble: bool) -> Connection {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -220,13 +218,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_breaks_off_is_an_error() {
+    async fn truncated_response_is_an_error() {
         let mut connection = connection(&["HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\nab"], false).await;
         assert_eq!(connection.exchange(b"x").await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]
-    fn what_is_not_http_is_refused() {
+    fn invalid_http_is_rejected() {
         assert!(parse_head(b"SSH-2.0\r\n\r\n").is_err());
         assert!(parse_head(b"HTTP/1.1 200 OK\r\ncontent-length: x\r\n\r\n").is_err());
         assert!(parse_head(b"HTTP/1.1 200 OK\r\n").unwrap().is_none());

@@ -1,6 +1,6 @@
-//! Which key is next: a generator that costs nanoseconds, uniform or zipf.
+//! Fast key generation with a uniform or Zipf distribution.
 
-/// A fast generator with a seed (SplitMix64); nothing secret depends on it.
+/// A seeded, non-cryptographic random number generator (SplitMix64).
 #[derive(Debug, Clone)]
 pub(super) struct Random(u64);
 
@@ -17,23 +17,20 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// In [0, 1).
+    /// Returns a number in [0, 1).
     pub(super) fn fraction(&mut self) -> f64 {
         (self.next() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// In [0, `below`).
+    /// Returns a number in [0, `below`).
     pub(super) fn below(&mut self, below: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(below)) >> 64) as u64
     }
 }
 
-/// How keys are chosen from the key space.
 #[derive(Debug, Clone)]
 pub(super) enum Distribution {
-    /// All alike.
     Uniform { keys: u64 },
-    /// Few are asked for often.
     Zipf(Zipf),
 }
 
@@ -79,7 +76,7 @@ impl Distribution {
     pub(super) fn next(&self, random: &mut Random) -> u64 {
         match self {
             Self::Uniform { keys } => random.below(*keys),
-            // Neighbouring ranks are spread over the key space, as hot keys are in life.
+            // Scatter adjacent ranks, because hot keys are not adjacent in real workloads.
             Self::Zipf(zipf) => spread(zipf.rank(random.fraction())) % zipf.keys,
         }
     }
@@ -89,7 +86,7 @@ fn spread(rank: u64) -> u64 {
     Random::new(rank).next()
 }
 
-/// Writes key `number` in `size` bytes: digits with zeros before them. Larger numbers make longer keys.
+/// Appends the prefix and `number`, zero-padded to at least `size` bytes.
 pub(super) fn push_key(out: &mut Vec<u8>, prefix: &str, number: u64, size: usize) {
     out.extend_from_slice(prefix.as_bytes());
     let mut digits = itoa::Buffer::new();
@@ -104,14 +101,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_have_the_size_asked_for() {
+    fn keys_have_the_requested_size() {
         let mut out = Vec::new();
         push_key(&mut out, "bench-", 42, 16);
         assert_eq!(out, b"bench-0000000042");
     }
 
     #[test]
-    fn zipf_prefers_few_and_reaches_many() {
+    fn zipf_has_hot_keys_and_a_long_tail() {
         let keys = 1000;
         let distribution = Distribution::Zipf(Zipf::new(keys, 0.99));
         let mut random = Random::new(7);

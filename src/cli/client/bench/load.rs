@@ -1,8 +1,7 @@
-//! The load: connections that send requests one after another, as fast as they are answered or on time.
+//! The load generator. Each connection sends one request at a time, in a closed loop or at a fixed rate.
 //!
-//! With a rate the loop is open: request k is due at a fixed moment, and its latency counts from then on, not from when a connection was
-//! free to send it. So a server that stalls is charged with everything that had to wait (no coordinated omission). Only the timer's own
-//! slack, on a connection that had nothing to do, is not the server's.
+//! At a fixed rate, latency is measured from the scheduled time of a request. A server stall therefore counts for every delayed request (no
+//! coordinated omission). Timer slack on an idle connection is excluded.
 
 use std::cell::RefCell;
 use std::io;
@@ -23,23 +22,21 @@ use super::report::{Kind, Tally};
 use crate::cli::CliError;
 use crate::tls::{Trust, secure};
 
-/// After a connection broke or could not be made.
+/// Delay before reconnecting.
 const PAUSE: Duration = Duration::from_millis(20);
-/// After the end of the measurement answers still under way get this long, unless `--timeout` says otherwise.
+/// Default time to wait for requests in flight at the end of the measurement.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A server: where to connect, and what stands before the key.
+/// A target server and the path that precedes the keys.
 #[derive(Debug, Clone)]
 pub(super) struct Base {
-    /// As given.
     pub(super) url: String,
     pub(super) uri: Uri,
     pub(super) trust: Trust,
     /// `host:port`.
     pub(super) address: String,
-    /// Without a slash at the end.
+    /// Has no trailing slash.
     pub(super) path: String,
-    /// What signs in.
     pub(super) token: Option<String>,
 }
 
@@ -58,9 +55,9 @@ pub(super) struct Plan {
     pub(super) bases: Vec<Base>,
     pub(super) connections: u32,
     pub(super) threads: u32,
-    /// Of a hundred requests.
+    /// Percentage of reads.
     pub(super) reads: u8,
-    /// Keys one after another, each once, instead of at random.
+    /// Writes each key once, in order.
     pub(super) fill: bool,
     pub(super) distribution: Distribution,
     pub(super) prefix: String,
@@ -70,27 +67,26 @@ pub(super) struct Plan {
     pub(super) rate: Option<f64>,
     pub(super) warm_up: Duration,
     pub(super) duration: Duration,
-    /// How long answers still under way are waited for at the end.
+    /// Time to wait for requests in flight at the end.
     pub(super) timeout: Duration,
     pub(super) requests: Option<u64>,
     pub(super) seed: u64,
 }
 
-/// What is counted while it runs, for the progress line.
+/// Counters shared by the workers and the progress bar.
 #[derive(Debug, Default)]
 pub(super) struct Live {
-    /// Requests begun in the measured time; numbers them too.
+    /// Requests started during the measurement. Also provides their sequence numbers.
     begun: AtomicU64,
-    /// Requests answered, warm-up included.
+    /// Completed requests, including the warm-up.
     pub(super) answered: AtomicU64,
-    /// Those that failed.
     pub(super) failed: AtomicU64,
-    /// The number of the signal that ended it early; 0 is none.
+    /// The signal that interrupted the run, or 0.
     signal: AtomicU8,
 }
 
 impl Live {
-    /// Whether it was ended early, and by which signal.
+    /// Returns an error if a signal interrupted the run.
     pub(super) fn ended(&self) -> Result<(), CliError> {
         match self.signal.load(Ordering::Relaxed) {
             0 => Ok(()),
@@ -99,7 +95,7 @@ impl Live {
     }
 }
 
-/// Runs the plan on its threads, or until a signal; returns everything counted.
+/// Runs the plan until it completes or a signal arrives. Returns the combined statistics of all threads.
 pub(super) fn run(plan: &Plan, live: &Arc<Live>) -> io::Result<Tally> {
     let start = Instant::now();
     let mut total = Tally::new();
@@ -127,7 +123,7 @@ fn run_thread(plan: &Plan, live: &Arc<Live>, thread: u32, start: Instant) -> io:
     }
     let limit = tokio::time::Instant::from_std(start + plan.warm_up + plan.duration + plan.timeout);
     runtime.block_on(async {
-        // What does not end by then has no latency to report; it is dropped, and missing in the counts.
+        // Requests still in flight at the limit are dropped and not counted.
         tokio::select! {
             _ = tokio::time::timeout_at(limit, local) => {}
             signal = interrupted() => live.signal.store(signal, Ordering::Relaxed),
@@ -207,7 +203,7 @@ impl Worker {
                     .note(kind, answered.as_ref().map_err(ToString::to_string).copied(), ok, latency);
             }
             if is_spoilt {
-                // Without this key the measurement does not begin.
+                // The measurement requires all keys.
                 return;
             }
             if answered.is_err() {
@@ -216,7 +212,7 @@ impl Worker {
         }
     }
 
-    /// When the next request is due, and from when on its latency counts: it waits for that moment. None: it is over.
+    /// Waits until the next request is due. Returns its scheduled time and the start of its latency, or `None` at the end of the run.
     async fn due(&self, turn: u64) -> Option<(Instant, Instant)> {
         let now = Instant::now();
         let due = match self.plan.rate {
@@ -236,7 +232,7 @@ impl Worker {
         Some((due, Instant::now()))
     }
 
-    /// The request's number among those counted, unless there were enough.
+    /// Returns the sequence number of the request, or `None` if the request limit is reached.
     fn begin(&self, measured: bool) -> Option<u64> {
         if !measured {
             return Some(0);
@@ -278,13 +274,13 @@ impl Worker {
         Kind::Put
     }
 
-    /// Nothing bounds the time of a fill, so each of its requests has its own bound.
+    /// Applies a timeout per request during the fill, which has no fixed duration.
     async fn ask_in_time(&self, connection: &mut Option<Connection>) -> io::Result<u16> {
         if !self.plan.fill {
             return self.ask(connection).await;
         }
         let asked = tokio::time::timeout(self.plan.timeout, self.ask(connection)).await;
-        asked.unwrap_or_else(|_elapsed| Err(io::Error::new(io::ErrorKind::TimedOut, "no answer in time")))
+        asked.unwrap_or_else(|_elapsed| Err(io::Error::new(io::ErrorKind::TimedOut, "request timed out")))
     }
 
     async fn ask(&self, connection: &mut Option<Connection>) -> io::Result<u16> {

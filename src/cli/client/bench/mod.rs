@@ -1,4 +1,4 @@
-//! `metcd bench`: load, measured from where the users are.
+//! `metcd bench`: generates load and measures it on the client side.
 
 mod args;
 mod conn;
@@ -27,9 +27,9 @@ use crate::cli::CliError;
 use crate::member_url::without_password;
 use crate::tls::Trust;
 
-/// How often the progress line is drawn.
+/// Refresh interval of the progress bar.
 const DRAWN_EVERY: Duration = Duration::from_millis(200);
-/// Filling takes no longer than this.
+/// Time limit for writing the keys before a read benchmark.
 const FILL_LIMIT: Duration = Duration::from_secs(3600);
 
 pub(super) fn run(args: &ClientArgs, command: &BenchCommand) -> Result<(), CliError> {
@@ -57,7 +57,7 @@ fn run_load(args: &ClientArgs, name: &str, load: &LoadArgs, reads: u8) -> Result
         load.keys,
         load.key_size,
         load.value_size,
-        load.rate.map(|rate| format!(", {rate} requests/s wanted")).unwrap_or_default(),
+        load.rate.map(|rate| format!(", target {rate} requests/s")).unwrap_or_default(),
     );
     conclude(args, name, &title, &tally, measured, live.ended())
 }
@@ -101,14 +101,9 @@ fn plan(args: &ClientArgs, load: &LoadArgs, reads: u8) -> Result<Plan, CliError>
     })
 }
 
-/// Any base URL will do: keys are put and got below it.
+/// Parses a base URL. Keys are appended to its path.
 fn base(url: &str, trust: &Trust) -> Result<Base, CliError> {
-    let wrong = || {
-        CliError::Usage(format!(
-            "{:?} is not a base URL: write it as http://host:port",
-            without_password(url)
-        ))
-    };
+    let wrong = || CliError::Usage(format!("{:?} is not a base URL: expected http://host:port", without_password(url)));
     let uri: Uri = url.parse().map_err(|_| wrong())?;
     let default_port = match uri.scheme_str() {
         Some("http") => 80,
@@ -142,16 +137,16 @@ fn fill(plan: &Plan, load: &LoadArgs) -> Result<(), CliError> {
     let live = Arc::new(Live::default());
     let (tally, _) = with_progress("fill", Duration::ZERO, &live, || load::run(&plan, &live))?;
     live.ended()
-        .inspect_err(|_| output::warn("interrupted while the keys were written: nothing is measured yet"))?;
+        .inspect_err(|_| output::warn("interrupted while writing the keys, before the measurement started"))?;
     match tally.failure() {
         Some(failure) => Err(CliError::Failed(format!(
-            "the keys could not be written ({failure}): is the server well?"
+            "the keys could not be written ({failure}): check `metcd status`"
         ))),
         None => Ok(()),
     }
 }
 
-/// Runs `work` with a live line on stderr, if that is a terminal; returns its result and how long it took.
+/// Runs `work` with a progress bar if stderr is a terminal. Returns the result and the elapsed time.
 fn with_progress(
     name: &str,
     total: Duration,
@@ -217,11 +212,11 @@ fn run_watch(args: &ClientArgs, watch: &WatchArgs) -> Result<(), CliError> {
         watch::clean_up(&session.client, watch).await;
         Ok::<_, CliError>(measured)
     })?;
-    let title = format!("watch: {} watchers, {} changes/s wanted", watch.watchers, watch.rate);
+    let title = format!("watch: {} watchers, target {} changes/s", watch.watchers, watch.rate);
     conclude(args, "watch", &title, &measured.tally, measured.took, measured.ended)
 }
 
-/// Reports what was measured, also if it was `ended` before its time.
+/// Prints the report, even if the run was interrupted.
 fn conclude(
     args: &ClientArgs,
     name: &str,
@@ -244,14 +239,12 @@ fn conclude(
         Format::Table => tally.print_tables(seconds)?,
     }
     if was_interrupted {
-        output::warn(&format!(
-            "interrupted: the report is of {seconds:.1} s, and of what was answered until then"
-        ));
+        output::warn(&format!("interrupted: the report covers the requests completed in {seconds:.1} s"));
     }
     ended?;
     match (tally.succeeded, tally.failure()) {
-        (0, Some(failure)) => Err(CliError::Failed(format!("no request succeeded ({failure}): is the server well?"))),
-        (0, None) => Err(CliError::Failed("no request was answered in time: is the server well?".to_owned())),
+        (0, Some(failure)) => Err(CliError::Failed(format!("no request succeeded ({failure}): check `metcd status`"))),
+        (0, None) => Err(CliError::Failed("all requests timed out: check `metcd status`".to_owned())),
         _ => Ok(()),
     }
 }

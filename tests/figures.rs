@@ -1,8 +1,8 @@
-//! Figures, not checks: `cargo test --release --test figures -- --ignored --nocapture --test-threads 1`.
-//! Those of the server need `wrk` in the path.
+//! Benchmarks of the transport and the listener: `cargo test --release --test figures -- --ignored --nocapture --test-threads 1`.
+//! The listener benchmark needs `wrk`.
 
-#![allow(clippy::print_stdout, reason = "figures are printed")]
-#![allow(clippy::disallowed_methods, reason = "no more wait in the queue than were sent")]
+#![allow(clippy::print_stdout, reason = "results are printed")]
+#![allow(clippy::disallowed_methods, reason = "the window bounds the queue")]
 
 use std::{
     net::SocketAddr,
@@ -111,7 +111,7 @@ impl PeerEvents for Echo {
     fn refused(&self, _: u64, _: &str, _: String) {}
 }
 
-/// A sends appends, B answers each: `window` of them under way.
+/// Exchanges appends and responses between two members, with `window` appends in flight.
 async fn exchange(window: usize, bytes: usize) {
     let (arrived_tx, mut arrived_rx) = mpsc::unbounded_channel();
     let mut nodes = Vec::new();
@@ -173,7 +173,7 @@ async fn exchange(window: usize, bytes: usize) {
     }
     let (wall, cpu, posts) = (begin.elapsed(), processor_time() - cpu, posts_of(&nodes) - posts);
     println!(
-        "{window:4} under way, {bytes:5} bytes: {:8.0} round trips/s, {:6.1} us each at one, {:5.1} us cpu/POST, {:4.1} us cpu/message, {:.1} messages/POST",
+        "{window:4} in flight, {bytes:5} bytes: {:8.0} round trips/s, {:6.1} us per round trip, {:5.1} us cpu/POST, {:4.1} us cpu/message, {:.1} messages/POST",
         round_trips as f64 / wall.as_secs_f64(),
         wall.as_secs_f64() * 1e6 / round_trips as f64,
         cpu.as_secs_f64() * 1e6 / posts as f64,
@@ -191,8 +191,8 @@ fn posts_of(nodes: &[(Transport, Peer)]) -> u64 {
 }
 
 #[test]
-#[ignore = "figures"]
-fn append_and_its_answer() {
+#[ignore = "benchmark"]
+fn append_round_trip() {
     for (window, bytes) in [(1, 100), (1, 4096), (16, 300), (256, 300), (64, 4096)] {
         runtime().block_on(async { exchange(window, bytes).await });
     }
@@ -215,7 +215,7 @@ async fn load(address: SocketAddr, connections: u32) -> (f64, f64) {
         .lines()
         .find_map(|line| line.split_once(" requests in "))
         .and_then(|(n, _)| n.trim().parse().ok());
-    let requests: f64 = requests.expect("wrk says how many");
+    let requests: f64 = requests.expect("the request count of wrk");
     (requests / 2.0, (processor_time() - cpu).as_secs_f64() * 1e6 / requests)
 }
 
@@ -239,9 +239,9 @@ async fn serve_plainly(listener: TcpListener, header_timeout: Option<Duration>) 
     }
 }
 
-/// Our server, hyper alone, and hyper with its own header timer; in turns, because the machine has moods.
+/// Compares the listener with plain hyper, with and without hyper's header timer. Interleaved rounds reduce noise.
 #[test]
-#[ignore = "figures"]
+#[ignore = "benchmark"]
 fn requests_per_second() {
     const ROUNDS: usize = 5;
     for connections in [1, 64] {

@@ -1,6 +1,8 @@
-//! Who knows of which commit index. raft-rs tells every follower of every commit at once, by an empty append of its own; under load the
-//! next append says the same a moment later. So a follower is told at once only if it waits: it forwarded a command that is committed
-//! now. The others hear of it with the next append, and [`super::Input::Announce`] brings it to those to whom none went for a while.
+//! Propagation of the commit index.
+//!
+//! By default, raft-rs sends an empty append to every follower after each commit. Under load, the next append carries the same index
+//! shortly afterwards. A follower is therefore notified immediately only if a command that it forwarded was committed. Other followers
+//! learn the index from the next append, or through [`super::Input::Announce`] if no append follows.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +10,12 @@ use raft::eraftpb::{Message, MessageType};
 
 use super::Consensus;
 
-/// What the leader has told the others.
+/// Commit indexes that the leader has sent to its peers.
 #[derive(Debug, Default)]
 pub(super) struct Announcements {
     /// Highest commit index in an append or heartbeat to a peer.
     told: BTreeMap<u64, u64>,
-    /// Peer → the last entry that holds commands it forwarded and waits for.
+    /// For each peer, the index of the last pending entry that it forwarded.
     waits_for: BTreeMap<u64, u64>,
 }
 
@@ -42,7 +44,7 @@ impl Announcements {
 }
 
 impl Consensus {
-    /// Tells those who wait for this commit; notes whether others are still to be told.
+    /// Notifies peers whose forwarded commands are committed, and records whether other peers still lack the commit index.
     pub(super) fn announce_to_waiting(&mut self) {
         if !self.is_leader() {
             self.announcements.clear();
@@ -65,7 +67,7 @@ impl Consensus {
         self.effects.commit_unannounced = is_incomplete;
     }
 
-    /// Tells everybody who was not told by an append yet.
+    /// Sends the commit index to all peers that have not received it in an append.
     pub(super) fn announce_to_all(&mut self) {
         if self.is_leader() {
             let commit = self.node.raft.raft_log.committed;
@@ -85,7 +87,7 @@ impl Consensus {
     fn tell(&mut self, peer: u64, commit: u64) {
         if !self.announcements.knows(peer, commit) && self.node.raft.prs().get(peer).is_some() {
             self.node.raft.send_append(peer);
-            // Also if raft holds the message back: such a peer is told when it is heard of again.
+            // Recorded even if Raft holds the message back: a paused peer gets the index when it responds again.
             self.announcements.told.insert(peer, commit);
         }
     }

@@ -1,5 +1,5 @@
-//! See [`crate::fuzzing`]. Messages that the transport let through are stepped by member 2 of three, whatever they say; its log is durable
-//! and its state machine done at once.
+//! Fuzzing entry point, see [`crate::fuzzing`]. Member 2 of a three-member cluster steps arbitrary messages that passed the transport's
+//! validation. Entries are persisted and applied immediately.
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
@@ -10,12 +10,12 @@ use super::{Consensus, Input, LogImage, Options};
 use crate::state::Applied;
 use crate::wal::{LogStart, Recovered};
 
-/// The member that steps.
+/// ID of the member under test.
 pub(crate) const OWN: u64 = 2;
-/// The members that send.
+/// IDs of the senders.
 pub(crate) const PEERS: [u64; 2] = [1, 3];
 
-/// Steps all messages, after some that make the member what the number says: a follower, a candidate or the leader.
+/// Makes the member a follower, candidate or leader according to `role`, then steps all messages.
 pub(crate) fn step_all(role: u8, messages: Vec<Message>) {
     let Some(mut member) = founder() else { return };
     let mut next = 2;
@@ -26,7 +26,7 @@ pub(crate) fn step_all(role: u8, messages: Vec<Message>) {
     }
     if role == 2 {
         for kind in [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse] {
-            // A pre-vote speaks of the term to come.
+            // A pre-vote carries the next term.
             let (term, _) = member.leadership();
             let pre_vote = u64::from(kind == MessageType::MsgRequestPreVoteResponse);
             member.step(Input::Message(message(kind, term + pre_vote)));
@@ -52,7 +52,7 @@ fn message(kind: MessageType, term: u64) -> Message {
     message
 }
 
-/// A founder of three with a founding snapshot and an empty log.
+/// Creates an initial member of a three-member cluster, with the bootstrap snapshot and an empty log.
 fn founder() -> Option<Consensus> {
     let start = LogStart { index: 1, term: 1 };
     let mut conf_state = ConfState::default();
@@ -90,7 +90,7 @@ fn founder() -> Option<Consensus> {
     Consensus::start(options, image, applied, 0, &logger).ok()
 }
 
-/// Performs what follows: everything is durable and applied in the same moment. `next` is the index that is applied next.
+/// Persists and applies all pending entries. `next` is the next index to apply.
 fn settle(member: &mut Consensus, next: &mut u64) {
     loop {
         let effects = member.drain();
@@ -112,7 +112,7 @@ fn apply(member: &mut Consensus, entry: &Entry) {
     if entry.get_entry_type() != EntryType::EntryNormal
         && let Ok(change) = ConfChangeV2::parse_from_bytes(&entry.data)
     {
-        // The state machine lets only changes through that the members know; a refused one ends the process in the product.
+        // In production, the state machine validates the change first, and an error here terminates the process.
         let _ = member.apply_conf_change(&change);
     }
     member.step(Input::Applied {

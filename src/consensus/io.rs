@@ -1,4 +1,4 @@
-//! What goes into the protocol and what comes out: all of it plain values.
+//! Inputs and effects of the consensus layer, as plain data.
 
 use raft::Error;
 use raft::eraftpb::{Entry, HardState, Message, Snapshot};
@@ -7,142 +7,147 @@ use super::log::FetchWish;
 use super::log_size::LogSize;
 use crate::wal::{LogStart, Recovered};
 
-/// What the protocol needs to know; all of it constant.
+/// Static configuration of the consensus layer.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// This member.
+    /// ID of this member.
     pub id: u64,
-    /// Its boot id.
+    /// Boot ID of this member.
     pub boot: u64,
     /// Ticks between heartbeats.
     pub heartbeat_ticks: usize,
     /// T: elections start after [T, 1.4 T) ticks without a leader.
     pub election_ticks: usize,
-    /// Append messages in flight to one follower.
+    /// Maximum number of in-flight append messages per follower.
     pub max_inflight: usize,
-    /// Bytes of one append message.
+    /// Maximum size of an append message.
     pub max_message_bytes: u64,
-    /// How long the leader goes on with a removed member that does not acknowledge its removal.
+    /// Ticks for which the leader keeps replicating to a removed member that has not acknowledged its removal.
     pub linger_ticks: u64,
-    /// Bytes of entries that may wait for the state machine in memory. Beyond it a follower takes no appends in, as if they were lost
-    /// on the way, and a leader hands nothing over: both go on as soon as the state machine does.
+    /// Maximum size of unapplied entries in memory. Above the limit, a follower drops appends and a leader stops proposing until the state
+    /// machine catches up.
     pub max_unapplied_bytes: usize,
     /// Seed of the election timeouts.
     pub seed: u64,
 }
 
-/// The log as it was found: what the WAL recovered, the terms of everything in it and its tail from the applied index on.
+/// The log at startup: the WAL's recovery result, the terms of all entries, and the unapplied tail.
 #[derive(Debug, Clone, Default)]
 pub struct LogImage {
-    /// As the WAL gave it.
+    /// Result of WAL recovery.
     pub recovered: Recovered,
     /// (first index, term) of each run of equal terms.
     pub term_runs: Vec<(u64, u64)>,
-    /// Entries after the applied index at least, up to the last one.
+    /// Suffix of the log that includes all entries after the applied index.
     pub tail: Vec<Entry>,
-    /// How large it is.
+    /// Sizes of the entries.
     pub size: LogSize,
 }
 
-/// Why a node cannot start from what is on its disk (rule 7).
+/// Inconsistency on disk that prevents startup (rule 7).
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the fields say what they are")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum StartError {
     /// The state is ahead of the log.
     #[error(
-        "the state has applied index {applied}, but the log ends at {last}: the log lost data. Remove this member and add it again under a new id"
+        "the state has applied index {applied}, but the log ends at {last}: the log lost data. Remove this member and add it \
+         again with a new ID"
     )]
     StateAhead { applied: u64, last: u64 },
     /// The log begins after the state ends.
     #[error(
-        "the state has applied index {applied}, but the log begins after {start}: the store lost data. Remove this member and add it again under a new id"
+        "the state has applied index {applied}, but the log begins after {start}: the store lost data. Remove this member and add \
+         it again with a new ID"
     )]
     StateBehind { applied: u64, start: u64 },
-    /// They disagree about the past.
-    #[error("the state applied index {index} in term {state_term}, the log has it in term {log_term}: they are not of one history")]
+    /// The log and the state have different terms at the applied index.
+    #[error(
+        "index {index} has term {state_term} in the state and term {log_term} in the log: their histories differ. Remove this member \
+     and add it again with a new ID"
+    )]
     TermMismatch { index: u64, state_term: u64, log_term: u64 },
-    /// Raft refused.
+    /// raft-rs returned an error.
     #[error("raft: {0}")]
     Raft(#[from] Error),
 }
 
-/// Inputs.
+/// An input to the consensus layer.
 #[derive(Debug)]
-#[expect(missing_docs, reason = "the fields say what they are")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum Input {
     /// One tick passed.
     Tick,
-    /// A message of a peer, admitted by the transport. Snapshots come the same way once their data is complete and verified.
+    /// A peer message that the transport accepted. A snapshot message is delivered after its data is complete and verified.
     Message(Message),
-    /// Reads gathered under this token want an index.
+    /// Requests a read index for the batch of reads with this token.
     Read(u64),
-    /// The WAL has made the batch of this number, and all before, durable.
+    /// All WAL batches up to this number are durable.
     Persisted(u64),
-    /// The state machine stands here; these sequences of this member are settled.
+    /// The state machine has applied `index`, which completed the local proposals with the sequence numbers in `settled`.
     Applied {
         index: u64,
         cluster_time_ms: u64,
         settled: Vec<u64>,
     },
-    /// Entries that were wished for.
+    /// Entries that were read from the WAL on request.
     Fetched(FetchWish, Vec<Entry>),
-    /// A snapshot to offer to followers (metadata only), or none any more.
+    /// Sets or withdraws the snapshot (metadata only) that is offered to followers.
     SnapshotOffered(Option<Snapshot>),
-    /// The stream to a follower ended.
+    /// A snapshot transfer to a follower finished.
     SnapshotSent { to: u64, ok: bool },
     /// A peer could not be reached.
     Unreachable(u64),
-    /// The log is (about to be) compacted up to here; the replica orders the log to do it.
+    /// The log is being compacted up to this position. The replica issues the WAL job.
     Compacted(LogStart),
-    /// Hand leadership to this member.
+    /// Transfers leadership to the given member.
     TransferLeader(u64),
-    /// A peer says that this member was removed and that nobody needs it: see [`Consensus::has_left`](super::Consensus::has_left).
+    /// A peer reports that this member was removed and is no longer needed. See [`Consensus::has_left`](super::Consensus::has_left).
     ToldRemoved,
-    /// Tell those who have not heard of the commit index; the replica's answer to [`Effects::commit_unannounced`].
+    /// Sends the commit index to followers that lack it. The replica steps this after [`Effects::commit_unannounced`].
     Announce,
-    /// Start an election now (a sole voter does at start).
+    /// Starts an election immediately. A sole voter does this at startup.
     Campaign,
 }
 
 /// Why a configuration change was not proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ConfRefused {
-    /// This member does not lead (or is handing leadership over).
+    /// This member is not the leader, or a leadership transfer is in progress.
     NotLeader,
-    /// Another change is pending, or nothing of this term is applied yet.
+    /// Another change is pending, or no entry of this term has been applied yet.
     Busy,
 }
 
-/// One unit for the WAL.
+/// An atomic batch for the WAL.
 #[derive(Debug, Default)]
 pub struct Persist {
-    /// Comes back as [`Input::Persisted`].
+    /// Batch number, reported back in [`Input::Persisted`].
     pub number: u64,
-    /// Install the snapshot received under this (index, term) first, and begin the log anew after it.
+    /// Position of a received snapshot to install first. The log is reset to start after it.
     pub snapshot: Option<LogStart>,
     /// Entries to append.
     pub entries: Vec<Entry>,
-    /// Hard state to note.
+    /// Hard state to write.
     pub hard_state: Option<HardState>,
 }
 
-/// What is to be done, in this order.
+/// Effects to execute, in field order.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Send now.
+    /// Messages to send immediately.
     pub messages: Vec<Message>,
-    /// Make durable, then report.
+    /// Batches to make durable and then report with [`Input::Persisted`].
     pub persist: Vec<Persist>,
     /// Committed entries for the state machine.
     pub apply: Vec<Entry>,
-    /// Reads (tokens) that may be answered once this index is applied.
+    /// (token, index) of reads that can be served once the index is applied.
     pub reads: Vec<(u64, u64)>,
     /// Entries to fetch from the WAL.
     pub fetch: Vec<FetchWish>,
-    /// Some followers have not heard of the commit index: unless an append goes out soon, step [`Input::Announce`].
+    /// Some followers lack the commit index. The caller steps [`Input::Announce`] unless an append is sent soon.
     pub commit_unannounced: bool,
-    /// A follower needs a snapshot: offer one.
+    /// A follower needs a snapshot. The caller provides it with [`Input::SnapshotOffered`].
     pub snapshot_wanted: bool,
-    /// Own proposals whose deadline passed: nobody waits for them any more.
+    /// Sequence numbers of local proposals whose deadline has passed.
     pub expired: Vec<u64>,
 }

@@ -1,20 +1,22 @@
-//! Members on their way out.
+//! Safe shutdown of removed members.
 //!
-//! raft-rs forgets a member at the moment its removal is applied: it would never hear that the removal is committed. That matters to
-//! others than itself. Whoever has not heard of it either counts by the old configuration, and may need its vote; and a member that is
-//! stopped before its own disk knows comes back as a voter. So:
+//! raft-rs stops tracking a member when its removal is applied, so the member would never learn that the removal is committed. This affects
+//! the cluster: a peer that has not learned of the commit either still uses the old configuration and can need the member's vote. A member
+//! that stops before the commit is on its disk also restarts as a voter. Therefore:
 //!
-//! - the leader goes on sending to it until it has acknowledged the commit of its removal, at most for
+//! - The leader keeps replicating to the member until it acknowledges the commit of its removal, for at most
 //!   [`Options::linger_ticks`](super::Options::linger_ticks).
-//! - it may be told that it was removed, which ends it for good, when nobody can need its vote any more: when it is durable on a
-//!   majority of those that remain that the removal is committed. Whoever else of them leads one day, has their votes, and hears of it.
-//!   Only a leader knows that ([`Consensus::knows_the_departed`]); the others ask it (`replica::admission`).
-//! - a member that is told so goes on while its own log does not say it and somebody leads it: the commit is on its way.
-//! - a member whose log says it stays until it is told.
+//! - The removal notice, which stops the member permanently, is sent only after the commit of the removal is durable on a majority of the
+//!   remaining voters. Any later leader needs votes from that majority and learns of the commit. Only the leader can verify this
+//!   ([`Consensus::knows_the_departed`]), so followers query it (`replica::admission`).
+//! - A member that receives the notice before it has applied its removal keeps running while it has a leader, because the commit is in
+//!   flight.
+//! - A member that has applied its removal keeps running until it receives the notice.
 //!
-//! The leader knows by two ways. It has applied the removal while it led, and acknowledgements show the commit index of the others: one
-//! that covers a configuration change leaves when that is durable (`ready`). Or it had applied it before it was elected, and an entry of
-//! its term is committed: whoever acknowledged that entry received it with a commit index behind the removal, and wrote both at once.
+//! The leader verifies durability in one of two ways. If it applied the removal as leader, it uses the commit indexes in acknowledgements:
+//! an acknowledgement that covers a configuration change is sent only after that commit index is durable (`ready`). If it applied the
+//! removal before its election, it waits for a commit in its own term. Each follower that acknowledged that entry wrote it atomically with
+//! a commit index that covers the removal.
 
 use std::collections::BTreeMap;
 
@@ -23,41 +25,41 @@ use raft::{GetEntriesContext, StateRole};
 
 use super::Consensus;
 
-/// A member that was removed, as the leader sees it.
+/// The leader's replication state for a removed member.
 #[derive(Debug)]
 struct Departing {
     term: u64,
     since_tick: u64,
-    /// The commit index that it has to hear of: its removal's, or a little more.
+    /// Commit index that the member must learn, at or slightly after its removal.
     target: u64,
-    /// Its log holds everything up to here.
+    /// Highest index known to be in the member's log.
     matched: u64,
     acknowledged: bool,
 }
 
-/// Who is leaving.
+/// State of removals in progress.
 #[derive(Debug, Default)]
 pub(super) struct Leaving {
     departing: BTreeMap<u64, Departing>,
-    /// This member's own configuration names it no longer.
+    /// The local configuration no longer contains this member.
     is_out: bool,
-    /// When another member first said that this one was removed and is not needed.
+    /// Tick of the first removal notice from a peer.
     told_at: Option<u64>,
     ticks: usize,
 }
 
 impl Consensus {
-    /// Members that were removed and still have to hear of it from this leader: they are not to be told to stop yet.
+    /// Returns the removed members that this leader still replicates to. They must not receive a removal notice yet.
     pub fn leaving(&self) -> Vec<u64> {
         self.leaving.departing.keys().copied().collect()
     }
 
-    /// Whether this member leads and knows of everybody who was removed, and is not [`leaving`](Self::leaving), that nobody needs them.
+    /// Whether this member is the leader and can confirm that removed members outside [`leaving`](Self::leaving) are no longer needed.
     pub fn knows_the_departed(&self) -> bool {
         self.is_leader() && self.node.raft.commit_to_current_term()
     }
 
-    /// This member was removed from the cluster, and nothing is lost any more if it stops for good.
+    /// Whether this member was removed and can safely stop permanently.
     pub fn has_left(&self) -> bool {
         let Some(told_at) = self.leaving.told_at else { return false };
         let waited = self.tick.saturating_sub(told_at);
@@ -65,28 +67,28 @@ impl Consensus {
         self.leaving.is_out || is_alone || waited >= self.options.linger_ticks
     }
 
-    /// Another member says that this one was removed.
+    /// Records a removal notice from a peer.
     pub(super) fn handle_told_removed(&mut self) {
         if self.leaving.told_at.is_none() {
             self.leaving.told_at = Some(self.tick);
         }
     }
 
-    /// The configuration of this member does not name it, or no longer.
+    /// Records whether the local configuration contains this member.
     pub(super) fn note_own_membership(&mut self) {
         let prs = self.node.raft.prs();
-        // A joiner has no configuration at all.
+        // A joining member has an empty configuration.
         let is_out = prs.get(self.options.id).is_none() && prs.iter().next().is_some();
         if is_out && !self.leaving.is_out {
             tracing::info!(
                 id = self.options.id,
-                "this member was removed; it stops when the leader says that nobody needs its vote any more"
+                "this member was removed, it stops when the leader confirms that its vote is no longer needed"
             );
         }
         self.leaving.is_out = is_out;
     }
 
-    /// On the leader, before a configuration change: who is in, and how far each log matches.
+    /// Returns the ID and match index of each member before a configuration change. Empty except on the leader.
     pub(super) fn matched_before_change(&self) -> Vec<(u64, u64)> {
         if self.node.raft.state != StateRole::Leader {
             return Vec::new();
@@ -95,7 +97,7 @@ impl Consensus {
         peers.map(|(&id, progress)| (id, progress.matched)).collect()
     }
 
-    /// After the change: those who are out are to hear of it.
+    /// Starts tracking the members that a configuration change removed.
     pub(super) fn note_departures(&mut self, before: Vec<(u64, u64)>) {
         let raft = &self.node.raft;
         for (id, matched) in before {
@@ -112,7 +114,7 @@ impl Consensus {
         }
     }
 
-    /// What a departing member answers; raft does not know it any more.
+    /// Processes a response from a removed member, which raft-rs no longer tracks.
     pub(super) fn note_departing(&mut self, message: &Message) {
         let Some(departing) = self.leaving.departing.get_mut(&message.from) else {
             return;
@@ -131,7 +133,7 @@ impl Consensus {
         departing.acknowledged |= message.commit >= departing.target;
     }
 
-    /// Once per heartbeat: goes on with those who have to hear of their removal, and lets go of those who have.
+    /// Replicates to removed members once per heartbeat, and stops tracking completed removals.
     pub(super) fn accompany_the_departing(&mut self) {
         if self.leaving.departing.is_empty() {
             return;
@@ -153,7 +155,7 @@ impl Consensus {
         self.leaving.departing = departing;
     }
 
-    /// This member knows it, durably: it has applied the change.
+    /// Whether a quorum has durably committed `target`. The leader counts because it has applied the change.
     fn is_commit_known_to_most(&self, target: u64) -> bool {
         let prs = self.node.raft.prs();
         let conf = prs.conf().to_conf_state();
@@ -162,8 +164,8 @@ impl Consensus {
         has_majority(&conf.voters) && (conf.voters_outgoing.is_empty() || has_majority(&conf.voters_outgoing))
     }
 
-    /// A heartbeat with as much of the commit as its log holds, and the entries it lacks, if they are in memory. Whoever lags further
-    /// is told at the end of the leader's timeout.
+    /// Sends a heartbeat with the commit index capped at the member's match index, and the missing entries if they are cached. A member
+    /// that lags further gets the removal notice after the leader's timeout.
     fn accompany(&mut self, id: u64, member: &Departing) {
         let log = &self.node.raft.raft_log;
         let message = |kind: MessageType, commit: u64| {
@@ -178,7 +180,7 @@ impl Consensus {
             message
         };
         let mut messages = vec![message(MessageType::MsgHeartbeat, member.matched.min(member.target))];
-        // Entries that left memory must not be asked for: raft-rs takes it for a damaged log that they are not at hand, and panics.
+        // Do not request evicted entries: raft-rs treats unavailable entries as log corruption and panics.
         let is_at_hand = member.matched + 1 >= log.store.first_cached().max(log.store.start().index + 1);
         if member.matched < member.target
             && is_at_hand

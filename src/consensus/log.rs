@@ -1,4 +1,4 @@
-//! raft-rs' view of the log: a cached tail in memory, the terms of everything, and wishes for what must be fetched from outside.
+//! Log storage for raft-rs: a cached tail, the terms of all entries, and requests to fetch older entries from the WAL.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -9,30 +9,29 @@ use raft::{Error, GetEntriesContext, RaftState, Result, Storage, StorageError};
 
 use crate::wal::LogStart;
 
-/// Entries that raft asked for and that are no longer in the cache.
+/// A request for entries that are no longer cached.
 #[derive(Debug)]
 pub struct FetchWish {
-    /// First wanted index.
+    /// First requested index.
     pub low: u64,
-    /// The index after the last one.
+    /// End of the range, exclusive.
     pub high: u64,
-    /// Stop after so many bytes.
+    /// Size limit of the result.
     pub max_bytes: u64,
-    /// Handed back to raft when they are there.
+    /// Passed back to raft-rs when the fetch completes.
     pub context: GetEntriesContext,
 }
 
-/// Where raft reads the log. The cache always holds everything that is not yet both applied and durable;
-/// what is older may be dropped, since it can be fetched.
+/// The log that raft-rs reads. An entry stays cached until it is both applied and durable. Older entries can be evicted and fetched again.
 pub struct LogCache {
     initial: RaftState,
     start: LogStart,
-    /// (first index, term) of each run of equal terms in the log, the start's own first.
+    /// (first index, term) of each run of equal terms, beginning with the log start.
     term_runs: Vec<(u64, u64)>,
     entries: VecDeque<Entry>,
     cached_bytes: usize,
     fetch_wishes: RefCell<Vec<FetchWish>>,
-    /// First indexes of what is being fetched. Raft asks again with every proposal, and each time for all that a follower lacks.
+    /// First indexes of in-flight fetches. Avoids duplicates: raft-rs requests a follower's missing entries again on every proposal.
     fetching: RefCell<BTreeSet<u64>>,
     fetched: RefCell<BTreeMap<u64, Vec<Entry>>>,
     snapshot: RefCell<Option<Snapshot>>,
@@ -54,7 +53,7 @@ impl LogCache {
             snapshot: RefCell::default(),
             snapshot_wanted: Cell::new(false),
         };
-        // The tail brings the runs that begin in it: noted twice, they would not ascend, and terms are looked up by bisection.
+        // Runs that begin in the tail are added with its entries. Adding them twice would break the order that binary search needs.
         let tail_begins = tail
             .first()
             .filter(|_| !mutant!(NoteTermsTwice))
@@ -88,7 +87,7 @@ impl LogCache {
         self.entries.front().map_or(self.start.index + 1, |entry| entry.index)
     }
 
-    /// Takes entries of a Ready: everything from the first one's index on is replaced (rule 10).
+    /// Appends the entries of a Ready, replacing the log from the first entry's index (rule 10).
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(
@@ -109,7 +108,7 @@ impl LogCache {
         }
     }
 
-    /// The log was replaced by a snapshot.
+    /// Resets the log after a snapshot has replaced it.
     pub fn reset(&mut self, start: LogStart) {
         self.start = start;
         self.term_runs = vec![(start.index, start.term)];
@@ -118,7 +117,7 @@ impl LogCache {
         self.fetched.borrow_mut().clear();
     }
 
-    /// Forgets entries up to `to`; they are gone from the log itself as well.
+    /// Discards entries up to `to` for a log compaction.
     pub fn compact(&mut self, to: LogStart) {
         if to.index <= self.start.index {
             return;
@@ -132,19 +131,19 @@ impl LogCache {
         self.term_runs.insert(0, (to.index, to.term));
     }
 
-    /// Drops cached entries up to `settled` (applied and durable) while the cache is larger than `max_bytes`.
+    /// Evicts entries up to `settled` (applied and durable) while the cache is larger than `max_bytes`.
     pub fn trim(&mut self, settled: u64, max_bytes: usize) {
         while self.cached_bytes > max_bytes && self.entries.len() > 1 && self.entries.front().is_some_and(|entry| entry.index <= settled) {
             self.cached_bytes -= self.entries.pop_front().as_ref().map_or(0, weight);
         }
     }
 
-    /// Takes the wishes noted since the last call.
+    /// Takes the fetch requests recorded since the last call.
     pub fn take_fetch_wishes(&mut self) -> Vec<FetchWish> {
         self.fetch_wishes.take()
     }
 
-    /// Puts what was fetched from `low` on where raft's next look finds it, once.
+    /// Stores the entries fetched from `low` for a single read by raft-rs.
     pub fn fetched(&mut self, low: u64, entries: Vec<Entry>) {
         self.fetching.borrow_mut().remove(&low);
         if let Some(first) = entries.first() {
@@ -152,7 +151,7 @@ impl LogCache {
         }
     }
 
-    /// Whether raft asked for a snapshot since the last call.
+    /// Whether raft-rs requested a snapshot since the last call.
     pub fn take_snapshot_wish(&mut self) -> bool {
         self.snapshot_wanted.take()
     }
@@ -169,20 +168,21 @@ impl LogCache {
         entries.any(|entry| entry.get_entry_type() != EntryType::EntryNormal)
     }
 
-    /// Where the log begins.
+    /// Returns the position before the first entry.
     pub fn start(&self) -> LogStart {
         self.start
     }
 
-    /// Bytes cached.
+    /// Returns the size of the cached entries.
     pub fn cached_bytes(&self) -> usize {
         self.cached_bytes
     }
 }
 
-/// The index up to which the log can go once the state is durable at `durable_index`: `keep_entries` stay for followers that are a
-/// little behind, unless those are too many bytes (all up to `bulky_index` go), and what a snapshot offered at `offered_index` builds on
-/// stays in any case. Never beyond `durable_index` (rule 11).
+/// Returns the index up to which the log can be compacted once the state is durable at `durable_index`.
+///
+/// `keep_entries` entries are retained for lagging followers, except for entries up to `bulky_index`, which exceed the size limit. Entries
+/// after a snapshot offered at `offered_index` are always retained. The result never exceeds `durable_index` (rule 11).
 pub fn compaction_point(durable_index: u64, keep_entries: u64, bulky_index: u64, offered_index: Option<u64>) -> u64 {
     if mutant!(CompactTooFar) {
         return durable_index + 2;
@@ -207,7 +207,7 @@ impl Storage for LogCache {
         }
         assert!(
             high <= self.last() + 1,
-            "entries {low}..{high} asked for, the last one is {}",
+            "entries {low}..{high} requested, but the last index is {}",
             self.last()
         );
         if low >= self.first_cached() {
@@ -252,8 +252,8 @@ impl Storage for LogCache {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        // Raft on the other side throws a snapshot away whose configuration does not have it, without a word: one that was made
-        // before the receiver was added is of no use to it.
+        // The receiver silently discards a snapshot whose configuration does not contain it, so the snapshot must have been created after
+        // the receiver was added.
         let suits = |snapshot: &Snapshot| {
             let metadata = snapshot.get_metadata();
             let conf = metadata.get_conf_state();
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_are_right_when_the_tail_spans_several() {
+    fn terms_are_correct_when_tail_spans_several_terms() {
         let tail = [(6, 2), (7, 2), (8, 3), (9, 3), (10, 5)].map(|(index, term)| entry(index, term));
         let runs = vec![(4, 1), (5, 2), (8, 3), (10, 5)];
         let start = LogStart { index: 3, term: 1 };
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn what_left_the_cache_is_wished_for_and_served_once() {
+    fn evicted_entries_are_fetched_and_served_once() {
         let mut log = log();
         let wanted = log.entries(4, 6, None, GetEntriesContext::empty(true));
         assert_eq!(wanted, Err(Error::Store(StorageError::LogTemporarilyUnavailable)));
@@ -350,11 +350,11 @@ mod tests {
         assert_eq!((wish.low, wish.high), (4, 6));
         let again = log.entries(4, 6, None, GetEntriesContext::empty(true));
         assert_eq!(again, Err(Error::Store(StorageError::LogTemporarilyUnavailable)));
-        assert_eq!(log.take_fetch_wishes().len(), 0, "it is on its way");
+        assert_eq!(log.take_fetch_wishes().len(), 0, "the fetch is already in flight");
         log.fetched(4, vec![entry(4, 1), entry(5, 2)]);
         assert_eq!(log.entries(4, 6, None, GetEntriesContext::empty(true)).unwrap().len(), 2);
         assert!(log.entries(4, 6, None, GetEntriesContext::empty(true)).is_err());
-        assert_eq!(log.take_fetch_wishes().len(), 1, "another one may lack it, too");
+        assert_eq!(log.take_fetch_wishes().len(), 1, "another follower can need the same entries");
     }
 
     #[test]
@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_from_before_a_member_was_added_is_not_for_it() {
+    fn snapshot_is_not_offered_to_a_member_added_later() {
         let mut log = log();
         let mut snapshot = Snapshot::default();
         snapshot.mut_metadata().index = 9;
@@ -385,10 +385,18 @@ mod tests {
     }
 
     #[test]
-    fn rule_11_nothing_is_cut_beyond_what_is_durable() {
+    fn rule_11_compaction_stops_at_the_durable_index() {
         assert_eq!(compaction_point(100, 30, 0, None), 70);
-        assert_eq!(compaction_point(100, 30, 90, None), 90, "fewer are kept where they are large");
-        assert_eq!(compaction_point(100, 30, 90, Some(60)), 60, "a snapshot under way builds on them");
+        assert_eq!(
+            compaction_point(100, 30, 90, None),
+            90,
+            "the size limit reduces the retained entries"
+        );
+        assert_eq!(
+            compaction_point(100, 30, 90, Some(60)),
+            60,
+            "entries after an offered snapshot are retained"
+        );
         assert_eq!(compaction_point(100, 0, 0, Some(250)), 100);
         assert_eq!(compaction_point(100, 0, 120, None), 100);
         assert_eq!(compaction_point(10, 30, 0, None), 0);

@@ -1,22 +1,22 @@
-//! How many bytes of the log lie where: an entry may carry one command or a thousand, so a bound in entries alone bounds nothing.
+//! Byte accounting for the log. An entry can hold one command or a thousand, so an entry count does not bound the log size.
 
 use std::collections::VecDeque;
 
 use raft::eraftpb::Entry;
 
-/// What an entry costs besides its data.
+/// Estimated size of an entry without its data.
 const ENTRY_OVERHEAD: u64 = 64;
 
-/// The entries of the log by index, each with the bytes of all up to it, from some beginning on.
+/// Cumulative size of the log at each index.
 #[derive(Debug, Clone, Default)]
 pub struct LogSize {
     ends: VecDeque<(u64, u64)>,
-    /// Bytes up to the first.
+    /// Cumulative size before the first entry.
     begin: u64,
 }
 
 impl LogSize {
-    /// Entries are appended; what they overwrite is gone.
+    /// Records appended entries and discards the entries that they overwrite.
     pub fn note(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         while self.ends.back().is_some_and(|&(index, _)| index >= first.index) {
@@ -39,19 +39,19 @@ impl LogSize {
         behind.checked_sub(1).map_or(self.begin, |last| self.ends[last].1)
     }
 
-    /// Entries up to `index` are removed from the log.
+    /// Discards entries up to `index`.
     pub fn forget(&mut self, index: u64) {
         self.begin = self.end_at(index);
         let kept = self.ends.partition_point(|&(at, _)| at <= index);
         self.ends.drain(..kept);
     }
 
-    /// Bytes after `index`.
+    /// Returns the size of the entries after `index`.
     pub fn bytes_after(&self, index: u64) -> u64 {
         self.end() - self.end_at(index)
     }
 
-    /// The lowest index after which, up to `index`, lie at most `max_bytes`.
+    /// Returns the lowest index `i` for which the entries in `(i, index]` fit in `max_bytes`.
     pub fn keep_after(&self, index: u64, max_bytes: u64) -> u64 {
         let end = self.end_at(index);
         if end - self.begin <= max_bytes {
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_kept_behind_a_snapshot_is_bounded_in_bytes() {
+    fn retained_log_is_bounded_in_bytes() {
         let mut size = LogSize::default();
         size.note(&(1..=10).map(|index| entry(index, 100)).collect::<Vec<_>>());
         assert_eq!(size.bytes_after(7), 300);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_overwritten_does_not_count() {
+    fn overwritten_entries_are_not_counted() {
         let mut size = LogSize::default();
         size.note(&[entry(1, 100), entry(2, 100), entry(3, 100)]);
         size.note(&[entry(2, 200)]);

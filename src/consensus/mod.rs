@@ -1,16 +1,15 @@
-//! The protocol as a value: PURE. [`Consensus::step`] takes inputs, [`Consensus::drain`] gives the effects that follow from them; no
-//! socket, clock, disk, thread or RNG in here. The replica around it decides what becomes of the effects.
+//! Sans-I/O consensus layer over raft-rs (PURE). [`Consensus::step`] takes inputs and [`Consensus::drain`] returns the resulting effects,
+//! which the replica handles. The module uses no sockets, clocks, disks, threads or global randomness.
 //!
 //! *Invariants*
-//! - Effects are to be performed in the order of [`Effects`]' fields, and those of one drain before those of the next.
-//! - No vote, pre-vote or append reply leaves before what it stands on is durable (rules 2 and 3): such messages come out of
-//!   [`Input::Persisted`], never earlier.
-//! - Between raft's `ready()` and its `advance_append_async` nothing else is called on the node.
-//! - A configuration change that is committed goes to the state machine, and an acknowledgement that covers it leaves, when it is
-//!   durable here *that* it is committed. Any other commit index is learned again after a crash; this one perhaps not, since those
-//!   whom the old configuration needs may be gone by then.
-//! - One ReadIndex round is in flight at a time, each under a context that was never used before (rule 17): raft-rs 0.7 answers a
-//!   context that is sent twice with a stale index.
+//! - Effects must be executed in the field order of [`Effects`], and before the effects of the next drain.
+//! - A vote, pre-vote or append response is sent only after the state that it depends on is durable (rules 2 and 3). [`Input::Persisted`]
+//!   releases these messages.
+//! - No other method of the Raft node is called between `ready()` and `advance_append_async`.
+//! - A committed configuration change is applied, and its commit acknowledged, only after the commit index is durable locally. Other commit
+//!   indexes can be relearned after a crash, but the quorum of the old configuration may no longer exist.
+//! - At most one ReadIndex round is in flight, and each round has a unique context (rule 17). raft-rs 0.7 returns a stale index for a
+//!   repeated context.
 
 mod announce;
 pub(crate) mod fuzzing;
@@ -41,19 +40,19 @@ use proposals::{Proposal, Proposals};
 use reads::Reads;
 use validate::Implausible;
 
-/// Bytes of commands that are packed into one raft entry.
+/// Maximum size of the commands that are batched into one Raft entry.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
-/// Bytes of the log kept in memory. Larger lags are read back from the WAL.
+/// Size of the log cache. Older entries are read from the WAL.
 const MAX_CACHED_BYTES: usize = 16 << 20;
-/// Raft refuses proposals while so many bytes are uncommitted.
+/// Size of uncommitted entries above which Raft drops proposals.
 const MAX_UNCOMMITTED_BYTES: u64 = 128 << 20;
-/// Bytes of committed entries given to apply at once.
+/// Maximum size of the committed entries in one Ready.
 const MAX_COMMITTED_BYTES: u64 = 8 << 20;
 
-/// Refusals logged in a process's life; further ones only at level debug.
+/// Number of rejected messages that are logged as warnings per process. Later rejections are logged at debug level.
 const MAX_REFUSALS_NOTED: usize = 100;
 
-/// Whether its sender has heard of this member: it answers something that was sent to it.
+/// Whether the message is a response, which proves that this member can reach the sender.
 pub fn is_answer(message: &Message) -> bool {
     matches!(
         message.get_msg_type(),
@@ -64,7 +63,7 @@ pub fn is_answer(message: &Message) -> bool {
     )
 }
 
-/// The protocol.
+/// Raft state of one member, with its pending proposals and reads.
 pub struct Consensus {
     options: Options,
     node: RawNode<LogCache>,
@@ -72,41 +71,42 @@ pub struct Consensus {
     reads: Reads,
     tick: u64,
     now_ms: u64,
-    /// What is added to `now_ms` for the time of day, which entries carry for people; `None` while a member could not read it.
+    /// Offset from `now_ms` to the informational wall-clock time in entries. `None` until all members can decode that field.
     day_begins_ms: Option<u64>,
-    /// Tick at which each peer was last heard of.
+    /// Tick of the last message from each peer.
     heard: BTreeMap<u64, u64>,
-    /// Tick at which each peer last answered, which shows that it is reached: one that only sends may have a wrong address, or a firewall.
-    /// Raft's own note of it is wiped once per election timeout, so it says "never" for a moment.
+    /// Tick of the last response from each peer. Only a response proves reachability: a peer with a wrong address or behind a firewall can
+    /// still send. `recent_active` of raft-rs is unsuitable because it is cleared once per election timeout.
     answered: BTreeMap<u64, u64>,
-    /// Counts campaigns: a failed pre-vote does not move the term, and two nodes must not draw equal timeouts for ever.
+    /// Number of campaigns, which seeds the election timeout. A failed pre-vote does not change the term, so two members could otherwise
+    /// keep drawing equal timeouts.
     attempt: u64,
-    /// Messages that wait for a batch to be durable, by its number.
+    /// Messages that are held until the batch with the given number is durable.
     held: VecDeque<(u64, Vec<Message>)>,
     /// Numbers of Readies that await durability: (number, needs the WAL).
     unpersisted: VecDeque<(u64, bool)>,
-    /// Term and vote as raft last gave them.
+    /// Term and vote of the latest hard state.
     promised: (u64, u64),
-    /// The Ready that last moved them, until it is durable.
+    /// Number of the Ready that last changed the term or vote, until it is durable.
     moving: Option<u64>,
-    /// A hard state that only moved its commit index: goes with the next batch, no sync of its own, unless a configuration change is
-    /// committed by it.
+    /// A hard state in which only the commit index changed. It is written with the next batch, and gets a separate sync only if it commits
+    /// a configuration change.
     lazy_hard_state: Option<HardState>,
-    /// The highest commit index that was looked through for configuration changes.
+    /// Highest commit index that was scanned for configuration changes.
     noted_commit: u64,
-    /// The Ready that committed a configuration change, until it is durable that it is committed; committed entries wait for that.
+    /// Number of the Ready that committed a configuration change. Committed entries are held in `gated` until that Ready is durable.
     conf_gate: Option<u64>,
     gated: Vec<Entry>,
-    /// Committed entries up to here were taken from raft for the state machine.
+    /// Last committed index taken from Raft for the state machine.
     handed_index: u64,
-    /// The state machine stands here; raft is told as soon as its log is durable that far.
+    /// Applied index of the state machine. It is reported to Raft once the log is durable up to that index.
     applied_index: u64,
-    /// Cluster time as the state knows it, and the base of this leader's clock: (state's time, own time) at its first applied entry of the term.
+    /// Last applied cluster time. `leader_clock` is (term, cluster time, local time) at the leader's first applied entry of the term.
     cluster_time_ms: u64,
     leader_clock: Option<(u64, u64, u64)>,
     announcements: announce::Announcements,
     leaving: leaving::Leaving,
-    /// Refusals that were logged.
+    /// (sender, reason) of the rejections that were logged as warnings.
     refused: BTreeSet<(u64, Implausible)>,
     /// See [`has_lost_log`](Self::has_lost_log).
     has_lost_log: bool,
@@ -115,7 +115,7 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    /// Starts from what the disk holds; checks that log and state are of one history (rule 7).
+    /// Starts from the recovered log and state, after verifying that they have the same history (rule 7).
     pub fn start(
         options: Options,
         image: LogImage,
@@ -193,12 +193,12 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// How large the log was at the start, for whoever follows it from there.
+    /// Takes the log size at startup. The caller tracks it from then on.
     pub fn take_log_size(&mut self) -> LogSize {
         std::mem::take(&mut self.log_size)
     }
 
-    /// Takes one input. Effects are collected until [`drain`](Self::drain).
+    /// Processes one input. Effects accumulate until [`drain`](Self::drain).
     pub fn step(&mut self, input: Input) {
         match input {
             Input::Tick => self.handle_tick(),
@@ -226,31 +226,31 @@ impl Consensus {
             Input::TransferLeader(to) => self.node.transfer_leader(to),
             Input::Campaign => {
                 if let Err(error) = self.node.campaign() {
-                    tracing::debug!(%error, "campaign refused");
+                    tracing::debug!(%error, "failed to start an election");
                 }
             }
         }
         self.draw_election_timeout();
     }
 
-    /// The current time of the caller's monotonic clock; only differences count.
+    /// Sets the current time from the caller's monotonic clock. The epoch is arbitrary.
     pub fn set_now(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.proposals.set_now(self.now_ms);
     }
 
-    /// The time of day, as entries may carry it: not before every member can read that.
+    /// Sets the wall-clock time for new entries. Must not be called until all members can decode it.
     pub fn set_time_of_day(&mut self, day_ms: u64) {
         self.day_begins_ms = Some(day_ms.saturating_sub(self.now_ms));
     }
 
-    /// Adds a proposal and tells its sequence.
+    /// Queues a proposal and returns its sequence number.
     pub fn propose(&mut self, proposal: Proposal) -> u64 {
         self.proposals.add(proposal, self.tick)
     }
 
-    /// Proposes a configuration change; only on the leader, and only if none is pending: raft would swallow a second one (rule 21).
-    /// Returns the index at which it was appended; it took effect only if that very entry, in this term, is applied.
+    /// Proposes a configuration change on the leader. Fails if another change is pending, because Raft would silently drop the new one
+    /// (rule 21). Returns the index and term of the entry. The change takes effect only if an entry with that index and term is applied.
     pub fn propose_conf_change(&mut self, change: &ConfChangeV2) -> Result<(u64, u64), ConfRefused> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || raft.lead_transferee.is_some() {
@@ -268,7 +268,7 @@ impl Consensus {
         match self.node.propose_conf_change(context, change.clone()) {
             Ok(()) => {
                 if mutant!(ConfAtAppend) {
-                    // Raft's answer does not matter to a bug.
+                    // The injected bug ignores the result.
                     let _ = self.node.apply_conf_change(change);
                 }
                 Ok((self.node.raft.raft_log.last_index(), term))
@@ -277,38 +277,38 @@ impl Consensus {
         }
     }
 
-    /// To be called exactly when the state machine applies the entry (rule 22).
+    /// Applies a configuration change to Raft. Must be called exactly when the state machine applies the entry (rule 22).
     pub fn apply_conf_change(&mut self, change: &ConfChangeV2) -> Result<ConfState, Error> {
         let before = self.matched_before_change();
         let conf_state = self.node.apply_conf_change(change)?;
         self.note_departures(before);
         self.note_own_membership();
-        // A snapshot from before the change does not name a member that it added, and raft refuses a snapshot that does not name the receiver.
+        // An older snapshot lacks the members that this change added, and Raft rejects a snapshot that does not contain the receiver.
         if !mutant!(OldOffer) {
             self.node.mut_store().offer_snapshot(None);
         }
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Leader && !raft.promotable() && !mutant!(RemovedLeader) {
-            // raft-rs lets a leader that was removed go on, and panics at the next acknowledgement.
+            // In raft-rs, a removed leader does not step down and panics on the next acknowledgement.
             raft.become_follower(raft.term, raft::INVALID_ID);
         }
         self.draw_election_timeout();
         Ok(conf_state)
     }
 
-    /// The leader counts on entries that are not here: the log is not the one that acknowledged them (an older copy of the data directory, or
-    /// a disk that lost what it had synced). No votes and no acknowledgements any more, rule 9: they would count twice.
+    /// Whether entries that this member acknowledged are missing from its log, because the data directory is an older copy or the disk lost
+    /// synced data. The member then sends no votes or acknowledgements, which could be counted twice (rule 9).
     pub fn has_lost_log(&self) -> bool {
         self.has_lost_log
     }
 
-    /// Entries are on their way to the state machine. A snapshot waits for them: taken in now it would be installed in front of them,
-    /// and a configuration change among them would be applied to the snapshot's configuration, which has it already.
+    /// Whether committed entries are waiting to be applied. A received snapshot must wait for them. Otherwise it would be installed first,
+    /// and a configuration change among the entries would be applied twice.
     pub fn is_applying(&self) -> bool {
         self.handed_index > self.applied_index
     }
 
-    /// Everything that follows from the inputs since the last call.
+    /// Returns the effects of all inputs since the last call.
     pub fn drain(&mut self) -> Effects {
         self.run_leader_clock();
         self.hand_over_proposals();
@@ -351,7 +351,7 @@ impl Consensus {
         }
         let campaigning = |raft: &raft::Raft<LogCache>| matches!(raft.state, StateRole::PreCandidate | StateRole::Candidate);
         if self.is_installing() && raft.election_elapsed + 1 >= raft.randomized_election_timeout() {
-            // As long as it would have waited, so that it holds nobody else back.
+            // Keep the election timeout expired, so that this member still grants votes.
             self.node.raft.election_elapsed = self.options.election_ticks.max(raft.election_elapsed);
         } else if self.node.tick() && campaigning(&self.node.raft) {
             self.attempt += 1;
@@ -362,8 +362,8 @@ impl Consensus {
         self.node.mut_store().trim(settled, MAX_CACHED_BYTES);
     }
 
-    /// A snapshot has taken the log's place, and is not durable and applied yet. Whoever stands for election now makes raft-rs 0.7 look for
-    /// configuration changes in entries that the snapshot covers, which it cannot find: it panics.
+    /// Whether a snapshot has replaced the log and is not yet durable and applied. Starting an election in this state panics in raft-rs
+    /// 0.7, which scans the entries covered by the snapshot for configuration changes.
     fn is_installing(&self) -> bool {
         self.node
             .store()
@@ -371,8 +371,8 @@ impl Consensus {
             .is_ok_and(|first| self.node.raft.raft_log.applied + 1 < first)
     }
 
-    /// A new leader's first entry is applied: whatever survived of the old terms is applied before it, so that what still waits now
-    /// is truly to be proposed again.
+    /// Whether an entry of the current term is applied. All surviving entries of earlier terms precede it, so proposals that are still
+    /// pending were lost and must be proposed again.
     fn resubmission_is_safe(&self) -> bool {
         self.node.raft.leader_id != raft::INVALID_ID && self.node.raft.apply_to_current_term()
     }
@@ -384,11 +384,11 @@ impl Consensus {
         if let Err(reason) = validate::check(&self.node, &message) {
             self.has_lost_log |= reason == validate::LOST_LOG;
             let kind = message.get_msg_type();
-            // Once per sender and reason: some come with every heartbeat.
+            // Warn once per sender and reason, because some rejections recur with every heartbeat.
             if self.refused.len() < MAX_REFUSALS_NOTED && self.refused.insert((message.from, reason)) {
-                tracing::warn!(from = message.from, ?kind, %reason, "refused a raft message");
+                tracing::warn!(from = message.from, ?kind, %reason, "rejected a Raft message");
             } else {
-                tracing::debug!(from = message.from, ?kind, %reason, "refused a raft message");
+                tracing::debug!(from = message.from, ?kind, %reason, "rejected a Raft message");
             }
             return;
         }
@@ -412,7 +412,7 @@ impl Consensus {
         match self.node.step(message) {
             Ok(()) if kind == MessageType::MsgPropose => self.announcements.forwarded(from, self.node.raft.raft_log.last_index()),
             Ok(()) => {}
-            Err(error) => tracing::debug!(%error, ?kind, "raft did not step a message"),
+            Err(error) => tracing::debug!(%error, ?kind, "failed to step a Raft message"),
         }
     }
 
@@ -447,7 +447,7 @@ impl Consensus {
         }
     }
 
-    /// Raft insists that what is applied is durable in its log; after a snapshot the state machine may be ahead of that for a moment.
+    /// Raft requires applied entries to be durable in its log. After a snapshot, the state machine can briefly be ahead of the log.
     fn advance_apply(&mut self) {
         let log = &self.node.raft.raft_log;
         let reachable = self.applied_index.min(log.persisted).min(log.committed);
@@ -467,8 +467,8 @@ impl Consensus {
         }
     }
 
-    /// Cluster time: the last applied stamp, plus this leader's monotonic time since it applied its first entry of the term.
-    /// Before that it stands still. No wall clock enters.
+    /// Returns the cluster time: the last applied stamp plus the leader's monotonic time since its first applied entry of the term. Cluster
+    /// time does not advance before that entry, and does not depend on the wall clock.
     pub fn stamp(&self) -> Stamp {
         match self.leader_clock {
             Some((_, base_ms, since_ms)) => Stamp(self.cluster_time_ms.max(base_ms + self.now_ms.saturating_sub(since_ms))),
@@ -476,7 +476,7 @@ impl Consensus {
         }
     }
 
-    /// What an entry is stamped with.
+    /// Encodes the timestamp for the context of a new entry.
     fn context(&self) -> Bytes {
         self.stamp()
             .encode_with(self.day_begins_ms.map(|begins_ms| begins_ms.saturating_add(self.now_ms)))
@@ -489,8 +489,8 @@ impl Consensus {
         }
     }
 
-    /// More waits for the state machine than is to be held in memory. What is applied leaves the cache down to [`MAX_CACHED_BYTES`], so
-    /// what is above has not been.
+    /// Whether unapplied entries exceed their memory limit. Applied entries are evicted down to [`MAX_CACHED_BYTES`], so any excess is
+    /// unapplied.
     fn is_apply_behind(&self) -> bool {
         self.node.store().cached_bytes() > MAX_CACHED_BYTES + self.options.max_unapplied_bytes
     }
@@ -503,7 +503,7 @@ impl Consensus {
             return;
         }
         let term = self.node.raft.term;
-        // A follower's entries are a message of their own each and have a longer way: they do not wait for each other.
+        // Only the leader delays proposals for batching. A follower's entries are separate messages and already have a higher latency.
         if self.is_leader() && self.proposals.is_gathering(self.tick) {
             return;
         }
@@ -516,13 +516,13 @@ impl Consensus {
         }
     }
 
-    /// Whether a read handed in now would be sent at once: the moment to gather all that wait.
+    /// Whether a ReadIndex round can start immediately. If so, the caller submits all waiting reads as one batch.
     pub fn can_begin_read(&self) -> bool {
         self.reads.is_idle() && self.takes_reads()
     }
 
-    /// Before the first commit in the term raft-rs drops the request silently (rule 19): what an earlier leader acknowledged may be ahead
-    /// of the commit index that a new one knows.
+    /// raft-rs silently drops ReadIndex requests before the first commit of the term (rule 19), because writes that an earlier leader
+    /// acknowledged can be ahead of the new leader's commit index.
     fn takes_reads(&self) -> bool {
         let raft = &self.node.raft;
         raft.leader_id != raft::INVALID_ID && (raft.commit_to_current_term() || mutant!(ReadInAnyTerm))
@@ -559,7 +559,7 @@ fn election_spread(base_ticks: u64) -> u64 {
     (base_ticks * 2 / 5).max(1)
 }
 
-/// A well-mixed number out of several (splitmix64's finaliser over their sum).
+/// Hashes several numbers with the splitmix64 finalizer.
 fn mix(parts: &[u64]) -> u64 {
     parts.iter().fold(0x9e37_79b9_7f4a_7c15, |state, &part| {
         let mut z = state ^ part.wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_add(state << 6);
@@ -569,7 +569,7 @@ fn mix(parts: &[u64]) -> u64 {
     })
 }
 
-/// raft-rs' defaults are unsafe or unbounded in several places: everything that matters is set.
+/// Sets all options explicitly, because several defaults of raft-rs are unsafe or unbounded.
 fn raft_config(options: &Options, applied_index: u64) -> raft::Config {
     raft::Config {
         id: options.id,

@@ -1,10 +1,10 @@
-//! Proposals of this member that wait for their result: handed to raft, handed again after a failover, until applied or past their deadline.
+//! Pending proposals of this member. A command is proposed, and proposed again after a failover, until it is applied or times out.
 //!
 //! *Invariants*
-//! - A command gets its sequence when it arrives here, so the low-water mark in every entry covers all that still wait (Raft thesis §6.3).
-//! - A command handed to raft once keeps its identity for ever (rule 15); state applies it once (rule 14).
-//! - A command whose gate was cancelled before it was handed over is never handed over: that is what makes `not_applied` true.
-//! - Nothing is proposed that needs a higher feature level than the cluster has: [`Proposal::new`] is the only way in.
+//! - A command gets its sequence number on arrival, so the low-water mark in each entry covers all pending commands (Raft thesis §6.3).
+//! - A proposed command keeps its identity (rule 15), and the state machine applies it once (rule 14).
+//! - A command whose gate was cancelled while it was queued is never proposed. The outcome `not_applied` relies on this.
+//! - No command needs a higher feature level than the cluster has. [`Proposal::new`], the only constructor, checks this.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -16,22 +16,22 @@ use prost::Message as _;
 use crate::state::command::Command;
 use crate::state::level::{self, NotYet};
 
-/// Ticks after which an entry under way no longer makes others wait.
+/// Ticks after which an in-flight entry no longer delays the next batch.
 const MAX_GATHERING_TICKS: u64 = 3;
-/// Commands of so many bytes make an entry that is worth its costs, whatever is under way.
+/// Batch size that is proposed immediately, even if an entry is in flight.
 const MIN_GATHERED_BYTES: usize = 256 << 10;
 
 const QUEUED: u8 = 0;
 const HANDED: u8 = 1;
 const CANCELLED: u8 = 2;
 
-/// Decides, once, whether a command was handed to raft or given up before.
+/// Decides atomically whether a command is proposed or cancelled.
 #[derive(Debug, Default)]
 pub struct Gate {
     state: AtomicU8,
-    /// One more than the protocol's time in milliseconds when it was handed to raft first; 0: not yet.
+    /// Time of the first proposal in milliseconds, plus one. 0 if the command has not been proposed.
     handed_ms: AtomicU64,
-    /// What is counted down when neither side has it any more.
+    /// Decremented when the gate is dropped.
     counter: Option<Arc<AtomicUsize>>,
 }
 
@@ -44,7 +44,7 @@ impl Drop for Gate {
 }
 
 impl Gate {
-    /// A gate that counts in `counter` for as long as somebody waits for its command, or raft's side may still hand it over.
+    /// Creates a gate that is counted in `counter` until both the caller and the consensus layer have dropped it.
     pub fn counted(counter: &Arc<AtomicUsize>) -> Gate {
         counter.fetch_add(1, Ordering::Relaxed);
         Gate {
@@ -58,7 +58,7 @@ impl Gate {
         self.state.load(Ordering::Acquire) == CANCELLED
     }
 
-    /// The waiting side gives up. `true`: it was never handed to raft, and never will be.
+    /// Cancels the command. Returns `true` if it has not been proposed, in which case it never will be.
     pub fn cancel(&self) -> bool {
         match self.state.compare_exchange(QUEUED, CANCELLED, Ordering::AcqRel, Ordering::Acquire) {
             Ok(_) => true,
@@ -66,12 +66,12 @@ impl Gate {
         }
     }
 
-    /// When it was handed to raft first, in milliseconds of the caller's clock. For figures only.
+    /// Returns the time of the first proposal, in milliseconds of the caller's clock. Used only for metrics.
     pub fn handed_ms(&self) -> Option<u64> {
         self.handed_ms.load(Ordering::Relaxed).checked_sub(1)
     }
 
-    /// Raft's side takes it. `false`: cancelled before.
+    /// Marks the command as proposed. Returns `false` if it was cancelled.
     fn hand_over(&self, now_ms: u64) -> bool {
         match self.state.compare_exchange(QUEUED, HANDED, Ordering::AcqRel, Ordering::Acquire) {
             Ok(_) => {
@@ -83,7 +83,7 @@ impl Gate {
     }
 }
 
-/// A command on its way in: everything of [`crate::state::command::Command`] but the sequence, encoded.
+/// An encoded [`crate::state::command::Command`] that has no sequence number yet.
 #[derive(Debug, Clone)]
 pub struct Proposal {
     /// Encoded `Command` without its `seq`.
@@ -95,11 +95,11 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Of a command without a sequence yet, in a cluster of this feature level (which never falls, so that it may wait). After `ttl_ticks` from
-    /// its arrival nobody waits for it any more.
+    /// Encodes a command for a cluster at `cluster_level`. The level never decreases, so the check stays valid while the proposal is
+    /// queued. The proposal expires `ttl_ticks` after its arrival.
     ///
     /// # Errors
-    /// The command needs a higher level.
+    /// The command needs a higher feature level.
     pub fn new(command: &Command, cluster_level: u32, gate: Arc<Gate>, ttl_ticks: u64) -> Result<Proposal, NotYet> {
         Ok(Proposal {
             level: level::admit(level::of_command(command), cluster_level)?,
@@ -116,11 +116,11 @@ struct Pending {
     level: u32,
     gate: Arc<Gate>,
     deadline_tick: u64,
-    /// When it was last handed to raft, and in which term; `None`: not since it was queued (or dropped).
+    /// (tick, term) of the last proposal. `None` if the command has not been proposed or Raft dropped it.
     handed: Option<(u64, u64)>,
 }
 
-/// The table of waiting proposals.
+/// The table of pending proposals.
 #[derive(Debug)]
 pub struct Proposals {
     member: u64,
@@ -129,16 +129,16 @@ pub struct Proposals {
     /// The caller's clock, for [`Gate::handed_ms`] only.
     now_ms: u64,
     pending: BTreeMap<u64, Pending>,
-    /// Sequences to hand to raft at the next opportunity, in order.
+    /// Sequence numbers of the commands to propose next.
     queue: BTreeSet<u64>,
-    /// Bytes of what is in the queue.
+    /// Total size of the queued commands.
     queued_bytes: usize,
-    /// (last sequence, tick) of each entry that is under way, oldest first.
+    /// (last sequence number, tick) of each in-flight entry, oldest first.
     entries: VecDeque<(u64, u64)>,
 }
 
 impl Proposals {
-    /// Nothing waits yet.
+    /// Creates an empty table.
     pub fn new(member: u64, boot: u64) -> Proposals {
         Proposals {
             member,
@@ -152,12 +152,12 @@ impl Proposals {
         }
     }
 
-    /// The current time of the caller's monotonic clock. Nothing is decided by it.
+    /// Sets the current time from the caller's monotonic clock. Used only for metrics.
     pub fn set_now(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
     }
 
-    /// Takes a proposal in and gives it its sequence.
+    /// Queues a proposal and returns its sequence number.
     pub fn add(&mut self, proposal: Proposal, tick: u64) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
@@ -176,7 +176,7 @@ impl Proposals {
         seq
     }
 
-    /// It was applied: nobody needs to propose it any more.
+    /// Removes a proposal that was applied or has expired.
     pub fn settle(&mut self, seq: u64) {
         self.dequeue(seq);
         self.pending.remove(&seq);
@@ -197,29 +197,29 @@ impl Proposals {
         }
     }
 
-    /// Whether what is queued had better wait for more: an entry is under way, and one more of this size would only cost every member
-    /// an append, a sync and an answer more. An entry that is under way for long may be lost and makes nobody wait.
+    /// Whether to delay the queued commands for a larger batch. While an entry is in flight, another small entry would cost each member an
+    /// extra append, sync and response. An old in-flight entry may be lost and causes no delay.
     pub fn is_gathering(&self, tick: u64) -> bool {
         let is_fresh = |(_, since): &(u64, u64)| tick.saturating_sub(*since) < MAX_GATHERING_TICKS;
         self.queued_bytes < MIN_GATHERED_BYTES && self.entries.iter().any(is_fresh)
     }
 
-    /// Proposals that still wait.
+    /// Returns the number of pending proposals.
     pub fn waiting(&self) -> usize {
         self.pending.len()
     }
 
-    /// Handed to raft and not yet settled.
+    /// Returns the number of commands that are proposed and not yet applied.
     pub fn in_flight(&self) -> usize {
         self.pending.len() - self.queue.len()
     }
 
-    /// Whether anything is to be handed to raft.
+    /// Whether any command is waiting to be proposed.
     pub fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
 
-    /// Drops what nobody waits for any more, or was given up before it was handed over; returns their sequences.
+    /// Removes expired and cancelled proposals and returns their sequence numbers.
     pub fn expire(&mut self, tick: u64) -> Vec<u64> {
         let expired: Vec<u64> = self
             .pending
@@ -233,7 +233,7 @@ impl Proposals {
         expired
     }
 
-    /// Queues again what was handed over in another term, or longer than `timeout` ticks ago (rule 18).
+    /// Requeues commands that were proposed in another term or at least `timeout` ticks ago (rule 18).
     pub fn requeue(&mut self, term: u64, tick: u64, timeout: u64) {
         if mutant!(NewSequence) {
             return self.requeue_as_new(term, tick, timeout);
@@ -274,8 +274,8 @@ impl Proposals {
         }
     }
 
-    /// Packs queued commands into the data of one entry of at most `max_bytes` (a larger single command gets an entry of its own)
-    /// and hands them over. `None` if nothing is left to hand over.
+    /// Packs queued commands into an entry payload of at most `max_bytes` and marks them as proposed. A larger command gets its own entry.
+    /// Returns `None` if no command is left.
     pub fn pack(&mut self, max_bytes: usize, term: u64, tick: u64) -> Option<(Vec<u8>, Vec<u64>)> {
         let low_water = self.pending.keys().next().copied().unwrap_or(self.next_seq);
         let mut data = Vec::new();
@@ -305,7 +305,7 @@ impl Proposals {
         Some((data, packed))
     }
 
-    /// Raft dropped an entry that was packed: its commands wait for the next opportunity.
+    /// Requeues the commands of a packed entry that Raft dropped.
     pub fn dropped(&mut self, seqs: &[u64]) {
         for &seq in seqs {
             if let Some(pending) = self.pending.get_mut(&seq) {
@@ -317,8 +317,8 @@ impl Proposals {
     }
 }
 
-/// Appends a protobuf varint field. The payload is put together from commands that are already encoded, so its frame is written by hand
-/// ([`crate::state::command::EntryPayload`] reads it; a test holds the two together).
+/// Appends a protobuf varint field. The payload is framed manually because its commands are already encoded. A test checks that the result
+/// matches [`crate::state::command::EntryPayload`].
 fn put_field(data: &mut Vec<u8>, tag: u32, value: u64) {
     prost::encoding::encode_varint(u64::from(tag << 3), data);
     prost::encoding::encode_varint(value, data);
@@ -358,11 +358,7 @@ mod tests {
     fn unpack(data: &[u8]) -> (u64, Vec<u64>) {
         let payload = EntryPayload::decode(data).unwrap();
         assert_eq!((payload.member, payload.boot, payload.feature_level), (7, 3, 1));
-        assert_eq!(
-            payload.encoded_len(),
-            data.len(),
-            "nothing in it is written otherwise than by prost"
-        );
+        assert_eq!(payload.encoded_len(), data.len(), "the encoding must match prost's");
         for command in &payload.commands {
             assert!(matches!(&command.body, Some(Body::Put(put)) if &put.value[..] == b"v"));
         }
@@ -370,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn many_commands_travel_in_one_entry_that_decodes() {
+    fn batch_of_commands_decodes_as_one_entry() {
         let mut proposals = Proposals::new(7, 3);
         for key in ["a", "b", "c"] {
             proposals.add(proposal(key, 10).0, 0);
@@ -405,12 +401,16 @@ mod tests {
         let newer = || Proposal::new(&dialled_by_tls, 3, Arc::default(), 10).unwrap();
         let older = || proposal("a", 10).0;
         assert_eq!(level_of_next(vec![older()]), 1);
-        assert_eq!(level_of_next(vec![older(), newer(), older()]), 2, "though the cluster has 3");
+        assert_eq!(
+            level_of_next(vec![older(), newer(), older()]),
+            2,
+            "the cluster's level 3 is not needed"
+        );
         assert_eq!(level_of_next(vec![older()]), 1);
     }
 
     #[test]
-    fn the_low_water_mark_is_the_oldest_that_waits() {
+    fn low_water_mark_is_the_oldest_pending_sequence() {
         let mut proposals = Proposals::new(7, 3);
         for key in ["a", "b", "c"] {
             proposals.add(proposal(key, 10).0, 0);
@@ -422,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_command_is_never_handed_over_and_a_handed_one_cannot_be_cancelled() {
+    fn cancelling_and_proposing_are_mutually_exclusive() {
         let mut proposals = Proposals::new(7, 3);
         let (first, first_gate) = proposal("a", 10);
         let (second, second_gate) = proposal("b", 10);
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_15_a_new_term_hands_pending_commands_over_again_under_their_old_sequence() {
+    fn rule_15_commands_keep_their_sequence_when_proposed_in_a_new_term() {
         let mut proposals = Proposals::new(7, 3);
         proposals.add(proposal("a", 100).0, 0);
         proposals.pack(1 << 20, 1, 0);
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn small_commands_gather_while_an_entry_is_under_way_but_not_for_long() {
+    fn small_commands_are_batched_briefly_while_an_entry_is_in_flight() {
         let mut proposals = Proposals::new(7, 3);
         proposals.add(proposal("a", 100).0, 0);
         assert!(!proposals.is_gathering(0));
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_closed_at_its_size_unless_one_command_is_larger() {
+    fn entry_size_is_limited_except_for_a_single_large_command() {
         let mut proposals = Proposals::new(7, 3);
         for key in ["a", "b"] {
             proposals.add(proposal(key, 10).0, 0);
@@ -493,7 +493,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_given_up_before_it_is_handed_over_counts_until_the_next_tick_and_goes_with_it() {
+    fn cancelled_proposal_is_counted_until_the_next_tick() {
         let waiting = Arc::default();
         let mut proposals = Proposals::new(1, 1);
         let gates = [(); 2].map(|()| Arc::new(Gate::counted(&waiting)));
@@ -503,7 +503,7 @@ mod tests {
         });
         assert!(gates[0].cancel());
         drop(gates);
-        assert_eq!(waiting.load(Ordering::Relaxed), 2, "raft's side has them still");
+        assert_eq!(waiting.load(Ordering::Relaxed), 2, "the table still holds both gates");
         assert_eq!(proposals.expire(1), [seqs[0]]);
         assert_eq!(waiting.load(Ordering::Relaxed), 1);
         proposals.settle(seqs[1]);

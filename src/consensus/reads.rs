@@ -1,6 +1,6 @@
-//! ReadIndex rounds: one in flight, shared by everybody who waits when it begins.
+//! ReadIndex rounds. At most one round is in flight, and it serves all reads that were waiting when it started.
 
-/// The rounds of this member.
+/// ReadIndex state of this member.
 #[derive(Debug)]
 pub struct Reads {
     member: u64,
@@ -9,7 +9,7 @@ pub struct Reads {
     waiting: Vec<u64>,
     round: Option<Round>,
     leadership: (u64, u64),
-    /// Ticks that a round may take, as far as is known from the last ones.
+    /// Round timeout in ticks, estimated from previous rounds.
     timeout: u64,
     now_tick: u64,
 }
@@ -35,7 +35,7 @@ impl Reads {
         }
     }
 
-    /// A read waits for the next round: never for one that was sent before it came (rule 16).
+    /// Queues a read for the next round. A read never joins a round that is already in flight (rule 16).
     pub fn add(&mut self, token: u64) {
         self.waiting.push(token);
     }
@@ -44,7 +44,7 @@ impl Reads {
         self.round.is_none()
     }
 
-    /// Begins a round for all that wait and gives its context: fresh for every try (rule 17).
+    /// Starts a round for all waiting reads and returns its context, which is unique for each attempt (rule 17).
     pub fn begin_round(&mut self, tick: u64) -> Option<Vec<u8>> {
         if self.round.is_some() || self.waiting.is_empty() {
             return None;
@@ -64,7 +64,7 @@ impl Reads {
         Some(context)
     }
 
-    /// A confirmed context: its readers may read at `index`. Contexts of rounds that were given up match nothing.
+    /// Completes the round with this context and returns (token, `index`) for its reads. Ignores contexts of abandoned rounds.
     pub fn finish_round(&mut self, context: &[u8], index: u64) -> Vec<(u64, u64)> {
         match self.round.take_if(|round| round.context == context) {
             Some(round) => {
@@ -76,9 +76,10 @@ impl Reads {
         }
     }
 
-    /// Gives up a round that takes longer than `least` ticks (its messages may be lost): its readers join the next one. That one may take
-    /// twice as long, up to `most`, and later ones twice as long as the last that was confirmed: where the way to the others and back is
-    /// long, every round would be given up in vain.
+    /// Abandons a round that has timed out, because its messages may be lost. Its reads join the next round.
+    ///
+    /// The timeout stays between `least` and `most` ticks. It doubles after a timeout, and is otherwise twice the duration of the last
+    /// confirmed round. With a fixed timeout, no round would complete on a high-latency network.
     pub fn handle_tick(&mut self, tick: u64, least: u64, most: u64) {
         self.now_tick = tick;
         let timeout = self.timeout.min(most).max(least);
@@ -92,7 +93,7 @@ impl Reads {
         }
     }
 
-    /// Another term or leader does not answer the old one's rounds (rule 18).
+    /// Abandons the round if the term or leader has changed (rule 18).
     pub fn watch_leader(&mut self, term: u64, leader: u64) {
         if self.leadership != (term, leader) {
             self.leadership = (term, leader);
@@ -115,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_read_never_joins_a_round_that_was_sent_before_it_came() {
+    fn read_never_joins_a_round_in_flight() {
         let mut reads = Reads::new(1, 1);
         reads.add(10);
         let first = reads.begin_round(0).unwrap();
@@ -127,7 +128,7 @@ mod tests {
         assert_eq!(reads.finish_round(&second, 6), [(11, 6)]);
     }
 
-    /// Rule 17: an answer that is late, or not this member's, is nobody's.
+    /// Rule 17: a late response or a response for another member must not match any round.
     #[test]
     fn no_two_members_or_boots_ever_have_the_same_context() {
         let mut contexts: Vec<Vec<u8>> = Vec::new();
@@ -147,14 +148,14 @@ mod tests {
     }
 
     #[test]
-    fn all_that_wait_when_a_round_begins_share_it() {
+    fn waiting_reads_share_one_round() {
         let mut reads = Reads::new(1, 1);
         reads.add(10);
         reads.add(11);
         let shared = reads.begin_round(0).unwrap();
         assert_eq!(reads.finish_round(&shared, 5), [(10, 5), (11, 5)]);
-        assert_eq!(reads.begin_round(0), None, "nobody is left over");
-        // Nor are those that join while it is tried again.
+        assert_eq!(reads.begin_round(0), None, "no read is left waiting");
+        // A retry includes the reads that arrived during the first attempt.
         reads.add(12);
         reads.begin_round(0).unwrap();
         reads.add(13);
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_given_up_is_tried_under_a_fresh_context_and_its_late_answer_is_void() {
+    fn retry_uses_a_new_context_and_ignores_the_late_response() {
         let mut reads = Reads::new(1, 1);
         reads.add(10);
         let lost = reads.begin_round(0).unwrap();
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn rounds_that_are_given_up_in_vain_get_more_time() {
+    fn round_timeout_adapts_to_latency() {
         let mut reads = Reads::new(1, 1);
         let took = |reads: &mut Reads, begun: u64, most: u64| {
             let context = reads.begin_round(begun).unwrap();
@@ -190,20 +191,20 @@ mod tests {
         };
         reads.add(10);
         let tries: Vec<u64> = (0..4).map(|n| took(&mut reads, 100 * n, 20).1).collect();
-        assert_eq!(tries, [5, 9, 17, 21], "ever more, up to a bound");
-        // Confirmed after six ticks: the next one may take twice as long.
+        assert_eq!(tries, [5, 9, 17, 21], "the timeout doubles up to its limit");
+        // A round that is confirmed after 6 ticks sets the timeout to 12 ticks.
         let context = reads.begin_round(500).unwrap();
         reads.handle_tick(506, 4, 20);
         assert_eq!(reads.finish_round(&context, 5), [(10, 5)]);
         reads.add(11);
         assert_eq!(took(&mut reads, 600, 20).1, 13);
-        // Another leader may be nearer.
+        // A leader change resets the timeout, because the latency can differ.
         reads.watch_leader(4, 3);
         assert_eq!(took(&mut reads, 700, 20).1, 5);
     }
 
     #[test]
-    fn rule_18_another_leader_restarts_the_round() {
+    fn rule_18_leader_change_restarts_the_round() {
         let mut reads = Reads::new(1, 1);
         reads.watch_leader(3, 2);
         reads.add(10);

@@ -1,4 +1,4 @@
-//! Raft's Ready in the one safe order. Where order is safety it is written flat.
+//! Processing of Raft's Ready. Safety depends on the order of the steps, so they are kept in one function.
 
 use raft::Storage;
 use raft::eraftpb::HardState;
@@ -29,7 +29,7 @@ impl Consensus {
             self.conf_gate = Some(number);
         }
 
-        // What the state machine may see was durable before this Ready: raft gives committed entries only from the durable part of the log.
+        // These entries are already durable: Raft returns committed entries only from the persisted part of the log.
         let committed = ready.take_committed_entries();
         self.handed_index = committed.last().map_or(self.handed_index, |entry| entry.index);
         if self.conf_gate.is_some() {
@@ -44,8 +44,8 @@ impl Consensus {
             self.moving = Some(number);
         }
         if self.moving.is_some() {
-            // Rule 3: a Ready that moves term or vote sends nothing before the sync, not even a leader's messages; nor do those
-            // that follow it before the sync has returned.
+            // Rule 3: after a change of term or vote, all messages are held until the sync completes. This includes a leader's messages and
+            // the messages of later Readies.
             held.extend(messages);
         } else {
             self.announcements.note(&messages);
@@ -82,7 +82,7 @@ impl Consensus {
         if must_sync || commits_conf {
             persist.hard_state = self.lazy_hard_state.take();
             if persist.snapshot.is_some() && persist.hard_state.is_none() {
-                // The log begins anew: its term and vote must come along.
+                // The log is reset, so the term and vote must be written again.
                 persist.hard_state = Some(self.node.raft.hard_state());
             }
             if mutant!(DropHardState) && persist.snapshot.is_none() {
@@ -95,7 +95,7 @@ impl Consensus {
             self.unpersisted.push_back((number, true));
             self.held.push_back((number, held));
         } else if self.unpersisted.is_empty() {
-            // Nothing to write and nothing before it under way. A commit index that moved is not worth a sync: it is learned again.
+            // No write is needed or in flight. A new commit index needs no sync because it can be relearned.
             self.effects.messages.extend(held);
             self.node.on_persist_ready(number);
         } else {
@@ -104,12 +104,12 @@ impl Consensus {
         }
     }
 
-    /// The newest hard state that is not with the WAL yet: written at an orderly stop, so that the next start knows the commit index.
+    /// Takes the latest unwritten hard state. It is written during graceful shutdown to preserve the commit index.
     pub fn take_lazy_hard_state(&mut self) -> Option<HardState> {
         self.lazy_hard_state.take()
     }
 
-    /// Term of an index in the log, if it is still there.
+    /// Returns the term at `index`, or `None` if the index is outside the log.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         self.node.store().term(index).ok()
     }
@@ -167,7 +167,7 @@ mod tests {
         let first = core.drain();
         assert!(core.is_leader());
         assert!(first.messages.is_empty(), "sent before the sync: {:?}", first.messages);
-        // More work before the sync has returned: it sends nothing either.
+        // Later Readies must not send messages before the sync either.
         core.step(Input::Tick);
         core.step(Input::Tick);
         let second = core.drain();

@@ -1,4 +1,4 @@
-//! Looking at the protocol from outside.
+//! Read-only status of the consensus layer.
 
 use raft::{ProgressState, StateRole};
 
@@ -8,15 +8,15 @@ use crate::wal::LogStart;
 /// A member this close to the commit index counts as caught up.
 pub const CAUGHT_UP_ENTRIES: u64 = 1000;
 
-/// Raft's role of this member.
+/// Raft role of this member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Leads.
+    /// Replicates the log to its peers.
     Leader,
-    /// Follows (or knows nobody).
+    /// Follows a leader or waits for one.
     Follower,
-    /// Asks for votes.
+    /// Requests votes or pre-votes.
     Candidate,
     /// Receives the log without voting.
     Learner,
@@ -25,20 +25,20 @@ pub enum Role {
 /// The leader's view of a member.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct PeerProgress {
-    /// Member id.
+    /// Member ID.
     pub id: u64,
     /// Highest index known to be in its log.
     pub match_index: u64,
-    /// It answered within the last election timeout.
+    /// The member responded within the last election timeout.
     pub active: bool,
-    /// A snapshot is under way to it.
+    /// A snapshot is being sent to the member.
     pub snapshot: bool,
-    /// It sends to the leader by itself. That it answers shows only that it is reached. Of interest to the leader alone.
+    /// The member can initiate requests to the leader, which a response does not prove. Used only on the leader.
     #[serde(skip)]
     pub reaches_leader: bool,
 }
 
-/// One moment of the protocol.
+/// The consensus state at one point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
     /// Role.
@@ -47,19 +47,19 @@ pub struct View {
     pub term: u64,
     /// Known leader.
     pub leader: Option<u64>,
-    /// It is this member, or was heard of within the last election timeout.
+    /// This member is the leader or heard from the leader within the last election timeout.
     pub is_led: bool,
     /// Commit index.
     pub commit_index: u64,
-    /// Index up to which the log is durable here.
+    /// Last durable index of the local log.
     pub persisted_index: u64,
-    /// Where the log begins.
+    /// Position before the first log entry.
     pub log_start: LogStart,
     /// Last index in the log.
     pub last_index: u64,
-    /// An entry of the current term is applied here.
+    /// This member has applied an entry of the current term.
     pub applied_current_term: bool,
-    /// Leadership is being handed over.
+    /// A leadership transfer is in progress.
     pub transferring: bool,
     /// The configuration is joint.
     pub joint: bool,
@@ -67,16 +67,16 @@ pub struct View {
     pub conf_pending: bool,
     /// Voters of the applied configuration (of both halves, if joint), ascending.
     pub voters: Vec<u64>,
-    /// Its learners, ascending.
+    /// Learners of the applied configuration, ascending.
     pub learners: Vec<u64>,
-    /// On the leader: removed members that still have to hear of it, ascending.
+    /// Removed members that this leader still replicates to, ascending.
     pub leaving: Vec<u64>,
-    /// It leads, and whoever was removed and is not in `leaving` is needed by nobody.
+    /// This member is the leader and can confirm that removed members outside `leaving` are no longer needed.
     pub knows_the_departed: bool,
 }
 
 impl Consensus {
-    /// One moment of the protocol.
+    /// Returns the current consensus state.
     pub fn view(&self) -> View {
         let raft = &self.node.raft;
         let conf = raft.prs().conf().to_conf_state();
@@ -111,18 +111,18 @@ impl Consensus {
         }
     }
 
-    /// Known leader and term: what changes seldom and is looked at often.
+    /// Returns the term and the leader ID without building a [`View`].
     pub fn leadership(&self) -> (u64, u64) {
         (self.node.raft.term, self.node.raft.leader_id)
     }
 
-    /// Whether this member leads.
+    /// Whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
-    /// The leader's knowledge of the others (itself included); empty elsewhere. Whoever is heard of counts as reaching this member: where
-    /// messages may come in answers, the transport knows better.
+    /// Returns the progress of all members, including the leader. Empty except on the leader. Any recent message sets `reaches_leader`. If
+    /// messages can be piggybacked on responses, only the transport has the accurate value.
     pub fn progress(&self) -> Vec<PeerProgress> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader {
@@ -148,14 +148,14 @@ impl Consensus {
         peers
     }
 
-    /// Whether this member leads, or heard its leader within the last election timeout.
+    /// Whether this member is the leader or heard from the leader within the last election timeout.
     pub(super) fn is_led(&self) -> bool {
         let leader = self.node.raft.leader_id;
         leader != raft::INVALID_ID && (leader == self.options.id || self.is_recent(self.heard.get(&leader)))
     }
 
-    /// Whether its term and its vote are durable. Before that nobody hears of anything it does in this term (rule 3); a sole voter, which
-    /// raft-rs makes a leader within the call that gives it its own vote, may crash and never have led.
+    /// Whether the term and vote are durable. Until then, no message of this term is sent (rule 3). raft-rs makes a sole voter leader as
+    /// soon as it votes for itself, but a crash before the sync undoes that election.
     pub fn is_bound(&self) -> bool {
         self.moving.is_none()
     }
@@ -164,12 +164,12 @@ impl Consensus {
         tick.is_some_and(|tick| self.tick - tick <= self.options.election_ticks as u64)
     }
 
-    /// Proposals of this member that wait for their result.
+    /// Returns the number of pending local proposals.
     pub fn proposals_pending(&self) -> usize {
         self.proposals.waiting()
     }
 
-    /// Bytes of the log in memory.
+    /// Returns the size of the log cache.
     pub fn cached_bytes(&self) -> usize {
         self.node.store().cached_bytes()
     }

@@ -1,19 +1,19 @@
-//! What raft-rs would step or panic on, and a healthy peer never sends: refused before `step` (rules 20 and 27).
+//! Rejects messages that a healthy peer never sends and that raft-rs would accept or panic on (rules 20 and 27).
 
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, Storage, StorageError};
 
 use super::log::LogCache;
 
-/// Why a message was not stepped. A sentence for the log.
+/// The reason for rejecting a message, for logging.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[error("{0}")]
 pub struct Implausible(&'static str);
 
-/// A leader names no more than what this member acknowledged to it, after a sync.
+/// Evidence of data loss: the commit index in a heartbeat never exceeds the index that the receiver synced and acknowledged.
 pub const LOST_LOG: Implausible = Implausible("a heartbeat commits entries that this member acknowledged and does not have");
 
-/// Checks a message against this node's state. Identity, cluster and membership were checked when it was received.
+/// Validates a message against the local Raft state. Identity, cluster and membership were checked on receipt.
 pub fn check(node: &RawNode<LogCache>, message: &Message) -> Result<(), Implausible> {
     check_term(message)?;
     let last_index = node.raft.raft_log.last_index();
@@ -35,7 +35,7 @@ pub fn check(node: &RawNode<LogCache>, message: &Message) -> Result<(), Implausi
             Err(Implausible("a read index message without its context"))
         }
         MessageType::MsgTimeoutNow if message.from != node.raft.leader_id => {
-            Err(Implausible("somebody who does not lead asks for an election"))
+            Err(Implausible("an election request from a member that is not the leader"))
         }
         MessageType::MsgHeartbeat
         | MessageType::MsgAppendResponse
@@ -77,11 +77,11 @@ fn check_propose(message: &Message) -> Result<(), Implausible> {
 
 fn check_append(node: &RawNode<LogCache>, message: &Message) -> Result<(), Implausible> {
     if message.index == 0 {
-        // Founders begin with one identical snapshot: no log anywhere starts at 1, so nobody can be fed from there.
+        // All initial members start from the same bootstrap snapshot at index 1, so no log contains an entry 1.
         return Err(Implausible("an append from before the first snapshot"));
     }
     if message.log_term == 0 {
-        // Every index from 1 has a term. raft-rs says 0 of what is behind its log, and would take the two for a match.
+        // Every index from 1 has a nonzero term. raft-rs returns term 0 for an index past its log and would treat that as a match.
         return Err(Implausible("an append after an entry without a term"));
     }
     check_entries(message.index, message.log_term, message.term, &message.entries)?;
@@ -107,7 +107,7 @@ fn check_entries(index: u64, log_term: u64, term: u64, entries: &[Entry]) -> Res
             return Err(Implausible("entries that are not consecutive"));
         }
         if entry.term < previous.1 || entry.term > term {
-            return Err(Implausible("entries whose terms go back or beyond the sender's"));
+            return Err(Implausible("entry terms that decrease or exceed the sender's term"));
         }
         previous = (entry.index, entry.term);
     }
@@ -117,7 +117,7 @@ fn check_entries(index: u64, log_term: u64, term: u64, entries: &[Entry]) -> Res
 fn check_snapshot(message: &Message) -> Result<(), Implausible> {
     let metadata = message.get_snapshot().get_metadata();
     if metadata.index == 0 || metadata.term == 0 || metadata.term > message.term {
-        return Err(Implausible("a snapshot of nothing"));
+        return Err(Implausible("a snapshot with an invalid index or term"));
     }
     if metadata.get_conf_state().voters.is_empty() {
         return Err(Implausible("a snapshot without voters"));

@@ -1,4 +1,4 @@
-//! The configuration as a user meets it: layers, messages, the documented file.
+//! Tests of configuration layers, error messages and the reference file.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -34,13 +34,13 @@ fn load(text: &str, env: &[(&str, &str)], sets: &[&str]) -> Result<Loaded, Confi
     })
 }
 
-/// The first problem as `place: message`, the directory of the file cut off.
+/// Returns the first problem as `origin: message`, without the directory of the file.
 fn refusal(text: &str, env: &[(&str, &str)], sets: &[&str]) -> String {
     refusals(text, env, sets).swap_remove(0)
 }
 
 fn refusals(text: &str, env: &[(&str, &str)], sets: &[&str]) -> Vec<String> {
-    let error = load(text, env, sets).expect_err("must be refused");
+    let error = load(text, env, sets).expect_err("must be rejected");
     let short = |origin: &str| {
         Path::new(origin)
             .file_name()
@@ -54,7 +54,7 @@ fn refusals(text: &str, env: &[(&str, &str)], sets: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn nothing_given_is_a_working_single_node() {
+fn defaults_configure_a_single_member() {
     let loaded = config::load(&Sources::default()).expect("defaults");
     let config = loaded.config;
     assert_eq!(config, Config::default());
@@ -149,7 +149,7 @@ fn unknown_and_bad_variables_and_flags_are_named() {
     );
     assert_eq!(
         refusal("", &[("METCD__NODE__ID", "one")], &[]),
-        "METCD__NODE__ID: expected a whole number, found \"one\""
+        "METCD__NODE__ID: expected an integer, found \"one\""
     );
     assert_eq!(
         refusal("", &[], &["wal.sync=maybe"]),
@@ -162,7 +162,7 @@ fn unknown_and_bad_variables_and_flags_are_named() {
 }
 
 #[test]
-fn a_variable_that_looks_like_a_setting_is_warned_of_and_those_of_kubernetes_are_not() {
+fn misspelled_variables_warn_but_kubernetes_variables_do_not() {
     let env = [
         ("METCD_NODE__ID", "7"),
         ("METCD_DATA_DIR", "/x"),
@@ -174,20 +174,20 @@ fn a_variable_that_looks_like_a_setting_is_warned_of_and_those_of_kubernetes_are
     assert_eq!(
         loaded.warnings,
         [
-            "METCD_DATA_DIR is not read: did you mean METCD__NODE__DATA_DIR?",
-            "METCD_NODE__ID is not read: did you mean METCD__NODE__ID?"
+            "METCD_DATA_DIR is ignored: did you mean METCD__NODE__DATA_DIR?",
+            "METCD_NODE__ID is ignored: did you mean METCD__NODE__ID?"
         ]
     );
     assert_eq!(loaded.config, Config::default());
 }
 
-/// As Windows' editors save a text.
+/// Encodes text as UTF-16 with a byte-order mark, as some Windows editors do.
 fn utf16(text: &str) -> Vec<u8> {
     format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
 }
 
 #[test]
-fn a_file_is_read_however_it_was_saved() {
+fn byte_order_marks_and_utf16_are_accepted() {
     let directory = tempfile::tempdir().expect("tempdir");
     let file = directory.path().join("node.toml");
     let text = "[node]\r\nname = \"k\u{f6}ln\"\r\n\r\n[raft]\r\ntick = \"70ms\"\r\n";
@@ -206,7 +206,7 @@ fn a_file_is_read_however_it_was_saved() {
 }
 
 #[test]
-fn what_has_one_meaning_is_taken_however_it_is_written() {
+fn unambiguous_value_variants_are_accepted() {
     let text = "[wal]\nsync = True\nengine = \"Raft_Engine\"\n[raft]\ntick = 100ms\nmax_inflight = \"8\"\n\
                 [limits]\nmax_value_bytes = \"1.5 MiB\"\nmax_store_bytes = 64M\nmax_stream = \"1h 30m\"\n\
                 [cluster]\njoin = \"http://a:1\"\n[log]\nlevel = warning\naccess_log = \"yes\"\n";
@@ -224,7 +224,7 @@ fn what_has_one_meaning_is_taken_however_it_is_written() {
         let env = [("METCD__LOG__ACCESS_LOG", word)];
         assert_eq!(load("", &env, &[]).expect(word).config.log.access_log, meant, "{word}");
     }
-    // What is wrong is still named with its line.
+    // Errors still report the correct line.
     assert!(refusal("[wal]\nsync = Truue\n", &[], &[]).starts_with("node.toml:2: wal.sync: expected true or false"));
 }
 
@@ -241,7 +241,7 @@ fn a_tilde_is_the_home_directory_in_every_layer() {
     assert_eq!(config.node.data_dir, home.join("a"));
     let config = load("", &[], &["node.data_dir=~"]).expect("load").config;
     assert_eq!(config.node.data_dir, home);
-    // Of every key that is a path.
+    // Check every key that holds a path.
     for (path, _) in OTHER.iter().filter(|(_, value)| *value == PATH) {
         let mut sets = vec![format!("{path}=~/a")];
         sets.extend(belongs_to(path));
@@ -256,7 +256,7 @@ fn a_tilde_is_the_home_directory_in_every_layer() {
 fn a_value_out_of_range_names_file_line_and_range() {
     assert_eq!(
         refusal("[raft]\ntick = \"5ms\"", &[], &[]),
-        "node.toml:2: raft.tick: 5ms is out of range: allowed is 10ms to 1s"
+        "node.toml:2: raft.tick: 5ms is out of range: the valid range is 10ms to 1s"
     );
     assert_eq!(
         refusal("[limits]\nmax_timeout = 60", &[], &[]),
@@ -266,13 +266,13 @@ fn a_value_out_of_range_names_file_line_and_range() {
         let id = refusal("", &[("METCD__NODE__ID", number)], &[]);
         assert_eq!(
             id,
-            format!("METCD__NODE__ID: {number} is out of range: allowed is 1 to 9007199254740991")
+            format!("METCD__NODE__ID: {number} is out of range: the valid range is 1 to 9007199254740991")
         );
     }
     let election = refusal("[raft]\nheartbeat_ticks = 20\n", &[], &[]);
     assert_eq!(
         election,
-        "node.toml:2: raft.election_ticks = 20 must be more than raft.heartbeat_ticks = 20: allowed here is 21 to 1000"
+        "node.toml:2: raft.election_ticks = 20 must be greater than raft.heartbeat_ticks = 20: the valid range is 21 to 1000"
     );
 }
 
@@ -294,9 +294,9 @@ fn broken_toml_and_a_key_given_twice_name_the_line() {
 }
 
 #[test]
-fn a_port_is_secured_by_files_that_are_named_together_and_peers_keep_their_address() {
+fn tls_requires_cert_and_key_and_does_not_change_the_peer_url() {
     let half = refusal("[tls.client]\ncert = \"a\"", &[], &[]);
-    assert!(half.starts_with("node.toml:2: ") && half.contains("belong together"), "{half}");
+    assert!(half.starts_with("node.toml:2: ") && half.contains("must be set together"), "{half}");
     let secure = "[tls.client]\ncert = \"a\"\nkey = \"/b\"\n[tls.peer]\nsecret_file = \"c\"\n[advertise]\npeer_url = \"https://a:1\"";
     let loaded = load(secure, &[], &[]).expect("load");
     let config = &loaded.config;
@@ -319,9 +319,9 @@ fn a_port_is_secured_by_files_that_are_named_together_and_peers_keep_their_addre
     );
 }
 
-/// So that a directory with both can be moved.
+/// This allows moving the directory with all its files.
 #[test]
-fn files_named_in_a_file_are_looked_for_beside_it() {
+fn file_paths_are_relative_to_the_configuration_file() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("metcd.toml");
     std::fs::write(
@@ -374,7 +374,7 @@ const THREE: &str =
     "members = [{ id = 3, peer_url = \"http://c:1\" }, { id = 1, peer_url = \"http://a:1/\" }, { id = 2, peer_url = \"http://b:1\" }]";
 
 #[test]
-fn founding_members_are_sorted_and_give_the_advertised_address() {
+fn initial_members_are_sorted_and_provide_the_advertised_url() {
     let loaded = load(&format!("[node]\nid = 2\n[cluster]\n{THREE}"), &[], &["listen.peer=0.0.0.0:3380"]).expect("load");
     let ids: Vec<u64> = loaded.config.cluster.members.iter().map(|member| member.id).collect();
     assert_eq!(ids, [1, 2, 3]);
@@ -387,9 +387,9 @@ fn founding_members_are_sorted_and_give_the_advertised_address() {
     );
 }
 
-/// What a container is started with, again and again.
+/// A container is restarted with unchanged arguments.
 #[test]
-fn the_list_gives_the_own_address_at_every_start() {
+fn member_list_provides_the_advertised_url_at_every_start() {
     let directory = tempfile::tempdir().expect("tempdir");
     let data_dir = format!("node.data_dir={}", directory.path().join("data").display());
     let text = format!("[listen]\npeer = \"0.0.0.0:3380\"\n[cluster]\n{THREE}");
@@ -401,16 +401,17 @@ fn the_list_gives_the_own_address_at_every_start() {
     let again = load(&text, &[], &["node.id=2", &data_dir]).expect("load").config;
     assert_eq!(again.advertise.peer_url, "http://b:1");
     let without_id = load(&text, &[], &[&data_dir]).expect("load").config;
-    assert_eq!(without_id.advertise.peer_url, "http://b:1", "the directory knows which entry it is");
+    assert_eq!(without_id.advertise.peer_url, "http://b:1", "the stored ID selects the entry");
 }
 
 #[test]
-fn founding_members_that_do_not_fit_are_refused() {
+fn inconsistent_initial_members_are_rejected() {
     let cluster = format!("[cluster]\n{THREE}");
-    assert!(refusal(&cluster, &[], &[]).contains("set node.id (--id) to say which"));
+    assert!(refusal(&cluster, &[], &[]).contains("set node.id (--id) to the ID of this member"));
     assert_eq!(
         refusal(&cluster, &[], &["node.id=4"]),
-        "--set node.id: node.id = 4 is not in cluster.members (ids 1, 2, 3): set node.id (--id) to this member's, or add it there"
+        "--set node.id: node.id = 4 is not in cluster.members (IDs 1, 2, 3): set node.id (--id) to a listed ID, or add this \
+         member to the list"
     );
     let twice = |second: &str| {
         refusal(
@@ -421,7 +422,7 @@ fn founding_members_that_do_not_fit_are_refused() {
     };
     assert!(twice("{ id = 1, peer_url = \"http://b:1\" }").contains("the id 1 twice"));
     assert!(twice("{ id = 2, peer_url = \"http://a:1/\" }").contains("the peer_url \"http://a:1\" twice"));
-    assert!(twice("{ id = 0, peer_url = \"http://b:1\" }").contains("allowed is the id 1 to"));
+    assert!(twice("{ id = 0, peer_url = \"http://b:1\" }").contains("the valid range is ID 1 to"));
     assert!(twice("{ id = 2, url = \"http://b:1\" }").contains("not \"url\""));
     assert!(twice("{ id = 2 }").contains("member 2 needs a peer_url"));
 }
@@ -439,7 +440,7 @@ fn members_and_joins_come_from_every_layer() {
     assert_eq!(
         (joining.node.id, joining.cluster.members.len()),
         (None, 0),
-        "a joiner without an id is given one"
+        "the cluster assigns the ID of a joining member"
     );
     assert_eq!(
         load("[node]\nid = 4", &[], &["cluster.join=http://a:1"])
@@ -452,12 +453,12 @@ fn members_and_joins_come_from_every_layer() {
 }
 
 #[test]
-fn what_is_dangerous_is_said_at_every_start() {
+fn risky_settings_cause_warnings() {
     let warnings = |sets: &[&str]| load("", &[], sets).expect("load").warnings.join("\n");
     assert!(warnings(&["wal.sync=false"]).contains("acknowledged writes can be lost"));
     assert!(warnings(&["raft.election_ticks=5"]).contains("less than five heartbeats"));
     assert!(warnings(&["cluster.members=1=http://127.0.0.1:3380", "cluster.join=http://a:1"]).contains("cluster.members is ignored"));
-    let is_closed = "takes connections of this machine only: set it (--listen-peer)";
+    let is_closed = "accepts only local connections: set it (--listen-peer)";
     for elsewhere in ["http://10.0.0.1:3380", "http://node1:3380"] {
         assert!(warnings(&[&format!("advertise.peer_url={elsewhere}")]).contains(is_closed));
     }
@@ -466,7 +467,7 @@ fn what_is_dangerous_is_said_at_every_start() {
     }
 }
 
-/// `config/metcd.toml` with the commented-out keys set as its comments say.
+/// Returns `config/metcd.toml` with all example settings uncommented.
 fn documented() -> String {
     let is_setting = |line: &str| {
         let name = line.split(" = ").next().unwrap_or_default();
@@ -485,7 +486,7 @@ fn documented() -> String {
 }
 
 #[test]
-fn the_documented_file_has_every_key_and_says_the_defaults() {
+fn reference_file_contains_every_key_with_its_default() {
     let all = documented();
     let table: toml::Table = toml::from_str(&all).expect("the uncommented file is TOML");
     let shown: toml::Table = toml::from_str(&config::show(&load(&all, &[], &[]).expect("load"))).expect("show is TOML");
@@ -502,17 +503,17 @@ fn the_documented_file_has_every_key_and_says_the_defaults() {
 }
 
 #[test]
-fn what_show_prints_is_the_same_configuration_when_read_again() {
+fn show_output_round_trips() {
     let file = format!(
         "[node]\nid = 3\nname = \"three\"\n[cluster]\n{THREE}\n[log]\nrotation = \"hourly,100MiB\"\ndirectory = \"/tmp/x\"\n[http]\nallowed_hosts = [\"KV.example\"]\n"
     );
     let first = load(&file, &[("METCD__LIMITS__MAX_VALUE_BYTES", "2MiB")], &["history.retain=1h30m"]).expect("load");
-    let again = load(&config::show(&first), &[], &[]).expect("what show prints");
+    let again = load(&config::show(&first), &[], &[]).expect("output of show");
     assert_eq!(first.config, again.config);
     assert!(config::show(&first).contains("max_value_bytes = \"2MiB\"  # METCD__LIMITS__MAX_VALUE_BYTES"));
 }
 
-/// The value of those that are paths.
+/// Value for keys that hold a path.
 const PATH: &str = "other/path";
 
 /// A value that differs from the default, for each key.
@@ -580,7 +581,7 @@ const OTHER: &[(&str, &str)] = &[
     ("log.audit_keys", "true"),
 ];
 
-/// What is only taken together with a key.
+/// Returns the setting that must accompany `path`, if any.
 fn belongs_to(path: &str) -> Option<String> {
     match path {
         "tls.client.cert" => Some("tls.client.key=other".to_owned()),

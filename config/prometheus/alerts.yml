@@ -1,5 +1,5 @@
-# Alert rules for metcd, one job named "metcd". What each metric means is in docs/metrics.md, what to do in docs/operations.md.
-# `promtool check rules config/prometheus/alerts.yml` accepts this file; tests parse it, and hold its names against docs/metrics.md.
+# Alert rules for a Prometheus job named "metcd". The metrics are described in docs/metrics.md.
+# Validate changes with `promtool check rules config/prometheus/alerts.yml`. Tests check that all metrics used here are documented.
 groups:
   - name: metcd
     rules:
@@ -8,17 +8,17 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "metcd on {{ $labels.instance }} does not answer"
-          description: "The cluster goes on as long as a majority does. If the machine does not come back, replace the member."
+          summary: "metcd on {{ $labels.instance }} is down"
+          description: "The cluster remains available while it has a quorum. If the machine cannot be recovered, replace the member."
 
       - alert: MetcdNoLeader
-        # Without data from any member nobody knows of a leader either.
+        # Also fires if no member can be scraped.
         expr: max by (job) (metcd_raft_leader) == 0 or absent(metcd_raft_leader)
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "no member knows a leader"
-          description: "Nothing is written and only serializable reads are answered. Is a majority of the members running, and can they reach each other's peer ports?"
+          summary: "the cluster has no leader"
+          description: "Writes and linearizable reads fail. Check that a majority of the members is running and that their peer ports are reachable."
 
       - alert: MetcdNotReady
         expr: metcd_ready == 0
@@ -26,54 +26,54 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "metcd on {{ $labels.instance }} is not ready"
-          description: "GET /readyz?verbose says why."
+          description: "GET /readyz?verbose reports the reason."
 
       - alert: MetcdLeaderUnstable
         expr: sum(increase(metcd_raft_leader_changes_total[15m])) > 12
         labels: { severity: warning }
         annotations:
-          summary: "leadership moves again and again"
-          description: "Look for slow disks, lost packets and starved processors; raise raft.election_ticks if the network is slow."
+          summary: "frequent leader changes"
+          description: "Check for slow disks, packet loss and CPU starvation. If network latency is high, increase raft.election_ticks."
 
       - alert: MetcdQuarantined
         expr: metcd_quarantined == 1
         labels: { severity: critical }
         annotations:
-          summary: "the state of {{ $labels.instance }} differs from the majority's"
-          description: "It serves nothing. Keep its data directory for whoever looks for the cause, and replace the member."
+          summary: "the state of {{ $labels.instance }} differs from the majority"
+          description: "The member is quarantined and serves no requests. Keep its data directory for analysis and replace the member."
 
       - alert: MetcdPeerBehind
         expr: metcd_peer_lag_entries > 10000
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "member {{ $labels.id }} is {{ $value }} entries behind"
-          description: "Its disk, its network or its processor is too slow. While it lags the cluster survives one failure less."
+          summary: "member {{ $labels.id }} lags by {{ $value }} entries"
+          description: "The disk, network or CPU of the member is too slow. While it lags, the cluster tolerates one failure fewer."
 
       - alert: MetcdPeerUnreachable
-        # Whoever leads says it; one answer within a minute is enough not to be woken.
+        # Only the leader reports this metric. One response per minute prevents the alert.
         expr: max by (job, id) (max_over_time(metcd_peer_active[1m])) == 0
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "the leader has no answer of member {{ $labels.id }}"
-          description: "Is it running, is its peer URL right, and is its peer port open to the other members? The leader's log has the reason."
+          summary: "the leader cannot reach member {{ $labels.id }}"
+          description: "Check that the member is running, its peer URL is correct and its peer port is reachable. The leader logs the reason."
 
       - alert: MetcdSlowDisk
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(metcd_wal_sync_duration_seconds_bucket[5m]))) > 0.1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "one in a hundred log syncs on {{ $labels.instance }} takes more than 100 ms"
-          description: "Writes wait for it, and elections may follow. Something else is using the disk, or it is failing."
+          summary: "p99 log sync latency on {{ $labels.instance }} exceeds 100 ms"
+          description: "Slow syncs delay writes and can cause elections. Check for other load on the disk and for hardware failure."
 
       - alert: MetcdSlowRequests
         expr: sum by (instance) (rate(metcd_http_slow_requests_total[5m])) > 1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "metcd on {{ $labels.instance }} answers more than one request a second slowly"
-          description: "The warnings in its log say where the time goes: queue, replication, log, apply."
+          summary: "metcd on {{ $labels.instance }} has more than one slow request per second"
+          description: "The warnings in the member's log show the time per phase: queue, replication, log, apply."
 
       - alert: MetcdServerErrors
         expr: |
@@ -82,31 +82,31 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "more than 1 % of the answers of {{ $labels.instance }} are 5xx"
-          description: "500 is a bug or a failed disk, and the log says which; 503 and 504 are a lost quorum or overload."
+          summary: "more than 1 % of the responses of {{ $labels.instance }} are 5xx"
+          description: "500 indicates a bug or a disk failure (see the log). 503 and 504 indicate quorum loss or overload."
 
       - alert: MetcdOverloaded
         expr: sum by (instance) (rate(metcd_http_requests_total{status="429"}[5m])) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "metcd on {{ $labels.instance }} refuses requests with 429"
-          description: "The detail of the answers names the table or queue that is full."
+          summary: "metcd on {{ $labels.instance }} rejects requests with 429"
+          description: "The detail field of the response names the table or queue that is full."
 
       - alert: MetcdDiskFull
         expr: metcd_disk_full == 1
         labels: { severity: critical }
         annotations:
-          summary: "the disk of {{ $labels.instance }} is nearly full: writes get 507"
-          description: "Make room on it; deletes and compaction go on, and writes again by themselves."
+          summary: "the disk of {{ $labels.instance }} is nearly full: writes fail with 507"
+          description: "Free disk space. Deletes and compaction still work. Writes resume automatically."
 
       - alert: MetcdStoreNearLimit
         expr: metcd_store_limit_bytes > 0 and metcd_store_bytes > 0.8 * metcd_store_limit_bytes
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "the store of {{ $labels.instance }} is over 80 % of limits.max_store_bytes"
-          description: "At the limit writes get 507. Shorten history.retain, delete keys or raise the limit on every member."
+          summary: "the store of {{ $labels.instance }} exceeds 80 % of limits.max_store_bytes"
+          description: "At the limit, writes fail with 507. Reduce history.retain, delete keys or increase the limit on every member."
 
       - alert: MetcdIdempotencyTableNearLimit
         expr: metcd_idempotency_entries > 0.8 * metcd_idempotency_limit_entries
@@ -114,26 +114,26 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "over 80 % of idempotency.max_entries are in use"
-          description: "At the limit requests with a new Idempotency-Key get 429. Shorten idempotency.retain or raise the limit."
+          description: "At the limit, requests with a new Idempotency-Key fail with 429. Reduce idempotency.retain or increase the limit."
 
       - alert: MetcdCertificateEnds
         expr: metcd_tls_expiry_seconds < 14 * 86400
         labels: { severity: warning }
         annotations:
-          summary: "the certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "Put a new certificate and its key in place of the files: the member takes them within ten seconds, without a restart."
+          summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the certificate and key files. The member reloads them within 10 seconds, without a restart."
 
       - alert: MetcdCertificateUnusable
         expr: increase(metcd_tls_reload_errors_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot use the new files of its certificate"
-          description: "It goes on with the old one until that ends. Its log says what is wrong with the files."
+          summary: "{{ $labels.instance }} failed to reload its certificate"
+          description: "The member continues to use the previous certificate until it expires. The member's log contains the error."
 
       - alert: MetcdVersionsDiffer
         expr: count(count by (version) (metcd_build_info)) > 1
         for: 1d
         labels: { severity: info }
         annotations:
-          summary: "members run different versions for a day"
-          description: "A rolling upgrade was begun and not finished."
+          summary: "members have been running different versions for a day"
+          description: "A rolling upgrade is incomplete."

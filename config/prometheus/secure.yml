@@ -1,5 +1,5 @@
-# Prometheus beside a cluster with TLS and users, as `metcd cert new` makes it. Files are looked for beside this one: ca.pem is the cluster's, and
-# metcd.token is made by
+# Prometheus configuration for a cluster with TLS and authentication, as created by `metcd cert new`. Paths are relative to this file.
+# ca.pem is the CA certificate of the cluster. Create metcd.token with:
 #   metcd user add prometheus --role monitor && metcd token new prometheus > metcd.token
 scrape_configs:
   - job_name: metcd

@@ -1,20 +1,20 @@
-//! Values that somebody wrote without the quotes that TOML wants: `sync = True`, `tick = 100ms`, `data_dir = /var/lib/metcd`.
+//! Accepts unquoted strings in TOML, such as `sync = True`, `tick = 100ms` or `data_dir = /var/lib/metcd`.
 
 use std::collections::BTreeSet;
 
 use toml::de::DeTable;
 
-/// The text with quotes around the words that lack them, if that makes it valid TOML; lines stay where they are.
+/// Adds the missing quotes if the result is valid TOML. Line numbers are preserved.
 pub(super) fn quote_words(text: &str) -> Option<String> {
     let (_, errors) = DeTable::parse_recoverable(text);
     let starts = errors.iter().map(|error| error.span().map(|span| span.start));
-    // Nothing, if it is valid; an error without a place is about more than a word.
+    // Return `None` if the text is already valid, or if an error has no position and so cannot be fixed by quoting.
     let starts: BTreeSet<usize> = starts
         .collect::<Option<_>>()
         .filter(|starts: &BTreeSet<usize>| !starts.is_empty())?;
     let mut quoted = String::with_capacity(text.len() + 2 * starts.len());
     for line in text.split_inclusive('\n') {
-        let begin = begin_of(line, text);
+        let begin = line_offset(line, text);
         let is_blamed = starts.range(begin..begin + line.len()).next().is_some();
         match is_blamed {
             true => quoted.push_str(&quote(line)?),
@@ -24,12 +24,12 @@ pub(super) fn quote_words(text: &str) -> Option<String> {
     DeTable::parse(&quoted).is_ok().then_some(quoted)
 }
 
-/// Where a line begins in its text.
-fn begin_of(line: &str, text: &str) -> usize {
+/// Returns the byte offset of `line`, which must be a slice of `text`.
+fn line_offset(line: &str, text: &str) -> usize {
     line.as_ptr().addr() - text.as_ptr().addr()
 }
 
-/// `key = word` with quotes around the word.
+/// Quotes the value in `key = word`.
 fn quote(line: &str) -> Option<String> {
     let (key, rest) = line.split_once('=')?;
     let end = rest.find('#').unwrap_or(rest.trim_end().len());
@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_get_their_quotes() {
+    fn unquoted_strings_are_quoted() {
         let text = "[wal]\r\nsync = True\r\n[raft]\ntick = 100ms # fast\nmax_inflight = 7\n[node]\ndata_dir=~/x y";
         let quoted = quote_words(text).unwrap();
         assert_eq!(quoted.lines().count(), text.lines().count());
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_valid_or_wrong_in_another_way_stays() {
+    fn valid_toml_and_other_errors_are_not_modified() {
         for text in [
             "",
             "[raft]\ntick = \"1s\"\n",

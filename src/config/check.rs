@@ -1,4 +1,4 @@
-//! Checks that need more than one value, and the warnings.
+//! Validation of combinations of settings, and startup warnings.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use super::units::format_duration;
 use super::{Config, InsecurePort, PlainHttp, StoreBackend, WalEngine, member_of};
 use crate::member_url::MemberUrl;
 
-/// Refuses what does not fit together; returns what is to be said at every start.
+/// Rejects inconsistent settings. Returns the warnings to log at startup.
 pub(super) fn between_values(config: &Config, settings: &Settings) -> Result<Vec<String>, ConfigError> {
     let mut problems = Problems {
         settings,
@@ -33,7 +33,7 @@ struct Problems<'a> {
 }
 
 impl Problems<'_> {
-    /// Blames the first of `paths` that somebody set.
+    /// Records a problem at the origin of the first explicitly set key in `paths`.
     fn add(&mut self, paths: &[&str], message: String) {
         let blamed = paths.iter().find(|path| self.settings.is_given(path)).or(paths.first());
         let origin = blamed.map_or("configuration", |path| self.settings.origin(path));
@@ -49,7 +49,7 @@ fn raft(config: &Config, problems: &mut Problems<'_>) {
     let raft = &config.raft;
     if raft.election_ticks <= raft.heartbeat_ticks {
         let message = format!(
-            "raft.election_ticks = {} must be more than raft.heartbeat_ticks = {}: allowed here is {} to 1000",
+            "raft.election_ticks = {} must be greater than raft.heartbeat_ticks = {}: the valid range is {} to 1000",
             raft.election_ticks,
             raft.heartbeat_ticks,
             raft.heartbeat_ticks + 1
@@ -91,20 +91,22 @@ fn members(config: &Config, problems: &mut Problems<'_>) {
             );
         }
     }
-    // A member that has its data takes only addresses from the list, and may have joined later than those in it.
+    // An initialized member reads only addresses from the list. It may have joined later and need not be listed.
     if member_of(&config.node.data_dir).is_some() {
         return;
     }
     if ids.len() > 1 && config.cluster.join.is_empty() && !config.id_is_given {
-        let message = "cluster.members lists several members: set node.id (--id) to say which of them this is".to_owned();
+        let message = "cluster.members lists several members: set node.id (--id) to the ID of this member".to_owned();
         return problems.add(&["cluster.members"], message);
     }
     let own_is_listed = config.node.id.is_some_and(|id| ids.contains(&id));
     if config.cluster.join.is_empty() && !own_is_listed {
         let own = config.node.id.unwrap_or_default();
         let listed = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-        let message =
-            format!("node.id = {own} is not in cluster.members (ids {listed}): set node.id (--id) to this member's, or add it there");
+        let message = format!(
+            "node.id = {own} is not in cluster.members (IDs {listed}): set node.id (--id) to a listed ID, or add this member to \
+             the list"
+        );
         problems.add(&["node.id", "cluster.members"], message);
     }
 }
@@ -118,7 +120,7 @@ fn engines(config: &Config, problems: &mut Problems<'_>) {
     }
 }
 
-/// Keys that ask for an engine which this build lacks, with the others to choose from.
+/// Returns the keys that select an engine missing from this build, each with the available alternatives.
 fn engines_not_built(config: &Config, has_rocksdb: bool) -> Vec<(&'static str, &'static str)> {
     let wal = (config.wal.engine == WalEngine::RocksDb).then_some(("wal.engine", "\"sled\" or \"raft-engine\""));
     let store = (config.store.backend == StoreBackend::RocksDb).then_some(("store.backend", "\"memory\" or \"sled\""));
@@ -128,17 +130,17 @@ fn engines_not_built(config: &Config, has_rocksdb: bool) -> Vec<(&'static str, &
 fn tls(config: &Config, problems: &mut Problems<'_>) {
     let client = &config.tls_client;
     if client.cert.is_some() != client.key.is_some() {
-        let message = "tls.client.cert and tls.client.key belong together: set both, or neither".to_owned();
+        let message = "tls.client.cert and tls.client.key must be set together: set both or neither".to_owned();
         problems.add(&["tls.client.cert", "tls.client.key"], message);
     }
     if config.listen.insecure == InsecurePort::Refuse {
         for (key, message) in insecure_ports(config) {
-            problems.add(&[key], message + "; listen.insecure = \"refuse\" keeps it from starting so");
+            problems.add(&[key], message + ". TLS is required because listen.insecure = \"refuse\"");
         }
     }
 }
 
-/// The ports that other machines can reach without TLS.
+/// Returns the plaintext listeners that are reachable from other machines.
 fn insecure_ports(config: &Config) -> Vec<(&'static str, String)> {
     let client = (
         "listen.client",
@@ -152,7 +154,8 @@ fn insecure_ports(config: &Config) -> Vec<(&'static str, String)> {
         .filter(|(_, address, _, is_secure)| !is_secure && !address.ip().is_loopback());
     let told = open.map(|(key, address, section, _)| {
         let message = format!(
-            "{key} = \"{address}\" is open to other machines without TLS: anybody who reaches it can read and change everything. `metcd cert new` makes what [{section}] needs"
+            "{key} = \"{address}\" is open to other machines without TLS: anyone who can connect can read and change all data. \
+             Run `metcd cert new` to create the files for [{section}]"
         );
         (key, message)
     });
@@ -160,23 +163,25 @@ fn insecure_ports(config: &Config) -> Vec<(&'static str, String)> {
 }
 
 impl Config {
-    /// Whether a start asks a running cluster to take this member in.
+    /// Whether this member has to join a running cluster at startup.
     pub fn is_to_join(&self) -> bool {
         !self.cluster.join.is_empty() && member_of(&self.node.data_dir).is_none()
     }
 
-    /// Where users, once they are on, do not protect this member: sentences to warn of.
+    /// Returns warnings about listeners that remain insecure when authentication is enabled.
     pub fn ports_without_users(&self) -> Vec<String> {
         let (client, peer) = (self.listen.client, self.listen.peer);
         let peer = self.tls_peer.secret_file.is_none().then(|| {
             format!(
-                "users say nothing at listen.peer = \"{peer}\": whoever reaches it can read and change everything, unless [tls.peer] has a secret_file (`metcd cert secret`)"
+                "user authentication does not protect listen.peer = \"{peer}\": anyone who can connect can read and change all \
+                 data. Set secret_file in [tls.peer] (`metcd cert secret`)"
             )
         });
         let is_readable = self.tls_client.cert.is_none() && !client.ip().is_loopback();
         let client = is_readable.then(|| {
             format!(
-                "tokens on their way to listen.client = \"{client}\" can be read and used by others, unless [tls.client] has a certificate (`metcd cert new`)"
+                "tokens are sent to listen.client = \"{client}\" in plaintext and can be intercepted. Set a certificate in \
+                 [tls.client] (`metcd cert new`)"
             )
         });
         peer.into_iter().chain(client).collect()
@@ -191,19 +196,21 @@ fn warnings(config: &Config, settings: &Settings) -> Vec<String> {
     ] {
         if plain == PlainHttp::Accept {
             warnings.push(format!(
-                "{key} = \"accept\": plain HTTP is taken, too; leave it out as soon as nobody needs it"
+                "{key} = \"accept\": plaintext connections are also accepted; remove this setting when the migration to TLS is \
+                 complete"
             ));
         }
     }
     if !config.wal.sync {
-        warnings.push("wal.sync = false: acknowledged writes can be lost in a power cut; this is for tests only".to_owned());
+        warnings.push("wal.sync = false: acknowledged writes can be lost in a power failure; use this setting only for tests".to_owned());
     }
     if config.is_to_join() && settings.is_given("cluster.members") {
-        warnings.push("cluster.members is ignored because cluster.join is set: this node joins a running cluster".to_owned());
+        warnings.push("cluster.members is ignored because cluster.join is set: this member joins a running cluster".to_owned());
     }
     if config.node.data_dir.starts_with("~") {
         warnings.push(format!(
-            "node.data_dir = {:?} is in a folder named ~ where this was started, as this member's data is there: stop it and move them to have them in your home",
+            "node.data_dir = {:?} refers to existing data in a directory named ~ in the working directory: to use the home \
+             directory, stop the member and move the data",
             config.node.data_dir.display()
         ));
     }
@@ -217,27 +224,29 @@ fn warnings(config: &Config, settings: &Settings) -> Vec<String> {
     warnings
 }
 
-/// The addresses may differ on purpose (a proxy, a member that moved), so this is not an error.
+/// Compares the advertised peer URL with the listener. A mismatch is only a warning, because it can be intentional (a proxy, a moved
+/// member).
 fn peer_url_warning(config: &Config) -> Option<String> {
     let advertised = &config.advertise.peer_url;
     let url = MemberUrl::parse(advertised).ok()?;
     if config.listen.peer.ip().is_loopback() && !url.is_loopback() {
         return Some(format!(
-            "peers are told {advertised}, but listen.peer = \"{}\" takes connections of this machine only: set it (--listen-peer) to an address where the others reach it, unless something forwards to it",
+            "the advertised peer URL is {advertised}, but listen.peer = \"{}\" accepts only local connections: set it \
+             (--listen-peer) to an address that peers can reach, unless a proxy forwards to it",
             config.listen.peer
         ));
     }
     let own = config.cluster.members.iter().find(|member| Some(member.id) == config.node.id)?;
     if own.peer_url != *advertised {
         return Some(format!(
-            "cluster.members says this member is at {}, advertise.peer_url says {advertised}",
+            "cluster.members lists this member at {}, but advertise.peer_url is {advertised}",
             own.peer_url
         ));
     }
     let listening = config.listen.peer.port();
     let reached = url.port().unwrap_or(80);
     (listening != 0 && reached != listening).then(|| {
-        format!("peers are told {advertised}, but listen.peer has port {listening}: right only if something forwards between them")
+        format!("the advertised peer URL is {advertised}, but listen.peer has port {listening}: this requires a proxy or port forwarding")
     })
 }
 
@@ -246,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rocksdb_is_refused_by_a_build_without_it() {
+    fn rocksdb_is_rejected_by_a_build_without_it() {
         let mut config = Config::default();
         assert!(engines_not_built(&config, false).is_empty());
         (config.wal.engine, config.store.backend) = (WalEngine::RocksDb, StoreBackend::RocksDb);

@@ -1,15 +1,15 @@
-//! The names of environment variables: which are settings, and which somebody took for one.
+//! Maps environment variables to configuration keys and detects misspelled variables.
 
 use std::ffi::{OsStr, OsString};
 
 use super::names::{self, split};
 
-/// What environment variables that are settings begin with.
+/// Prefix of variables that set a configuration key.
 const SETTING: &str = "METCD__";
-/// What all of ours begin with.
-const OURS: &str = "METCD_";
+/// Prefix of all metcd variables.
+const METCD_PREFIX: &str = "METCD_";
 
-/// Read or set elsewhere in the program and its scripts.
+/// Variables used by the client commands and scripts.
 const OTHERS: [&str; 12] = [
     "ENDPOINTS",
     "EVENT",
@@ -25,8 +25,8 @@ const OTHERS: [&str; 12] = [
     "CLUSTER_PORTS",
 ];
 
-/// Names that are not those of a key, and the key that they are tried for.
-const MEANT: [(&str, &str); 16] = [
+/// Common wrong names, each with the intended key.
+const MISNOMERS: [(&str, &str); 16] = [
     ("port", "listen.client"),
     ("host", "listen.client"),
     ("client_port", "listen.client"),
@@ -45,43 +45,43 @@ const MEANT: [(&str, &str); 16] = [
     ("dir", "node.data_dir"),
 ];
 
-/// `raft.tick` of `METCD__RAFT__TICK`; none if the variable is no setting.
+/// Converts `METCD__RAFT__TICK` to `raft.tick`. Returns `None` for variables without the prefix.
 pub(super) fn path_of(name: &str) -> Option<String> {
     let path = name.strip_prefix(SETTING)?;
     Some(path.trim_start_matches('_').to_lowercase().replace("__", "."))
 }
 
-/// Variables that look like settings and are none: a sentence for each, sorted.
-pub(super) fn passed_over(variables: &[(OsString, OsString)]) -> Vec<String> {
+/// Returns sorted warnings about ignored variables that resemble settings.
+pub(super) fn ignored_variables(variables: &[(OsString, OsString)]) -> Vec<String> {
     let mut found: Vec<String> = variables
         .iter()
         .filter_map(|(name, value)| {
             let name = name.to_str()?;
-            let rest = name.strip_prefix(OURS).filter(|_| path_of(name).is_none())?;
-            let is_other = OTHERS.contains(&rest) || is_of_kubernetes(rest, value);
-            let right = if is_other { None } else { right_way(&rest.to_lowercase()) }?;
-            Some(format!("{name} is not read: did you mean {right}?"))
+            let rest = name.strip_prefix(METCD_PREFIX).filter(|_| path_of(name).is_none())?;
+            let is_other = OTHERS.contains(&rest) || is_service_link(rest, value);
+            let right = if is_other { None } else { suggestion(&rest.to_lowercase()) }?;
+            Some(format!("{name} is ignored: did you mean {right}?"))
         })
         .collect();
     found.sort();
     found
 }
 
-/// How the setting is given that a name without its prefix was meant for.
-fn right_way(name: &str) -> Option<String> {
+/// Suggests the correct variable or flag for a name without its prefix.
+fn suggestion(name: &str) -> Option<String> {
     let name = name.replace("__", "_");
     if name == "config" || name == "config_file" {
         return Some("the flag --config".to_owned());
     }
     let path = names::paths()
         .find(|path| path.replace('.', "_") == name || split(path).1 == name)
-        .or_else(|| MEANT.iter().find(|(other, _)| *other == name).map(|(_, path)| *path))
+        .or_else(|| MISNOMERS.iter().find(|(other, _)| *other == name).map(|(_, path)| *path))
         .or_else(|| names::nearest_variable(&name))?;
     Some(format!("{SETTING}{}", path.replace('.', "__").to_uppercase()))
 }
 
-/// What Kubernetes sets in every pod beside a Service called `metcd`, or `metcd-` and more: its addresses, as Docker's links once had them.
-fn is_of_kubernetes(name: &str, value: &OsStr) -> bool {
+/// Whether this is a service link variable, which Kubernetes injects into each pod for a Service named `metcd` or `metcd-*`.
+fn is_service_link(name: &str, value: &OsStr) -> bool {
     let is_of_service = |part: &str| name == part || name.ends_with(&format!("_{part}"));
     let is_link = value.as_encoded_bytes().windows(3).any(|bytes| bytes == b"://");
     is_of_service("SERVICE_HOST")
@@ -100,11 +100,11 @@ mod tests {
 
     fn warnings(variables: &[(&str, &str)]) -> Vec<String> {
         let variables: Vec<_> = variables.iter().map(|(name, value)| (name.into(), value.into())).collect();
-        passed_over(&variables)
+        ignored_variables(&variables)
     }
 
     #[test]
-    fn a_name_that_was_meant_for_a_setting_is_told_the_right_one() {
+    fn misspelled_variable_gets_a_suggestion() {
         for (name, right) in [
             ("METCD_DATA_DIR", "METCD__NODE__DATA_DIR"),
             ("METCD_NODE__ID", "METCD__NODE__ID"),
@@ -120,12 +120,12 @@ mod tests {
             ("METCD_CONFIG", "the flag --config"),
         ] {
             let found = warnings(&[(name, "3379")]);
-            assert_eq!(found, [format!("{name} is not read: did you mean {right}?")]);
+            assert_eq!(found, [format!("{name} is ignored: did you mean {right}?")]);
         }
     }
 
     #[test]
-    fn what_others_set_or_read_is_no_mistake() {
+    fn client_and_kubernetes_variables_cause_no_warning() {
         let quiet = [
             ("METCD_ENDPOINTS", "http://127.0.0.1:3379"),
             ("METCD_KEY", "a"),

@@ -1,20 +1,20 @@
-//! Why a configuration is refused.
+//! Configuration errors.
 
 use std::fmt;
 
-/// One thing that is wrong, and where.
+/// A single configuration error and its origin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// `node1.toml:12`, `METCD__RAFT__TICK`, `--listen-client`, or a key for what concerns several.
+    /// Origin of the value, such as `node1.toml:12`, `METCD__RAFT__TICK` or `--listen-client`, or the name of a key.
     pub origin: String,
-    /// What is wrong and what would be right.
+    /// Description of the error and its remedy.
     pub message: String,
-    /// It is well written, and refused all the same: what it asks for is not possible, or does not fit the rest.
+    /// Whether the value is syntactically valid, but unusable or inconsistent with other settings.
     pub is_refusal: bool,
 }
 
 impl Problem {
-    /// Something that cannot be read.
+    /// Creates a syntax error.
     pub(super) fn new(origin: impl Into<String>, message: impl Into<String>) -> Self {
         Self {
             origin: origin.into(),
@@ -23,7 +23,7 @@ impl Problem {
         }
     }
 
-    /// Not in the environment or on the command line, which `metcd config check` does not see.
+    /// False for variables and flags, which `metcd config check` does not read.
     fn is_in_a_file(&self) -> bool {
         !self.origin.starts_with("METCD_") && !self.origin.starts_with("--")
     }
@@ -35,29 +35,28 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Everything that is wrong with a configuration, at least one problem. Displayed in one line.
+/// One or more configuration problems, displayed as a single line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigError {
-    /// The problems, by layer, then by place.
+    /// The problems, ordered by layer and position.
     pub problems: Vec<Problem>,
 }
 
 impl ConfigError {
-    /// One problem.
     pub(super) fn one(origin: impl Into<String>, message: impl Into<String>) -> Self {
         Self {
             problems: vec![Problem::new(origin, message)],
         }
     }
 
-    /// The same, as a refusal of what is well written.
+    /// Marks all problems as semantic errors (see [`Problem::is_refusal`]).
     pub(super) fn refusing(mut self) -> Self {
         self.problems.iter_mut().for_each(|problem| problem.is_refusal = true);
         self
     }
 
-    /// Whether all of it is wrong usage of the command line, rather than a configuration that is refused: a flag that cannot be read.
-    /// `--set` is configuration, as a line of a file is.
+    /// Whether all problems are command-line usage errors, that is, flags that cannot be parsed. An invalid `--set` counts as a
+    /// configuration error, like an invalid line in a file.
     pub fn is_usage(&self) -> bool {
         self.problems
             .iter()

@@ -1,4 +1,4 @@
-//! The syntax of `log.level`, strictly: the usual parser takes a mistyped level for a target's name and logs everything of it.
+//! Strict parser for `log.level`. `EnvFilter` would treat a misspelled level as the name of a target.
 
 use tracing_subscriber::filter::EnvFilter;
 
@@ -6,14 +6,14 @@ use super::names::nearest;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// Parses `info`, or `info,metcd::consensus=debug`.
+/// Parses a filter such as `info` or `info,metcd::consensus=debug`.
 ///
 /// # Errors
-/// A sentence that names the part that is wrong.
+/// Returns a message that names the invalid part.
 pub fn parse_filter(text: &str) -> Result<EnvFilter, String> {
     let text = text.trim();
     if text.is_empty() {
-        return Err(format!("an empty filter: write one of {}", LEVELS.join(", ")));
+        return Err(format!("the filter is empty: use one of {}", LEVELS.join(", ")));
     }
     let mut directives = Vec::new();
     for directive in text.split(',') {
@@ -29,7 +29,7 @@ pub fn parse_filter(text: &str) -> Result<EnvFilter, String> {
         .map_err(|e| format!("{text:?} is not a log filter: {e}"))
 }
 
-/// The level of this name, or of the name that other programs give it.
+/// Resolves a level name or a common alias.
 fn known_level(name: &str) -> Option<&'static str> {
     let lower = name.to_ascii_lowercase();
     let name = match lower.as_str() {
@@ -44,7 +44,7 @@ fn wrong_level(level: &str) -> String {
     let near = nearest(level, LEVELS.into_iter());
     let hint = near.map(|near| format!(" (did you mean {near:?}?)")).unwrap_or_default();
     format!(
-        "{level:?} is not a level{hint}: write one of {}, or target=level, separated by commas",
+        "{level:?} is not a level{hint}: use one of {}, or target=level, separated by commas",
         LEVELS.join(", ")
     )
 }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_and_targets_are_read() {
+    fn levels_and_targets_are_parsed() {
         for text in [
             "info",
             "OFF",
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_level_is_not_taken_for_a_target() {
+    fn misspelled_level_is_not_treated_as_a_target() {
         assert!(parse_filter("inf").is_err_and(|e| e.contains("did you mean \"info\"?")));
         assert!(parse_filter("inof").is_err_and(|e| e.contains("did you mean \"info\"?")));
         for text in ["", "metcd", "info,", "metcd=loud", "=", ",,"] {

@@ -6,16 +6,20 @@ use super::layer::Layer;
 use super::load::merge;
 use super::show;
 
-/// A configuration file.
+/// Parses a configuration file and checks that the output of [`show`] round-trips.
 pub(crate) fn config_file(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let Some(loaded) = read(text) else { return };
     let shown = show(&loaded);
     let again = read(&shown).map(|again| show(&again));
-    assert_eq!(again.as_deref().map(values), Some(values(&shown)), "what is shown can be read");
+    assert_eq!(
+        again.as_deref().map(values),
+        Some(values(&shown)),
+        "the output of show must round-trip"
+    );
 }
 
-/// The lines without where their values come from.
+/// Strips the origin comments.
 fn values(shown: &str) -> Vec<&str> {
     shown.lines().map(|line| line.split("  # ").next().unwrap_or(line)).collect()
 }

@@ -1,25 +1,27 @@
-//! What a path in a setting leads to: `~`, which no shell has seen in a file, the environment or behind the `=` of a flag; and whose data are there.
+//! Path resolution for settings: tilde expansion and the owner of a data directory.
+//!
+//! The shell does not expand `~` in files, in the environment or after the `=` of a flag.
 
 use std::path::{Path, PathBuf};
 
-/// The path with the home directory for a leading `~`.
+/// Replaces a leading `~` with the home directory.
 ///
 /// # Errors
-/// It is that of another user, or nobody knows where home is.
+/// Fails if the home directory is unknown.
 pub fn expand_home(path: &Path) -> Result<PathBuf, String> {
     expand(path, std::env::home_dir())
 }
 
-/// The same for what is there already: a path that leads somewhere as it is written is meant so.
+/// Like [`expand_home`], but returns the path unchanged if it exists.
 ///
 /// # Errors
-/// As [`expand_home`].
+/// See [`expand_home`].
 pub fn find_home(path: &Path) -> Result<PathBuf, String> {
     if path.exists() { Ok(path.to_owned()) } else { expand_home(path) }
 }
 
-/// The member whose data directory this is, once it belongs to a cluster. The file is `datadir`'s, which checks it when it opens the directory
-/// and says what is wrong with it.
+/// Returns the member ID stored in a data directory that belongs to a cluster. Errors are ignored here, because `datadir` validates the
+/// file when it opens the directory.
 pub(super) fn member_of(data_dir: &Path) -> Option<u64> {
     let identity: toml::Table = std::fs::read_to_string(data_dir.join("identity.toml")).ok()?.parse().ok()?;
     identity.get("cluster_id")?;
@@ -31,8 +33,8 @@ fn expand(path: &Path, home: Option<PathBuf>) -> Result<PathBuf, String> {
         return Ok(path.to_owned());
     };
     let home = home.filter(|home| home.is_absolute());
-    let home = home.ok_or_else(|| format!("{:?}: nobody knows where ~ is: set HOME, or write the path out", path.display()))?;
-    // Joining nothing would add a slash.
+    let home = home.ok_or_else(|| format!("{:?}: cannot expand ~: set HOME, or use an absolute path", path.display()))?;
+    // Joining an empty path would add a trailing slash.
     Ok(if rest.as_os_str().is_empty() { home } else { home.join(rest) })
 }
 
@@ -41,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_leading_tilde_is_home() {
+    fn only_a_leading_tilde_is_expanded() {
         let expanded = |path: &str| expand(Path::new(path), Some("/home/a".into())).unwrap();
         for (path, meant) in [
             ("~", "/home/a"),

@@ -1,12 +1,12 @@
-//! Every key of the configuration, once: name, type, default, bounds and help. What follows from an entry: its field of [`Config`], how it is
-//! read from files, environment and flags, its messages, `metcd config show`, and its lines in `config/metcd.toml`.
+//! Definitions of all configuration keys: name, type, default, bounds and help. The fields of [`Config`], parsing, error messages, `metcd
+//! config show` and `config/metcd.toml` are derived from this table.
 //!
-//! A new key is one entry here, and its use. Then `cargo test --lib config::template -- --ignored` writes `config/metcd.toml` again.
+//! To add a key, add an entry and regenerate `config/metcd.toml` with `cargo test --lib config::template -- --ignored`.
 //!
 //! ```text
 //! /// Help: the comment in config/metcd.toml, and the documentation of the field.
 //! name: Type, default VALUE, Kind(bounds);
-//! name: Type, example VALUE, Kind(bounds);      a key without a default: an `Option`, or what load.rs fills in
+//! name: Type, example VALUE, Kind(bounds);      a key without a default: an `Option`, or derived in load.rs
 //! ```
 
 use std::net::SocketAddr;
@@ -19,23 +19,23 @@ use super::kind::{Kind, days, hours, mins, ms, secs};
 use super::texts;
 use super::types::{FoundingMember, InsecurePort, LogFormat, LogRotation, PlainHttp, StoreBackend, Ui, WalEngine};
 
-/// One key.
+/// Definition of a configuration key.
 pub(super) struct Key {
     /// `section.key`.
     pub path: &'static str,
-    /// The field of [`Config`] that its section is.
+    /// Name of the section's field in [`Config`].
     pub section: &'static str,
-    /// What it may hold.
+    /// Type and bounds.
     pub kind: Kind,
-    /// Its value if nobody sets it, as TOML; none for some.
+    /// Default value in TOML syntax, if any.
     pub default: Option<&'static str>,
-    /// What it could look like, for those without a default.
+    /// Example value for a key without a default.
     pub example: Option<&'static str>,
     /// Lines of help.
     pub help: &'static [&'static str],
 }
 
-/// The only item, if there is one: what `$(...)?` of a macro gives.
+/// Converts the expansion of `$(...)?` to an `Option`.
 const fn only(items: &[&'static str]) -> Option<&'static str> {
     match items {
         [item, ..] => Some(*item),
@@ -43,7 +43,7 @@ const fn only(items: &[&'static str]) -> Option<&'static str> {
     }
 }
 
-/// Makes the sections' structs, [`Config`] and [`KEYS`] of the entries below.
+/// Generates the section structs, [`Config`] and [`KEYS`].
 macro_rules! configuration {
     ($($section:ident: $Section:ident in $path:literal {$(
         $(#[doc = $help:literal])*
@@ -59,14 +59,14 @@ macro_rules! configuration {
             )*}
         )*
 
-        /// The whole configuration, every value checked.
+        /// The complete, validated configuration.
         #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
         pub struct Config {
             $(
                 #[doc = concat!("`[", $path, "]`")]
                 pub $section: $Section,
             )*
-            /// Whether `node.id` was set by somebody: only then must a data directory agree, otherwise the directory's id is the member's.
+            /// Whether `node.id` was set explicitly and must match the data directory. Otherwise the stored ID is used.
             #[serde(skip)]
             pub id_is_given: bool,
         }
@@ -83,9 +83,9 @@ macro_rules! configuration {
     };
 }
 
-/// Ids must survive JSON readers that only know doubles.
+/// Largest member ID. IDs must be exact in JSON parsers that represent numbers as doubles.
 pub const MAX_MEMBER_ID: u64 = (1 << 53) - 1;
-/// A bound that means "not by mistake".
+/// Sanity limit for keys without a natural upper bound.
 const BILLION: u64 = 1_000_000_000;
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -93,184 +93,195 @@ const TIB: u64 = 1 << 40;
 
 configuration! {
     node: NodeConfig in "node" {
-        /// The id of this member in its cluster, never used twice in one cluster, also not after a removal.
-        /// Leave it out with `cluster.join` and the cluster assigns one; the data directory remembers it.
+        /// Member ID. Must be unique in the cluster and cannot be reused after the member is removed.
+        /// If omitted with `cluster.join`, the cluster assigns an ID, which is stored in the data directory.
         id: Option<u64>, default 1, Integer(1, MAX_MEMBER_ID);
-        /// The name other members and `metcd status` show. Default: `node` and the id.
+        /// Member name, shown by `metcd status`. Default: `node` followed by the ID.
         name: Option<String>, example "node1", Text(texts::name);
-        /// Everything the member must not lose lives here. One process at a time; one member for ever.
-        /// A relative path counts from the directory the program is started in.
+        /// Directory for all persistent data. It belongs to one member permanently and is locked by the running process.
+        /// A relative path is resolved against the working directory.
         data_dir: PathBuf, default "metcd-data", Text(texts::path);
     }
     listen: ListenConfig in "listen" {
-        /// Where clients are served (IP address and port; port 0 takes any free one and needs `advertise.client_url`).
+        /// IP address and port for client requests. Port 0 selects a free port and requires `advertise.client_url`.
         client: SocketAddr, default "127.0.0.1:3379", Text(texts::address);
-        /// Where the other members are served. Without `tls.peer`, keep it on a network that only members can reach.
+        /// IP address and port for peer traffic. Without `tls.peer`, use a network that only members can reach.
         peer: SocketAddr, default "127.0.0.1:3380", Text(texts::address);
-        /// What to do about a port that other machines can reach without TLS: "warn" at every start, or "refuse" to start.
+        /// Action if other machines can reach a listener without TLS: "warn" logs a warning, "refuse" prevents startup.
         insecure: InsecurePort, default "warn", Choice(InsecurePort::NAMES);
     }
     advertise: AdvertiseConfig in "advertise" {
-        /// How clients reach this member from elsewhere. Default: `http://`, with `tls.client` `https://`, and `listen.client`.
-        /// Needed when listening on 0.0.0.0, `[::]` or port 0.
+        /// URL advertised to clients. Default: `listen.client` with `http://`, or with `https://` if `tls.client` is set.
+        /// Required when listening on 0.0.0.0, `[::]` or port 0.
         client_url: String, example "http://127.0.0.1:3379", Text(texts::client_url);
-        /// The same for the other members. Default: this member's own entry in `cluster.members`, else `http://` and `listen.peer`.
+        /// URL advertised to peers. Default: this member's entry in `cluster.members`, otherwise `listen.peer` with `http://`.
         peer_url: String, example "http://127.0.0.1:3380", Text(texts::peer_url);
     }
     cluster: ClusterConfig in "cluster" {
-        /// Part of the identity of the cluster that is founded: founders with different names refuse each other. Whoever joins takes what is there.
+        /// Cluster name, part of the cluster identity. Initial members with different names reject each other. Ignored when joining.
         name: String, default "metcd", Text(texts::name);
-        /// The founding members, the same list on each of them, this member included. Default: this member alone.
-        /// Once there are data, it only says where members are: the own entry is what this member advertises, the others are tried there while
-        /// they do not answer at the address that the cluster knows. Who is a member changes through `POST /members`.
+        /// Initial members, including this member. The list must be identical on all of them. Default: a single-member cluster.
+        /// After the first start, the list only provides addresses: this member advertises its own entry, and the other entries are
+        /// fallbacks for peers that do not respond at their registered URL. Use `POST /members` to change the membership.
         members: Vec<FoundingMember>, example [
             { id = 1, peer_url = "http://127.0.0.1:3380" },
             { id = 2, peer_url = "http://127.0.0.1:4380" },
             { id = 3, peer_url = "http://127.0.0.1:5380" }
         ], Members;
-        /// Client URLs of a running cluster to join instead of founding one. Read only when the data directory is empty.
+        /// Client URLs of a running cluster to join instead of creating a new cluster. Used only if the data directory is empty.
         join: Vec<String>, default [], TextList(texts::join_url);
-        /// The CA of the cluster to join, as PEM, if its URLs are https and the system does not know it.
+        /// CA certificate (PEM) of the cluster to join. Required for https URLs if the CA is not in the system trust store.
         join_ca: Option<PathBuf>, example "ca.pem", File;
-        /// A token to join with, if the cluster has users: its owner has the role `join`.
+        /// File with the token of a user with the role `join`. Required if authentication is enabled in the cluster to join.
         join_token_file: Option<PathBuf>, example "join.token", File;
-        /// The highest feature level that this member claims to have, for an upgrade that may have to be taken back: nothing that the older release
-        /// cannot read is written before all members claim more. A release that has less ignores it. Default: what this release has.
+        /// Highest feature level that this member advertises. Set it during an upgrade to keep a rollback possible: new formats are written
+        /// only after all members advertise a higher level. A value above the level of this release has no effect.
+        /// Default: the level of this release.
         feature_level: Option<u32>, example 1, Integer(1, 1_000);
     }
     raft: RaftConfig in "raft" {
-        /// The protocol's unit of time.
+        /// Duration of a Raft tick, the unit of the heartbeat interval and the election timeout.
         tick: Duration, default "50ms", Duration(ms(10), secs(1));
-        /// A leader sends a heartbeat every so many ticks.
+        /// Heartbeat interval, in ticks.
         heartbeat_ticks: usize, default 2, Integer(1, 100);
-        /// A follower that hears nothing for T to 1.4 T ticks asks for votes; T is this. More than `heartbeat_ticks`.
+        /// Election timeout, in ticks. A follower starts an election after 1 to 1.4 times this timeout without contact with the leader.
+        /// Must be greater than `heartbeat_ticks`.
         election_ticks: usize, default 20, Integer(2, 1_000);
-        /// Append messages on their way to one follower before the leader waits for an answer.
+        /// Maximum number of unacknowledged append messages per follower.
         max_inflight: usize, default 256, Integer(1, 1_024);
-        /// Size of one append message; a single larger entry still goes alone.
+        /// Maximum size of an append message. A larger entry is sent in a separate message.
         max_message_bytes: u64, default "1MiB", Size(4 * KIB, 64 * MIB);
-        /// Proposals that may wait to be proposed on this member; when full, writes are answered 429.
+        /// Maximum number of queued proposals on this member. If the queue is full, writes fail with 429.
         proposal_queue: usize, default 4096, Integer(1, 1_000_000);
-        /// Take a snapshot and compact the log after so many entries.
+        /// Number of log entries that triggers a snapshot and log compaction.
         snapshot_entries: u64, default 100000, Integer(1, BILLION);
-        /// Entries kept behind the snapshot for members that are a little late.
+        /// Number of log entries retained before the snapshot, so that slow followers can catch up.
         keep_entries: u64, default 10000, Integer(0, BILLION);
     }
     wal: WalConfig in "wal" {
-        /// The engine of the log; "rocksdb" needs a build with `--features rocksdb`. A data directory keeps the engine it began with.
+        /// Storage engine of the write-ahead log. Cannot be changed for an existing data directory.
+        /// "rocksdb" requires a build with `--features rocksdb`.
         engine: WalEngine, default "sled", Choice(WalEngine::NAMES);
-        /// false acknowledges writes that a power cut can undo. For tests; says so at every start.
+        /// Sync the log before acknowledging a write. If false, a power failure can lose acknowledged writes and a warning is logged at
+        /// startup. Disable only for tests.
         sync: bool, default true, Bool;
     }
     store: StoreConfig in "store" {
-        /// Where the data is kept: "memory" (rebuilt from snapshot and log at a start), "sled" (rebuilt so after a crash, used as it is after an
-        /// orderly stop), or "rocksdb" (needs a build with `--features rocksdb`). A data directory keeps the backend it began with.
+        /// Storage backend of the key-value store. Cannot be changed for an existing data directory.
+        /// "memory" is rebuilt from the snapshot and the log at each start, "sled" only after a crash.
+        /// "rocksdb" requires a build with `--features rocksdb`.
         backend: StoreBackend, default "memory", Choice(StoreBackend::NAMES);
     }
     history: HistoryConfig in "history" {
-        /// Old versions of keys are kept for watches, reads in the past and pages until they are older than this, or more than `retain_revisions`.
+        /// History retention time. Watches, reads at a past revision and pagination use the history. Revisions are compacted automatically
+        /// when they exceed this age or `retain_revisions`.
         retain: Duration, default "1h", Duration(secs(1), days(3_650));
-        /// See `retain`.
+        /// Maximum number of revisions in the history.
         retain_revisions: u64, default 1000000, Integer(1, 1_000 * BILLION);
     }
     limits: LimitsConfig in "limits" {
-        /// One value.
+        /// Maximum size of a value.
         max_value_bytes: u64, default "2MiB", Size(1, 32 * MIB);
-        /// Compares, and operations of each branch, of one transaction. What its gets answer is bounded, too (16 MiB, or one request or value if
-        /// that may be larger), and the keys in its ranges (1000000, or `max_range_delete`); beyond that it is refused whole with 400.
+        /// Maximum number of comparisons, and of operations per branch, in a transaction. Two derived limits also apply: the size of the
+        /// read results (16 MiB, or the request or value limit if larger) and the number of keys in the ranges (1000000, or
+        /// `max_range_delete` if larger). A transaction that exceeds a limit fails with 400 and changes nothing.
         max_txn_ops: usize, default 128, Integer(1, 10_000);
-        /// One JSON body.
+        /// Maximum size of a JSON request body.
         max_request_bytes: u64, default "8MiB", Size(KIB, 64 * MIB);
-        /// Keys that one DELETE of a prefix or range may remove.
+        /// Maximum number of keys that one DELETE of a prefix or range can remove.
         max_range_delete: u64, default 100000, Integer(1, 10_000_000);
-        /// How long a streamed list may hold its revision against compaction.
+        /// Maximum time for which a streamed list protects its revision from compaction.
         max_stream: Duration, default "5m", Duration(secs(1), days(1));
-        /// With less free space than this under `node.data_dir`, writes are answered 507; deletes and compaction go on. 0 turns the check off.
-        /// If left out: 256MiB, or an eighth of the disk if that is less.
+        /// Minimum free disk space for `node.data_dir`. Below it, writes fail with 507, but deletes and compaction still work.
+        /// 0 disables the check. Default: 256MiB, or an eighth of the disk if that is less.
         min_free_disk: Option<u64>, example "256MiB", Size(0, 1_024 * TIB);
-        /// Size of the stored data at which writes are answered 507. 0 is no limit.
+        /// Storage quota. If the stored data reaches this size, writes fail with 507. 0 disables the limit.
         max_store_bytes: u64, default "4GiB", Size(0, 1_024 * TIB);
-        /// Open connections on each listener.
+        /// Maximum number of open connections per listener.
         max_connections: usize, default 8192, Integer(1, 1_000_000);
-        /// Open watches on this member.
+        /// Maximum number of open watches on this member.
         max_watchers: usize, default 10000, Integer(1, 1_000_000);
-        /// Time a request may take when it does not say `?timeout=`. At most `max_timeout`.
+        /// Timeout of requests without `?timeout=`. Must not exceed `max_timeout`.
         request_timeout: Duration, default "5s", Duration(ms(10), mins(10));
-        /// The largest `?timeout=` that a request may ask for.
+        /// Maximum value of `?timeout=`.
         max_timeout: Duration, default "60s", Duration(ms(10), mins(10));
-        /// From the connection, or the end of the previous answer, to a complete request head.
+        /// Timeout for receiving the request headers, measured from connection setup or the end of the previous response.
         header_timeout: Duration, default "30s", Duration(ms(100), mins(10));
-        /// How long a connection without a request is kept. Longer than what a load balancer keeps its connections to this member (600 s is
-        /// usual), so that it never sends a request into one that is just being closed.
+        /// Timeout for idle connections. Set it above the idle timeout of the load balancer (commonly 600 s), so that the load balancer
+        /// never sends a request on a connection that is being closed.
         idle_timeout: Duration, default "620s", Duration(secs(1), days(365));
     }
     idempotency: IdempotencyConfig in "idempotency" {
-        /// How long the answer to an Idempotency-Key is remembered.
+        /// Retention time of the response to a request with an Idempotency-Key.
         retain: Duration, default "10m", Duration(secs(1), days(7));
-        /// How many are remembered; beyond that a new one is answered 429. So max_entries / retain is the rate of keyed requests that can be
-        /// sustained (833/s). Each takes about 600 bytes of memory while it is remembered, and the answer itself if it has values (prev, gets of a
-        /// transaction); at 256 MiB of answers new ones are answered 429, too.
+        /// Maximum number of stored responses. At this limit, or at 256 MiB of responses, requests with a new Idempotency-Key fail with
+        /// 429. The sustainable rate of such requests is max_entries / retain (833 per second by default). Each entry uses about 600 bytes
+        /// of memory, plus any values in the response (prev, gets of a transaction).
         max_entries: u64, default 500000, Integer(1, 10_000_000);
     }
     auth: AuthConfig in "auth" {
-        /// A new cluster begins with users: `root` signs in with the token in this file, `mct_1_` and 64 random hexadecimal digits, or with the one
-        /// whose hash it holds. The same on every founder that has it; a cluster with data only warns while users are off.
+        /// Enables authentication in a new cluster. The file contains the token of the user `root` (`mct_1_` and 64 random hexadecimal
+        /// digits) or its hash. All initial members that set this key must use the same token. In an existing cluster, the key only causes
+        /// a warning while authentication is disabled.
         root_token_file: Option<PathBuf>, example "root.token", File;
-        /// The shortest password that a user can be given, in bytes.
+        /// Minimum password length, in bytes.
         min_password: usize, default 8, Integer(1, 128);
     }
     http: HttpConfig in "http" {
-        /// Web origins that may call the API from a browser besides the server's own, like `https://console.example.com`.
+        /// Additional origins that can call the API from a browser (CORS), such as `https://console.example.com`.
         allowed_origins: Vec<String>, default [], TextList(texts::origin);
-        /// Host names accepted in the Host header, like `kv.example.com` or `*.example.com`, besides IP addresses, localhost and the advertised
-        /// hosts. Unless `listen.client` is a loopback address, names that nobody can register pass, too: single words (a container) and what ends
-        /// in .local, .internal, .lan, .home.arpa, .test, .svc or .cluster.local.
+        /// Additional host names accepted in the Host header, such as `kv.example.com` or `*.example.com`. IP addresses, localhost and the
+        /// advertised hosts are always accepted. Unless `listen.client` is a loopback address, names that cannot be registered publicly are
+        /// also accepted: single labels (container names) and names that end in .local, .internal, .lan, .home.arpa, .test, .svc or
+        /// .cluster.local.
         allowed_hosts: Vec<String>, default [], TextList(texts::host);
-        /// The page at `/ui`. "read-only" leaves out what writes, which guards against slips and not against people.
+        /// Web UI at `/ui`. "read-only" hides the controls that write. This prevents accidents, but is not access control.
         ui: Ui, default "on", Choice(Ui::NAMES);
     }
     etcd: EtcdConfig in "etcd" {
-        /// For clients of etcd: a watch that wants to hear how far it is does so when nothing has changed for so long. Kubernetes advises 5 s.
+        /// Interval of progress notifications on idle etcd watches that request them. Kubernetes recommends 5 s.
         progress_interval: Duration, default "5s", Duration(ms(100), hours(1));
     }
     server: ServerConfig in "server" {
-        /// After SIGTERM `/readyz` answers 503 for so long while everything is served as before, so that load balancers go elsewhere first; then
-        /// the member stops, which takes 10 s at most. Longer than a balancer needs to notice: its interval times its failures. Whatever ends the
-        /// process by force must wait longer than both together (systemd: TimeoutStopSec; a container's grace period).
+        /// Drain period after SIGTERM. `/readyz` returns 503 while requests are still served, so that load balancers can remove the member.
+        /// The graceful shutdown that follows takes at most 10 s. Set this above the load balancer's check interval times its failure
+        /// threshold. The kill timeout (TimeoutStopSec in systemd, a container's grace period) must exceed the drain period plus 10 s.
         drain: Duration, default "0s", Duration(secs(0), hours(1));
     }
     tls_client: TlsClientConfig in "tls.client" {
-        /// TLS for clients: the certificate as PEM, the own first, then those between it and its CA. `metcd cert new` makes one. Like every file
-        /// that is named here it is looked for beside the configuration file, and looked at again every 10 s: new ones are taken without a restart.
+        /// Certificate chain (PEM) for client TLS: the server certificate, then any intermediates. `metcd cert new` creates a certificate.
+        /// Relative paths of TLS files are resolved against the directory of the configuration file. The files are checked every 10 s and
+        /// reloaded without a restart.
         cert: Option<PathBuf>, example "cert.pem", File;
-        /// The key of `cert`, as PEM.
+        /// Private key (PEM) for `cert`.
         key: Option<PathBuf>, example "key.pem", File;
-        /// What to do about plain HTTP on the same port: "refuse", or "accept" while clients move over.
+        /// Handling of plaintext HTTP on the TLS port. Use "accept" while clients migrate to TLS.
         plain: PlainHttp, default "refuse", Choice(PlainHttp::NAMES);
     }
     tls_peer: TlsPeerConfig in "tls.peer" {
-        /// TLS between members: the file of the secret by which they know each other, the same on all of them. `metcd cert secret` makes one.
-        /// With several, one a line, the first is used and all are accepted.
+        /// File with the shared secret for peer TLS and peer authentication, identical on all members. `metcd cert secret` creates a
+        /// secret.
+        /// For rotation, list one secret per line: the first is used and all are accepted.
         secret_file: Option<PathBuf>, example "peer.secret", File;
-        /// What to do about members that speak plain HTTP: "refuse", or "accept" while TLS is turned on or off, one member after another.
+        /// Handling of plaintext peer connections. Use "accept" while enabling or disabling TLS with a rolling restart.
         plain: PlainHttp, default "refuse", Choice(PlainHttp::NAMES);
     }
     log: LogConfig in "log" {
-        /// "error", "warn", "info", "debug", "trace", "off", or a list with targets: "info,metcd::consensus=debug".
-        /// Changed at run time with `PUT /debug/log`.
+        /// Log level: "error", "warn", "info", "debug", "trace", "off", or a list with targets, such as "info,metcd::consensus=debug".
+        /// `PUT /debug/log` changes the level at run time.
         level: String, default "info", Text(texts::log_filter);
-        /// For people or for machines.
+        /// Format of log lines.
         format: LogFormat, default "text", Choice(LogFormat::NAMES);
-        /// Without a directory the log goes to stderr. With one: metcd.log, access.log and audit.log.
+        /// Directory for metcd.log, access.log and audit.log. Default: log to stderr.
         directory: Option<PathBuf>, example "/var/log/metcd", Text(texts::path);
-        /// When a log file is closed and a new one begun: "never", "hourly", "daily" (UTC), a size like "100MiB", or whichever of two comes first:
-        /// "daily,100MiB".
+        /// Log rotation: "never", "hourly", "daily" (UTC), or a size such as "100MiB".
+        /// With a period and a size, such as "daily,100MiB", either limit triggers the rotation.
         rotation: LogRotation, default "daily", Text(texts::rotation);
-        /// Closed files kept of each log; the oldest are removed.
+        /// Number of rotated files retained per log. The oldest files are deleted.
         keep_files: usize, default 14, Integer(0, 10_000);
-        /// One line for each request.
+        /// Log one line per request.
         access_log: bool, default false, Bool;
-        /// Once there are users, refusals and administrators' requests are remembered: with the keys in their URLs, or without.
+        /// Include the keys from request URLs in the audit log. Once users exist, the audit log records denied and administrative requests.
         audit_keys: bool, default false, Bool;
     }
 }

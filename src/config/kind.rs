@@ -1,7 +1,7 @@
-//! What a key may hold, and how that is read: from TOML, where it has a type, and from variables and flags, where all is text.
+//! Value types of configuration keys, parsed from typed TOML values or from the text of variables and flags.
 //!
-//! Whatever way it was written, a value that was read is as serde has the type of its field: a size is a number of bytes, a word is one of those
-//! documented. So the sections of `Config` are made of values, and shown as values, by what serde derives.
+//! Parsing normalizes a value to the serde representation of its field: a size becomes a number of bytes, a choice its documented spelling.
+//! The derived serde implementations can then build and display the sections of `Config`.
 
 use std::time::Duration;
 
@@ -12,25 +12,25 @@ use super::names::nearest;
 use super::texts;
 use super::units::{format_duration, format_size, parse_duration, parse_size};
 
-/// What a key may hold. Bounds are inclusive.
+/// Type of a key's value. Bounds are inclusive.
 pub(super) enum Kind {
     /// `true` or `false`.
     Bool,
-    /// A whole number.
+    /// An integer.
     Integer(u64, u64),
-    /// Bytes: a text with a unit, or a number.
+    /// A number of bytes, or a string with a unit.
     Size(u64, u64),
-    /// A text with a unit.
+    /// A string with a unit.
     Duration(Duration, Duration),
-    /// One of some words.
+    /// One of a fixed set of strings.
     Choice(&'static [&'static str]),
-    /// A text, checked and given its one spelling.
+    /// A string that the function validates and normalizes.
     Text(fn(&str) -> Result<String, String>),
-    /// The path of a file. In a configuration file it counts from there, so that a directory with both can be moved.
+    /// A file path. In a configuration file it is relative to that file, so that both can be moved together.
     File,
-    /// A list of such texts.
+    /// A list of validated strings.
     TextList(fn(&str) -> Result<String, String>),
-    /// `[{ id, peer_url }, …]`, or `ID=PEER_URL` for each.
+    /// `[{ id, peer_url }, …]`, or a list of `ID=PEER_URL`.
     Members,
 }
 
@@ -54,7 +54,7 @@ pub(super) const fn days(n: u64) -> Duration {
     hours(n * 24)
 }
 
-/// Words for `true` and `false` that other files have.
+/// Accepted spellings of `true` and `false`.
 const BOOLEANS: [(&str, bool); 8] = [
     ("true", true),
     ("yes", true),
@@ -67,10 +67,10 @@ const BOOLEANS: [(&str, bool); 8] = [
 ];
 
 impl Kind {
-    /// Reads a value, also one that is written otherwise and has one meaning: `"yes"` for `true`, `"8"` for 8, a text for a list of one.
+    /// Parses a value. Accepts unambiguous variants: `"yes"` for `true`, `"8"` for 8, a string for a list with one item.
     ///
     /// # Errors
-    /// A sentence without the key's name: what is wrong and what is allowed.
+    /// Returns a message with the valid values. The caller adds the key name.
     pub fn read(&self, value: &Value) -> Result<Value, String> {
         match self {
             Self::Bool => boolean(value).map(Value::from),
@@ -85,15 +85,15 @@ impl Kind {
         }
     }
 
-    /// Reads the text of a variable or a flag: as it stands, in quotes as in TOML, or a list in brackets as in TOML or JSON.
+    /// Parses the text of a variable or flag: a bare value, a quoted TOML string, or a TOML or JSON list.
     ///
     /// # Errors
-    /// As [`read`](Self::read).
+    /// See [`read`](Self::read).
     pub fn read_text(&self, raw: &str) -> Result<Value, String> {
         let raw = raw.trim();
         let is_list = matches!(self, Self::TextList(_) | Self::Members);
         let value = match raw.chars().next() {
-            // Whoever writes JSON, as tools that fill environments do, is understood; the message is TOML's.
+            // Deployment tools often generate JSON. If both parsers fail, report the TOML error.
             Some('[') if is_list => parse_toml_value(raw).or_else(|error| serde_json::from_str(raw).map_err(|_| error))?,
             Some('"' | '\'') if !is_list => parse_toml_value(raw)?,
             _ => Value::from(raw),
@@ -101,7 +101,7 @@ impl Kind {
         self.read(&value)
     }
 
-    /// What was read as people write it.
+    /// Converts a parsed value to its human-readable form.
     pub fn show(&self, value: Value) -> Value {
         let text = match self {
             Self::Size(..) => value.as_integer().map(|bytes| format_size(bytes.unsigned_abs())),
@@ -111,7 +111,7 @@ impl Kind {
         text.map_or(value, Value::from)
     }
 
-    /// `10ms to 1s`, `One of "text", "json"`; none for what only a sentence can say.
+    /// Describes the valid values, such as `10ms to 1s` or `One of "text", "json"`, if the type has bounds or choices.
     pub fn range(&self) -> Option<String> {
         match self {
             Self::Integer(min, max) => Some(format!("{min} to {max}")),
@@ -137,7 +137,7 @@ fn boolean(value: &Value) -> Result<bool, String> {
 fn whole(value: &Value) -> Result<i128, String> {
     let number = value.as_integer().map(i128::from);
     let number = number.or_else(|| value.as_str()?.trim().parse().ok());
-    number.ok_or_else(|| expected("a whole number", value))
+    number.ok_or_else(|| expected("an integer", value))
 }
 
 fn size(value: &Value) -> Result<i128, String> {
@@ -148,7 +148,7 @@ fn size(value: &Value) -> Result<i128, String> {
     }
 }
 
-/// A number that is in its range, which is always within what TOML can hold.
+/// Checks the bounds, which always fit into a TOML integer.
 fn in_range(number: i128, min: u64, max: u64, show: impl Fn(u64) -> String) -> Result<i64, String> {
     let shown = u64::try_from(number).map_or_else(|_| number.to_string(), &show);
     let within = (i128::from(min)..=i128::from(max)).contains(&number);
@@ -169,7 +169,7 @@ fn duration(value: &Value, min: Duration, max: Duration) -> Result<Value, String
     Value::try_from(duration).map_err(|error| error.to_string())
 }
 
-/// The word that is meant, however its letters are written: `RocksDB`, `raft_engine`.
+/// Matches a choice, ignoring case and treating `_` as `-`: `RocksDB`, `raft_engine`.
 fn choice(word: &str, words: &[&'static str]) -> Result<&'static str, String> {
     let plain = word.trim().to_ascii_lowercase().replace('_', "-");
     let found = words.iter().copied().find(|known| *known == plain);
@@ -188,7 +188,7 @@ fn text(value: &Value) -> Result<&str, String> {
     value.as_str().ok_or_else(|| expected("a string in quotes", value))
 }
 
-/// Reads the items of a list, or of a text with commas between them.
+/// Parses the items of an array or a comma-separated string.
 fn each(value: &Value, read: impl Fn(&Value) -> Result<Value, String>) -> Result<Value, String> {
     let items = match value {
         Value::Array(items) => items.iter().map(read).collect::<Result<_, _>>()?,
@@ -203,12 +203,12 @@ fn each(value: &Value, read: impl Fn(&Value) -> Result<Value, String>) -> Result
     Ok(Value::Array(items))
 }
 
-/// A founding member: `{ id = 2, peer_url = "http://10.0.0.2:3380" }` or `2=http://10.0.0.2:3380`.
+/// Parses an initial member: `{ id = 2, peer_url = "http://10.0.0.2:3380" }` or `2=http://10.0.0.2:3380`.
 fn member(value: &Value) -> Result<Value, String> {
     let (id, peer_url) = match value {
         Value::Table(table) => member_fields(table)?,
         Value::String(text) => {
-            let wrong = || format!("{text:?} is not a member: write it like 2=http://10.0.0.2:3380");
+            let wrong = || format!("{text:?} is not a member: use the format 2=http://10.0.0.2:3380");
             let (id, peer_url) = text.split_once('=').ok_or_else(wrong)?;
             (id.trim().parse::<i64>().map_err(|_| wrong())?.into(), peer_url.trim())
         }
@@ -216,7 +216,7 @@ fn member(value: &Value) -> Result<Value, String> {
             return Err(expected("a member like { id = 1, peer_url = \"http://127.0.0.1:3380\" }", value));
         }
     };
-    let id = in_range(id, 1, MAX_MEMBER_ID, |n| format!("the id {n}"))?;
+    let id = in_range(id, 1, MAX_MEMBER_ID, |n| format!("ID {n}"))?;
     let peer_url = texts::peer_url(peer_url)?;
     let fields = [("id".to_owned(), Value::from(id)), ("peer_url".to_owned(), Value::from(peer_url))];
     Ok(Value::Table(fields.into_iter().collect()))
@@ -238,7 +238,7 @@ fn parse_toml_value(raw: &str) -> Result<Value, String> {
 }
 
 fn out_of_range(shown: &str, min: &str, max: &str) -> String {
-    format!("{shown} is out of range: allowed is {min} to {max}")
+    format!("{shown} is out of range: the valid range is {min} to {max}")
 }
 
 fn expected(what: &str, found: &Value) -> String {
@@ -268,20 +268,28 @@ mod tests {
     }
 
     #[test]
-    fn a_value_out_of_range_is_answered_with_the_range() {
+    fn out_of_range_error_reports_the_range() {
         for (path, value, refused) in [
-            ("raft.tick", Value::from("5ms"), "5ms is out of range: allowed is 10ms to 1s"),
+            (
+                "raft.tick",
+                Value::from("5ms"),
+                "5ms is out of range: the valid range is 10ms to 1s",
+            ),
             (
                 "limits.max_value_bytes",
                 Value::from("33MiB"),
-                "33MiB is out of range: allowed is 1B to 32MiB",
+                "33MiB is out of range: the valid range is 1B to 32MiB",
             ),
             (
                 "limits.max_value_bytes",
                 Value::from(-4),
-                "-4 is out of range: allowed is 1B to 32MiB",
+                "-4 is out of range: the valid range is 1B to 32MiB",
             ),
-            ("node.id", Value::from(0), "0 is out of range: allowed is 1 to 9007199254740991"),
+            (
+                "node.id",
+                Value::from(0),
+                "0 is out of range: the valid range is 1 to 9007199254740991",
+            ),
         ] {
             assert_eq!(read(path, value), Err(refused.to_owned()));
         }
@@ -290,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_one_meaning_is_taken_for_it() {
+    fn unambiguous_variants_are_accepted() {
         for (word, meant) in [
             ("yes", true),
             ("True", true),
@@ -311,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_read_in_every_notation() {
+    fn lists_are_parsed_in_every_notation() {
         let members = |text: &str| read_text("cluster.members", text);
         let plain = members("1=http://a:1, 2=http://b:2").expect("plain");
         let inline = members("[{id = 1, peer_url = \"http://a:1\"}, {id = 2, peer_url = 'http://b:2'}]");

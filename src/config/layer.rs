@@ -1,4 +1,4 @@
-//! Settings of one layer, read key by key while it is known where each value was written: the `config` crate merges layers, but forgets the lines.
+//! Parses one configuration layer and records the origin of each value. The `config` crate merges layers, but loses line numbers.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,13 +16,13 @@ use super::kind::Kind;
 use super::names::{self, find, split};
 use super::{bare, environment};
 
-/// The origin of values nobody set.
+/// Origin of default values.
 pub(super) const DEFAULT_ORIGIN: &str = "default";
 
-/// A value and where it was written.
+/// A value and its origin.
 #[derive(Debug, Clone)]
 pub(super) struct Setting {
-    /// The value, as its kind has read it.
+    /// The normalized value.
     pub value: Value,
     /// `node1.toml:12`, `METCD__RAFT__TICK`, `--set`, …
     pub origin: String,
@@ -68,7 +68,7 @@ impl Layer {
         Ok(layer)
     }
 
-    /// Reads a TOML text. `name` is the file's name for messages. Problems come in the order of the file.
+    /// Parses a TOML document. `name` is the file name used in messages. Problems are reported in file order.
     pub fn from_toml(name: &str, text: &str) -> Result<Self, ConfigError> {
         let quoted = bare::quote_words(text);
         let text = quoted.as_deref().unwrap_or(text);
@@ -114,7 +114,7 @@ impl Layer {
         }
     }
 
-    /// Reads the `METCD__SECTION__KEY` variables out of an environment; of others see [`environment::passed_over`].
+    /// Reads the `METCD__SECTION__KEY` variables. [`environment::ignored_variables`] checks the remaining variables.
     pub fn from_env(variables: &[(OsString, OsString)]) -> Result<Self, ConfigError> {
         let mut layer = Self::default();
         let mut problems = Vec::new();
@@ -131,7 +131,7 @@ impl Layer {
         layer.unless(problems)
     }
 
-    /// Reads the command line's settings. The same key twice is refused: which one was meant?
+    /// Reads the command-line settings. A duplicate key is ambiguous and is rejected.
     pub fn from_flags(flags: &[Flag]) -> Result<Self, ConfigError> {
         let mut layer = Self::default();
         let mut problems = Vec::new();
@@ -192,20 +192,19 @@ impl Source for Layer {
     }
 }
 
-/// A place in a file, and what is wrong there.
+/// A byte range in a file and an error message.
 type Located = (Range<usize>, String);
 
-/// A file that is being read.
 struct File<'a> {
     name: &'a str,
     text: &'a str,
 }
 
 impl File<'_> {
-    /// The value, where the path of a file counts from this one's directory.
+    /// Resolves a relative file path against the directory of this file.
     fn resolved(&self, kind: &Kind, value: Value) -> Value {
         match (kind, value.as_str(), Path::new(self.name).parent()) {
-            // One that begins at home or at the root stays as it is.
+            // Paths that start with `~` are expanded later. `join` preserves absolute paths.
             (Kind::File, Some(path), Some(here)) if !path.starts_with('~') => Value::from(here.join(path).display().to_string()),
             _ => value,
         }
@@ -218,7 +217,7 @@ impl File<'_> {
     }
 }
 
-/// Reads a value; of a list, the item that is wrong is pointed at.
+/// Parses a value. For a list, the error points to the invalid item.
 fn read(kind: &Kind, value: Spanned<DeValue<'_>>) -> Result<Value, Located> {
     let span = value.span();
     let items: Vec<Range<usize>> = value.get_ref().as_array().into_iter().flatten().map(Spanned::span).collect();
@@ -231,7 +230,7 @@ fn read(kind: &Kind, value: Spanned<DeValue<'_>>) -> Result<Value, Located> {
     })
 }
 
-/// A URL that is wrong is well written, and refused: it asks for TLS, say, or cannot be connected to. Of members that is `ID=URL`.
+/// Whether the flag has the syntax of a URL (`ID=URL` for members). An unusable URL is a configuration error, not a usage error.
 fn names_a_url(flag: &Flag) -> bool {
     let has_form = |item: &str| match flag.path.as_str() {
         "cluster.members" => item

@@ -1,4 +1,4 @@
-//! Lays the layers over each other and makes one [`Config`] of them: what somebody set, and what follows from it for the rest.
+//! Merges the layers into a [`Config`] and fills in derived defaults.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -11,41 +11,41 @@ use super::layer::{DEFAULT_ORIGIN, Flag, Layer};
 use super::{Config, FoundingMember, check, environment, expand_home, find_home, member_of};
 use crate::text::to_utf8;
 
-/// Where settings come from, lowest layer first; the built-in defaults are below all of them.
+/// Configuration sources in increasing order of precedence. All override the built-in defaults.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
     /// A TOML file.
     pub file: Option<PathBuf>,
-    /// The environment, as [`std::env::vars_os`] gives it.
+    /// The environment, as returned by [`std::env::vars_os`].
     pub env: Vec<(OsString, OsString)>,
     /// The command line.
     pub flags: Vec<Flag>,
 }
 
-/// A checked configuration and what is to be said about it.
+/// A validated configuration with its warnings and origins.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Loaded {
     /// The configuration.
     pub config: Config,
-    /// Sentences to log at every start: what is allowed and dangerous.
+    /// Warnings about valid but risky settings, logged at startup.
     pub warnings: Vec<String>,
-    /// `section.key` → where its value was written.
+    /// Origin of each value, by `section.key`.
     pub origins: BTreeMap<&'static str, String>,
 }
 
-/// Reads, merges and checks all layers.
+/// Reads, merges and validates all layers.
 ///
 /// # Errors
-/// Every problem of the first layer that has any, with file and line, variable or flag; else those that only show between values.
+/// Returns all problems of the first invalid layer, each with its origin. If all layers are valid, returns conflicts between settings.
 pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     let file = sources.file.as_deref().map(read_file).transpose()?;
     let above = [Layer::from_env(&sources.env)?, Layer::from_flags(&sources.flags)?];
     let mut loaded = merge(file.into_iter().chain(above))?;
-    loaded.warnings.extend(environment::passed_over(&sources.env));
+    loaded.warnings.extend(environment::ignored_variables(&sources.env));
     Ok(loaded)
 }
 
-/// Puts the layers over the defaults and checks what only shows between values.
+/// Applies the layers to the defaults and validates the combination.
 pub(super) fn merge(layers: impl IntoIterator<Item = Layer>) -> Result<Loaded, ConfigError> {
     let settings = Settings([Layer::defaults()?].into_iter().chain(layers).collect());
     let mut config = settings
@@ -61,11 +61,11 @@ pub(super) fn merge(layers: impl IntoIterator<Item = Layer>) -> Result<Loaded, C
 pub(super) struct Settings(Vec<Layer>);
 
 impl Settings {
-    /// The sections as they were set.
+    /// Builds the configuration without derived defaults.
     fn build(&self) -> Result<Config, config::ConfigError> {
         let mut builder = config::Config::builder();
         for key in KEYS {
-            // A section is there even if nothing in it has a value.
+            // A section must exist even if none of its keys has a value.
             builder = builder.set_default(key.section, config::Map::<String, config::Value>::new())?;
         }
         let layers = self.0.iter().cloned();
@@ -75,13 +75,13 @@ impl Settings {
             .try_deserialize()
     }
 
-    /// Where the value of `path` was written.
+    /// Returns the origin of the effective value of `path`.
     pub fn origin(&self, path: &str) -> &str {
         let setting = self.0.iter().rev().find_map(|layer| layer.get(path));
         setting.map_or(DEFAULT_ORIGIN, |setting| &setting.origin)
     }
 
-    /// Whether somebody set `path`.
+    /// Whether `path` was set explicitly.
     pub fn is_given(&self, path: &str) -> bool {
         self.origin(path) != DEFAULT_ORIGIN
     }
@@ -100,21 +100,21 @@ fn read_file(path: &Path) -> Result<Layer, ConfigError> {
             .count();
         ConfigError::one(
             format!("{name}:{line}"),
-            "this line is not UTF-8, as TOML must be: save the file in that encoding",
+            "this line is not UTF-8, which TOML requires: save the file as UTF-8",
         )
     })?;
     Layer::from_toml(&name, &text)
 }
 
-/// Fills in what depends on other settings, on the home directory, and on whose data the data directory has.
+/// Fills in values that depend on other settings, the home directory or the owner of the data directory.
 fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError> {
     let wrong = |path: &str, message| ConfigError::one(settings.origin(path), format!("{path}: {message}"));
     config.id_is_given = settings.is_given("node.id");
-    // A joiner without an explicit id is given one by the cluster.
+    // The cluster assigns an ID to a joining member without an explicit ID.
     if !config.cluster.join.is_empty() && !config.id_is_given {
         config.node.id = None;
     }
-    // Earlier builds made a folder named ~, and what is in it is this member.
+    // Earlier builds created a directory named `~`. Keep using it if it contains a member's data.
     if member_of(&config.node.data_dir).is_none() {
         config.node.data_dir = expand_home(&config.node.data_dir).map_err(|error| wrong("node.data_dir", error))?;
     }
@@ -140,7 +140,7 @@ fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError>
     Ok(())
 }
 
-/// The list of members gives addresses at every start. Which entry is this member's own is the directory's to say, once it has data.
+/// Derives the advertised URLs. Once the data directory is initialized, its ID selects this member's entry in `cluster.members`.
 fn advertise(config: &mut Config, settings: &Settings) -> Result<(), ConfigError> {
     let id = member_of(&config.node.data_dir).or(config.node.id);
     let own_entry = config.cluster.members.iter().find(|member| Some(member.id) == id);
@@ -161,11 +161,11 @@ fn advertise(config: &mut Config, settings: &Settings) -> Result<(), ConfigError
     Ok(())
 }
 
-/// `http://` and the listening address, if that is one that others can use.
+/// Builds an `http://` URL from a listen address. Fails for a wildcard address or port 0.
 fn derived_url(side: &str, address: SocketAddr, settings: &Settings) -> Result<String, ConfigError> {
     if address.ip().to_canonical().is_unspecified() || address.port() == 0 {
         let message = format!(
-            "listen.{side} = \"{address}\" is not an address that others can connect to: set advertise.{side}_url (--advertise-{side}-url) to one"
+            "listen.{side} = \"{address}\" cannot be advertised: set advertise.{side}_url (--advertise-{side}-url) to a reachable URL"
         );
         return Err(ConfigError::one(settings.origin(&format!("listen.{side}")), message).refusing());
     }

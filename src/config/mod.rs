@@ -1,14 +1,13 @@
-//! One checked [`Config`] out of defaults, file, environment and flags.
+//! Builds a validated [`Config`] from defaults, a file, the environment and flags.
 //!
-//! The layers, later ones win: the defaults → a TOML file → `METCD__SECTION__KEY` → flags. Each layer is checked against the table of keys in
-//! `keys.rs` while it is known where a value was written; then they are merged; then [`Config`] is built and what only shows between values is
-//! checked.
+//! Later layers take precedence: defaults → TOML file → `METCD__SECTION__KEY` → flags. Each layer is validated against the table in
+//! `keys.rs` while the origin of its values is known. The layers are then merged and checked for conflicts.
 //!
 //! *Invariants*
-//! - A key is defined once, in `keys.rs`.
-//! - A [`Config`] that exists is valid. Nothing behind it checks again, nothing in the program reads the environment or a file for settings.
-//! - An unknown key, or a value out of range, is never ignored: a mistyped limit must not silently be the default.
-//! - No key holds a secret: files do that are named here.
+//! - Each key is defined once, in `keys.rs`.
+//! - A [`Config`] is always valid. Other modules do not validate it again or read settings from the environment or from files.
+//! - Unknown keys and out-of-range values are errors, so that a typo never silently selects the default.
+//! - Keys contain the paths of secret files, never the secrets.
 
 mod bare;
 mod check;
@@ -43,26 +42,26 @@ pub use types::{FoundingMember, InsecurePort, LogFormat, LogPeriod, LogRotation,
 /// The documented configuration: every key with its default.
 pub const DEFAULTS: &str = include_str!("../../config/metcd.toml");
 
-/// Longest name of a member or a cluster, in bytes.
+/// Maximum length of a member or cluster name, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
 
 impl Config {
-    /// The member's name: as configured, else `node<id>`; `None` while a joiner has no id.
+    /// Returns the configured member name or `node<id>`. Returns `None` for a joining member without a name or an ID.
     pub fn name(&self) -> Option<String> {
         self.node.name.clone().or_else(|| self.node.id.map(default_name))
     }
 }
 
-/// The name of a member that was given none.
+/// Returns the default name of a member.
 pub fn default_name(id: u64) -> String {
     format!("node{id}")
 }
 
 impl Default for Config {
-    /// The built-in defaults: a single node on loopback with its data in `./metcd-data`.
+    /// Returns the built-in defaults: a single member on loopback with its data in `./metcd-data`.
     ///
     /// # Panics
-    /// If a default in `keys.rs` is not valid, which a test rules out.
+    /// Panics if a default in `keys.rs` is invalid. A test checks the defaults.
     fn default() -> Self {
         match load(&Sources::default()) {
             Ok(loaded) => loaded.config,

@@ -1,13 +1,13 @@
-//! The names of keys and sections: which there are, and which was meant by one that is none.
+//! Lookup of key and section names, and suggestions for unknown names.
 
 use super::keys::{KEYS, Key};
 
-/// The key at `section.key`.
+/// Looks up `section.key`.
 pub(super) fn find(path: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.path == path)
 }
 
-/// `raft.tick` as `raft` and `tick`.
+/// Splits `raft.tick` into `raft` and `tick`.
 pub(super) fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('.').unwrap_or(("", path))
 }
@@ -16,12 +16,12 @@ pub(super) fn paths() -> impl Iterator<Item = &'static str> {
     KEYS.iter().map(|key| key.path)
 }
 
-/// Whether keys live in this section or below it.
+/// Whether `name` is a section or the parent of a section.
 pub(super) fn is_section(name: &str) -> bool {
     paths().any(|path| path.strip_prefix(name).is_some_and(|rest| rest.starts_with('.')))
 }
 
-/// Why `path` is not a key, with the nearest name that is one.
+/// Returns the error message for an unknown key, with a suggestion if possible.
 pub(super) fn explain_unknown(path: &str) -> String {
     if is_section(path) {
         return format!("[{path}] is a section, not a key: it has {}", names_in(path));
@@ -47,7 +47,7 @@ fn unknown_section(name: &str) -> String {
     }
 }
 
-/// The nearest key: in its own section, of the same name elsewhere, or in a section that is spelt alike.
+/// Searches for a similar key in the same section, then for the same name in another section, then for any similar path.
 fn nearest_key(section: &str, name: &str) -> Option<&'static str> {
     let full = format!("{section}.{name}");
     nearest(&full, paths().filter(|path| split(path).0 == section))
@@ -55,14 +55,14 @@ fn nearest_key(section: &str, name: &str) -> Option<&'static str> {
         .or_else(|| nearest(&full, paths()))
 }
 
-/// The key that `section_key` names, or is nearest to.
+/// Returns the key most similar to `section_key`.
 pub(super) fn nearest_variable(name: &str) -> Option<&'static str> {
     let flat: Vec<String> = paths().map(|path| path.replace('.', "_")).collect();
     let found = nearest(name, flat.iter().map(String::as_str))?;
     paths().find(|path| path.replace('.', "_") == found)
 }
 
-/// The candidate with the fewest edits, if those are few enough to be a slip of the fingers.
+/// Returns the candidate with the smallest edit distance, if the distance is small enough for a typo.
 pub(super) fn nearest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let allowed = (name.len() / 4).clamp(2, 4);
     let name = name.to_lowercase();
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_key_is_answered_with_the_nearest_name() {
+    fn unknown_key_error_suggests_the_nearest_name() {
         for (typed, meant) in [
             ("raft.tik", "raft.tick"),
             ("raft.election_tick", "raft.election_ticks"),

@@ -1,4 +1,4 @@
-//! The effective configuration as text that can be read again.
+//! Prints the effective configuration as a valid configuration file.
 
 use toml::{Table, Value};
 
@@ -6,13 +6,13 @@ use super::Loaded;
 use super::keys::KEYS;
 use super::names::split;
 
-/// Every key with its value in force, as TOML, with where it comes from behind it.
+/// Formats all effective values as TOML, each with its origin in a comment.
 pub fn show(loaded: &Loaded) -> String {
     let mut config = loaded.config.clone();
     config.node.name = config.name();
     let sections = match Table::try_from(&config) {
         Ok(sections) => sections,
-        // Only a path that is not UTF-8, as a home directory may be.
+        // Fails only for a path that is not UTF-8, which can come from the home directory.
         Err(error) => return format!("# cannot be shown: {error}\n"),
     };
     let mut text = String::new();
@@ -25,7 +25,7 @@ pub fn show(loaded: &Loaded) -> String {
             shown = section;
         }
         let value = sections.get(key.section).and_then(|section| section.get(name)).cloned();
-        // Nothing stands for an empty list where that is not the default.
+        // For a key without a default, an empty list means that the key is not set.
         let value = value.filter(|value| key.default.is_some() || *value != Value::Array(Vec::new()));
         match value.map(|value| key.kind.show(value)) {
             Some(value) => text.push_str(&format!("{name} = {value}  # {}\n", loaded.origins[key.path])),

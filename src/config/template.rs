@@ -1,29 +1,29 @@
-//! `config/metcd.toml`, the documented configuration, out of the table of keys.
+//! Generates the reference configuration `config/metcd.toml` from the key table.
 
 use super::keys::KEYS;
 use super::names::split;
 
-const HEAD: &str = r#"# Every option of metcd, with its default.
+const HEAD: &str = r#"# All metcd options with their defaults.
 #
-# Write your own file with only the keys you change and start with `metcd serve --config FILE`. Later layers win:
+# Create a file with only the keys that you change and run `metcd serve --config FILE`. Later sources take precedence:
 #
 #   built-in defaults  ->  the file  ->  METCD__SECTION__KEY in the environment  ->  flags, --set section.key=value
 #
-# Variables that only look like settings (METCD_NODE_ID) are warned of and not read.
-# A key without a default is commented out here. `metcd config check FILE` reads a file as `serve` would; `metcd config show`
-# prints what would be in force, and where each value comes from.
-# Durations are "150ms", "10s", "5m", "1h30m", "7d". Sizes are "64MiB" or "64M" (1024s), "10MB" (1000s) or a number of bytes. A path may begin
-# with ~, the home directory of whoever starts the program.
+# Misspelled variables, such as METCD_NODE_ID, are ignored with a warning.
+# Keys without a default are commented out. `metcd config check FILE` validates a file. `metcd config show` prints the
+# effective configuration and the origin of each value.
+# Durations: "150ms", "10s", "5m", "1h30m", "7d". Sizes: "64MiB" or "64M" (powers of 1024), "10MB" (powers of 1000) or a number of bytes.
+# A leading ~ in a path expands to the home directory of the user that runs metcd.
 "#;
 
 const FOOT: &str = "
-# This file is made from src/config/keys.rs, which says how.
+# Generated from src/config/keys.rs.
 ";
 
-/// Longest line that a range is appended to.
+/// Maximum line length when a range is appended to the help.
 const WIDTH: usize = 140;
 
-/// The text of `config/metcd.toml`: every key with its help, its range and its default.
+/// Returns the contents of `config/metcd.toml`: every key with its help, range and default.
 pub fn template() -> String {
     let mut text = HEAD.to_owned();
     let mut shown = "";
@@ -40,7 +40,7 @@ pub fn template() -> String {
             help.push_str(&format!("{gap}{range}."));
         }
         let value = key.default.or(key.example).unwrap_or_default();
-        // The compiler may keep the line breaks of a table's source.
+        // `stringify!` may preserve the line breaks of the source.
         let value = value.split_whitespace().collect::<Vec<_>>().join(" ");
         let value = value
             .replace("[ {", "[{")
@@ -64,12 +64,9 @@ mod tests {
     use crate::config::DEFAULTS;
 
     #[test]
-    fn the_documented_file_is_what_the_keys_say() {
+    fn reference_file_matches_the_key_table() {
         let same = template() == DEFAULTS;
-        assert!(
-            same,
-            "write config/metcd.toml again: cargo test --lib config::template -- --ignored"
-        );
+        assert!(same, "regenerate config/metcd.toml: cargo test --lib config::template -- --ignored");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What texts may say: names, paths, addresses, URLs. Each function returns the text in its one spelling, or a sentence on what is wrong.
+//! Validation of names, paths, addresses and URLs. Each function returns the normalized string or an error message.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
@@ -40,36 +40,36 @@ pub(super) fn log_filter(text: &str) -> Result<String, String> {
     filter::parse_filter(text).map(|_| text.to_owned())
 }
 
-/// The URL of a member that clients are told: `https://host:port`, no slash at the end.
+/// Validates an advertised client URL and removes a trailing slash.
 pub(super) fn client_url(text: &str) -> Result<String, String> {
     member_url(text, MemberUrl::reachable)
 }
 
-/// The one that other members are told. It is the same address with `http` and `https`: `tls.peer` says what is spoken there.
+/// Validates an advertised peer URL. `http` and `https` are equivalent, because `tls.peer` selects the protocol.
 pub fn peer_url(text: &str) -> Result<String, String> {
     member_url(text, |url| url.reachable().map(MemberUrl::of_peer))
 }
 
-/// The client URL of a member that this one connects to.
+/// Validates a client URL in `cluster.join`.
 pub(super) fn join_url(text: &str) -> Result<String, String> {
     member_url(text, Ok)
 }
 
 fn member_url(text: &str, check: fn(MemberUrl) -> Result<MemberUrl, Flaw>) -> Result<String, String> {
     let shown = without_password(text);
-    let wrong = |why: &dyn Display| format!("{shown:?} {why}: write it like \"http://10.0.0.1:3380\"");
+    let wrong = |why: &dyn Display| format!("{shown:?} {why}: use the format \"http://10.0.0.1:3380\"");
     let url = Url::parse(text).map_err(|error| wrong(&format!("is not a URL ({error})")))?;
     let checked = MemberUrl::parse(url.as_str()).and_then(check);
     checked.map(|url| url.to_string()).map_err(|flaw| {
         if flaw == Flaw::User {
-            "a URL here cannot carry a user name or password".to_owned()
+            "the URL must not contain a user name or password".to_owned()
         } else {
             wrong(&flaw)
         }
     })
 }
 
-/// A web origin as browsers send it.
+/// Validates a web origin in the form that browsers send.
 pub(super) fn origin(text: &str) -> Result<String, String> {
     let origin = Url::parse(text).map(|url| url.origin());
     let is_origin = origin.is_ok_and(|origin| origin.is_tuple() && origin.ascii_serialization() == text);
@@ -78,7 +78,7 @@ pub(super) fn origin(text: &str) -> Result<String, String> {
         .ok_or_else(|| format!("{text:?} is not an origin: write scheme, host and port only, like \"https://console.example.com\""))
 }
 
-/// A host name as it stands in `Host`, without a port; `*.example.com` is every name below that.
+/// Validates a host name without a port. `*.example.com` matches all subdomains.
 pub(super) fn host(text: &str) -> Result<String, String> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
     let name = text.strip_prefix("*.").unwrap_or(text);
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_base_url_has_one_spelling() {
+    fn base_urls_are_normalized() {
         for (typed, meant) in [
             ("http://127.0.0.1:3380/", "http://127.0.0.1:3380"),
             ("HTTP://Node-1.Example:3380", "http://node-1.example:3380"),
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_nobody_can_connect_to_are_refused() {
+    fn unreachable_addresses_are_rejected() {
         for text in ["http://0.0.0.0:3380", "http://[::]:3380", "http://0:3380", "http://*:3380"] {
             assert!(client_url(text).is_err_and(|e| e.contains("wildcard")), "{text}");
             assert!(join_url(text).is_ok(), "{text}");
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_base_url_is_refused_and_a_password_is_not_repeated() {
+    fn invalid_base_urls_are_rejected_without_echoing_passwords() {
         for text in [
             "",
             "127.0.0.1:3380",

@@ -1,4 +1,4 @@
-//! The types of settings that are no numbers and no plain texts.
+//! Enums and structured types of settings.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::units::{format_size, parse_size};
 
-/// An enum whose variants have names that people write.
+/// Defines an enum with a configuration name for each variant.
 macro_rules! choice {
     ($(#[doc = $about:literal])* $Type:ident: $($(#[doc = $help:literal])* $Variant:ident = $name:literal,)*) => {
         $(#[doc = $about])*
@@ -31,85 +31,85 @@ macro_rules! choice {
 }
 
 choice! {
-    /// Engine of the log.
+    /// Storage engine of the write-ahead log.
     WalEngine:
-    /// Default.
+    /// sled, the default.
     Sled = "sled",
-    /// TiKV's.
+    /// TiKV's raft-engine.
     RaftEngine = "raft-engine",
-    /// Needs the cargo feature.
+    /// RocksDB. Requires the `rocksdb` feature.
     RocksDb = "rocksdb",
 }
 
 choice! {
     /// Backend of the store.
     StoreBackend:
-    /// Default.
+    /// In memory, the default.
     Memory = "memory",
-    /// On disk.
+    /// sled, on disk.
     Sled = "sled",
-    /// On disk; needs the cargo feature.
+    /// RocksDB, on disk. Requires the `rocksdb` feature.
     RocksDb = "rocksdb",
 }
 
 choice! {
-    /// Form of the log lines.
+    /// Format of log lines.
     LogFormat:
-    /// For people.
+    /// Human-readable text.
     Text = "text",
-    /// For machines.
+    /// One JSON object per line.
     Json = "json",
 }
 
 choice! {
-    /// What is done about a port that others can reach without TLS.
+    /// Policy for a plaintext listener that other machines can reach.
     InsecurePort:
-    /// Say so at every start.
+    /// Log a warning at startup.
     Warn = "warn",
     /// Do not start.
     Refuse = "refuse",
 }
 
 choice! {
-    /// What is done about plain HTTP at a port that speaks TLS.
+    /// Policy for plaintext HTTP on a TLS port.
     PlainHttp:
-    /// It is told what to speak.
+    /// Reject the request with a hint to use TLS.
     Refuse = "refuse",
-    /// It is served.
+    /// Serve the request.
     Accept = "accept",
 }
 
 choice! {
-    /// The page at `/ui`.
+    /// Mode of the web UI at `/ui`.
     Ui:
-    /// Served.
+    /// Enabled.
     On = "on",
-    /// Served without what writes.
+    /// Enabled without the controls that write.
     ReadOnly = "read-only",
-    /// Not there.
+    /// Disabled.
     Off = "off",
 }
 
-/// A founding member.
+/// An initial member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FoundingMember {
-    /// Id, not 0.
+    /// Member ID, never 0.
     pub id: u64,
-    /// Its peer URL.
+    /// Peer URL.
     pub peer_url: String,
 }
 
-/// When a log file is closed and a new one begun: at whichever comes first.
+/// Log rotation policy. Either limit triggers a rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct LogRotation {
-    /// At the turn of an hour or day.
+    /// Rotates at the start of each hour or day.
     pub period: Option<LogPeriod>,
-    /// At so many bytes.
+    /// Rotates at this file size.
     pub max_bytes: Option<u64>,
 }
 
-/// See [`LogRotation`]. Both are of UTC.
+/// Period of a [`LogRotation`], in UTC.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogPeriod {
     /// Every hour.

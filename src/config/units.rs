@@ -1,11 +1,11 @@
-//! How durations and sizes are written: `"150ms"`, `"1h30m"`, `"64MiB"`.
+//! Parsing and formatting of durations and sizes, such as `"150ms"`, `"1h30m"` and `"64MiB"`.
 
 use std::time::Duration;
 
 /// Units of a duration in descending order, in milliseconds.
 const DURATION_UNITS: [(&str, u64); 5] = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
 
-/// Units of a size in bytes; the binary ones come first, in descending order, so that formatting finds the largest that divides.
+/// Size units in bytes. The binary units come first, in descending order, so that formatting finds the largest divisor.
 const SIZE_UNITS: [(&str, u64); 9] = [
     ("TiB", 1 << 40),
     ("GiB", 1 << 30),
@@ -18,8 +18,8 @@ const SIZE_UNITS: [(&str, u64); 9] = [
     ("B", 1),
 ];
 
-/// Reads `150ms`, `10s`, `1.5h`, `1h30m`, `1h 30m`, `5 minutes`, `7d`, `0`: numbers with a unit, the larger unit first; in milliseconds,
-/// rounded down. The one reader for configuration, URLs and command line.
+/// Parses a duration such as `150ms`, `10s`, `1.5h`, `1h30m`, `1h 30m`, `5 minutes`, `7d` or `0`, rounded down to milliseconds. Larger
+/// units must come first. Used for the configuration, URL parameters and the command line.
 pub fn read_duration(text: &str) -> Option<Duration> {
     if text == "0" {
         return Some(Duration::ZERO);
@@ -37,13 +37,13 @@ pub fn read_duration(text: &str) -> Option<Duration> {
         }
         smallest_unit = scale;
         total_ms = total_ms.checked_add(scaled(number, scale)?)?;
-        // Blanks stand between two parts, not at the end.
+        // Spaces are allowed between parts, but not at the end.
         rest = Some(tail.trim_start_matches(' ')).filter(|next| !next.is_empty() || tail.is_empty())?;
     }
     (!text.is_empty()).then_some(Duration::from_millis(total_ms))
 }
 
-/// The milliseconds of a unit, also in words and capitals; but `M` may be months.
+/// Returns the length of a unit in milliseconds. Case is ignored, except that `M` is rejected because it could mean months.
 fn duration_unit(name: &str) -> Option<u64> {
     let short = match name.to_ascii_lowercase().as_str() {
         "m" if name == "M" => return None,
@@ -57,7 +57,7 @@ fn duration_unit(name: &str) -> Option<u64> {
     DURATION_UNITS.iter().find(|(unit, _)| *unit == short).map(|(_, scale)| *scale)
 }
 
-/// Splits a decimal number, and the blanks behind it, from what follows.
+/// Splits off a leading decimal number and skips the spaces after it.
 fn split_decimal(text: &str) -> Option<(&str, &str)> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, rest) = text.split_at(end);
@@ -71,22 +71,22 @@ fn scaled(number: &str, scale: u64) -> Option<u64> {
         return None;
     }
     let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    // Further digits are less than a millisecond, even of a day, and less than a byte but of a size that is too large.
+    // Further digits amount to less than a millisecond of a day, and are negligible for sizes.
     let fraction = &fraction[..fraction.len().min(9)];
     let part = u128::from(fraction.parse::<u64>().ok()?) * u128::from(scale) / 10u128.pow(fraction.len() as u32);
     whole.checked_mul(scale)?.checked_add(u64::try_from(part).ok()?)
 }
 
-/// Parses a duration of the configuration: see [`read_duration`].
+/// Parses a duration in the configuration. See [`read_duration`].
 ///
 /// # Errors
-/// A sentence that says how a duration is written.
+/// Returns a message with examples of the syntax.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     read_duration(text.trim())
-        .ok_or_else(|| format!("{text:?} is not a duration: write it like \"150ms\", \"10s\", \"5m\", \"1h30m\" or \"7d\""))
+        .ok_or_else(|| format!("{text:?} is not a duration: use a value like \"150ms\", \"10s\", \"5m\", \"1h30m\" or \"7d\""))
 }
 
-/// Writes a duration in the largest unit that divides it; anything below a millisecond is cut off.
+/// Formats a duration, truncated to milliseconds, in the largest unit that divides it.
 pub fn format_duration(duration: Duration) -> String {
     let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     if ms == 0 {
@@ -99,23 +99,22 @@ pub fn format_duration(duration: Duration) -> String {
     format!("{}{unit}", ms / scale)
 }
 
-/// Parses `"64MiB"`, `"1.5GiB"`, `"64M"`, `"10MB"`, `"512"`: a number with `TiB GiB MiB KiB` (powers of 1024; `T`, `Ti` and so on are the same, as
-/// `ls`, `dd` and systemd have it), `TB GB MB KB` (powers of 1000), `B` or nothing; rounded down to bytes.
+/// Parses a size such as `"64MiB"`, `"1.5GiB"`, `"64M"`, `"10MB"` or `"512"`, rounded down to bytes. `TiB GiB MiB KiB` are powers of 1024,
+/// as are the short forms (`T`, `Ti`), following `ls`, `dd` and systemd. `TB GB MB KB` are powers of 1000. The default unit is `B`.
 ///
 /// # Errors
-/// A sentence that says how a size is written.
+/// Returns a message with examples of the syntax.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let read = || {
         let (number, unit) = split_decimal(text.trim())?;
         let scale = size_unit(unit)?;
-        // Half a byte is a slip.
+        // A fractional number of bytes is probably a typo.
         let is_whole = scale > 1 || !number.contains('.');
         scaled(number, scale).filter(|_| is_whole)
     };
-    read().ok_or_else(|| format!("{text:?} is not a size: write it like \"64MiB\", \"10MB\" or a number of bytes"))
+    read().ok_or_else(|| format!("{text:?} is not a size: use a value like \"64MiB\", \"10MB\" or a number of bytes"))
 }
 
-/// The bytes of a unit.
 fn size_unit(name: &str) -> Option<u64> {
     let binary = |long: &str| {
         long.strip_suffix("iB").is_some_and(|letter| {
@@ -126,7 +125,7 @@ fn size_unit(name: &str) -> Option<u64> {
     found.map(|(_, scale)| *scale).or(name.is_empty().then_some(1))
 }
 
-/// Writes a size in the largest binary unit that divides it.
+/// Formats a size in the largest binary unit that divides it.
 pub fn format_size(bytes: u64) -> String {
     let binary = SIZE_UNITS
         .iter()
@@ -167,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_duration_is_refused() {
+    fn invalid_durations_are_rejected() {
         for text in [
             "",
             "10",
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_size_is_refused() {
+    fn invalid_sizes_are_rejected() {
         for text in [
             "",
             "MiB",
@@ -231,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_can_be_read_again() {
+    fn formatted_values_round_trip() {
         for ms in [0, 1, 150, 1_000, 90_000, 3_600_000, 86_400_000] {
             let duration = Duration::from_millis(ms);
             assert_eq!(parse_duration(&format_duration(duration)), Ok(duration));

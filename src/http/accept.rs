@@ -1,8 +1,8 @@
-//! `Accept`: which of the offered forms the client likes best.
+//! Content negotiation with the `Accept` header.
 
 use http::header::{ACCEPT, HeaderMap};
 
-/// A media type that a route can answer with.
+/// The media type of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Form {
     /// `application/octet-stream`
@@ -26,11 +26,11 @@ impl Form {
     }
 }
 
-/// How well a form suits: quality in thousandths, then how precisely it was named, then how early. Larger is better.
+/// Quality in thousandths, then specificity, then position in the header. Larger is better.
 type Rank = (u16, u8, std::cmp::Reverse<usize>);
 
-/// The better of two forms. The default also answers clients that accept neither, which is kinder than a 406, and wins between
-/// equals (wildcards). A type named in full beats a wildcard of the same quality, so `application/json, */*` is JSON.
+/// Returns the preferred representation. The default wins ties, and is used instead of a 406 if the client accepts neither. An exact type
+/// beats a wildcard of the same quality, so `application/json, */*` selects JSON.
 pub(super) fn negotiate(headers: &HeaderMap, default: Form, other: Form) -> Form {
     if !headers.contains_key(ACCEPT) {
         return default;
@@ -43,7 +43,7 @@ pub(super) fn negotiate(headers: &HeaderMap, default: Form, other: Form) -> Form
     }
 }
 
-/// The rank by the most precise range that matches; `None` if nothing matches.
+/// Returns the rank of the most specific matching media range.
 fn rank(headers: &HeaderMap, form: Form) -> Option<Rank> {
     let lines = headers.get_all(ACCEPT).iter().filter_map(|line| line.to_str().ok());
     let ranges = lines.flat_map(|line| line.split(',')).enumerate();
@@ -71,7 +71,7 @@ fn precision(form: Form, kind: &str, sub: &str) -> Option<u8> {
     }
 }
 
-/// Thousandths; what is not a number counts as 1.
+/// Parses a quality value into thousandths. An invalid value counts as 1.
 fn quality(text: &str) -> u16 {
     let value = text.trim().parse::<f32>().ok().filter(|value| value.is_finite()).unwrap_or(1.0);
     (value.clamp(0.0, 1.0) * 1000.0) as u16

@@ -28,13 +28,13 @@ struct AuthJson {
 struct UserJson {
     roles: Option<Vec<String>>,
     certificate: Option<bool>,
-    /// `null` takes it away. Nobody can read it, so whoever leaves it out keeps it, also in a PUT.
+    /// `null` removes the password. An absent field keeps it, even in a PUT, because clients cannot read it.
     #[serde(default, deserialize_with = "given")]
     password: Option<Option<String>>,
     old_password: Option<String>,
 }
 
-/// What is there, also if it is `null`.
+/// Distinguishes `null` from an absent field.
 fn given<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Option<String>>, D::Error> {
     Option::deserialize(json).map(Some)
 }
@@ -120,7 +120,7 @@ pub(super) async fn oneself(call: &mut Call<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     let Some(user) = call.app.api.oneself(&context).await? else {
-        // Users are off, or it is whoever holds the member's directory.
+        // Authentication is disabled, or the caller uses the admin token from the data directory.
         return Ok(respond::json(
             StatusCode::OK,
             &json!({"user": null, "roles": ["root"], "permissions": []}),
@@ -128,7 +128,7 @@ pub(super) async fn oneself(call: &mut Call<'_>) -> Reply {
     };
     let mut permissions = Vec::new();
     for role in &user.roles {
-        // One that was deleted just now permits nothing.
+        // A concurrently deleted role grants no permissions.
         if let Ok(role) = call.app.api.role(&context, role).await {
             permissions.extend(role.permissions.iter().map(describe_permission));
         }
@@ -153,12 +153,12 @@ pub(super) async fn login(call: &mut Call<'_>) -> Reply {
 pub(super) async fn check(call: &mut Call<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
-    // A permission as a role has it, and perhaps whose.
+    // The body is a permission with an optional `user` field.
     let mut asked: Map<String, Value> = call.read_json(context.deadline).await?;
     let user = match asked.remove("user") {
         None | Some(Value::Null) => None,
         Some(Value::String(user)) => Some(user),
-        Some(_) => return Err(invalid("`user` is a name".to_owned())),
+        Some(_) => return Err(invalid("`user` must be a string".to_owned())),
     };
     let wanted = permission(parse(Value::Object(asked).to_string().as_bytes())?)?;
     let missing = call.app.api.missing_rights(&context, user, &wanted).await?;
@@ -209,11 +209,11 @@ pub(super) async fn put_user(call: &mut Call<'_>) -> Reply {
     if let Some(old) = old_password {
         let is_alone = is_patch && roles.is_none() && certificate.is_none() && conditions.is_none();
         let NewPassword::Text(new) = password else {
-            return Err(invalid("`old_password` goes with a new `password`".to_owned()));
+            return Err(invalid("`old_password` requires a new `password`".to_owned()));
         };
         if !is_alone {
             return Err(invalid(
-                "`old_password` and `password` are a PATCH of their own, without conditions".to_owned(),
+                "`old_password` requires a PATCH with `password`, without other fields or conditions".to_owned(),
             ));
         }
         call.app.api.change_password(&context, &name, &old, new).await?;
@@ -221,7 +221,7 @@ pub(super) async fn put_user(call: &mut Call<'_>) -> Reply {
     }
     let put = PutUser {
         name: name.clone(),
-        // A PUT says everything, a PATCH what changes.
+        // PUT resets absent fields. PATCH keeps them.
         roles: roles.or((!is_patch).then(Vec::new)).map(|names| RoleNames { names }),
         certificate: certificate.or((!is_patch).then_some(false)),
         must_exist: is_patch,
@@ -232,7 +232,7 @@ pub(super) async fn put_user(call: &mut Call<'_>) -> Reply {
     answer_changed(call, context, &name, created).await
 }
 
-/// The user as it is now.
+/// Responds with the current state of the user.
 async fn answer_changed(call: &Call<'_>, context: Context<'_>, name: &str, created: bool) -> Reply {
     let user = call.app.api.user(&applied_here(context), name).await?;
     Ok(tagged(respond::json(created_or_ok(created), &describe_user(&user)), user.revision))
@@ -315,7 +315,7 @@ fn permission(json: PermissionJson) -> Result<Permission, ApiError> {
         (None, Some(span)) => span,
         (Some(_), Some(_)) | (None, None) => {
             return Err(invalid(
-                "exactly one of `key`, `prefix`, and `start` with `end` is needed".to_owned(),
+                "exactly one of `key`, `prefix`, and `start` with `end` is required".to_owned(),
             ));
         }
     };
@@ -393,7 +393,7 @@ pub(super) async fn create_token(call: &mut Call<'_>) -> Reply {
     Ok(describe_new(&made, ttl_ms))
 }
 
-/// The only answer that has the token.
+/// Builds the only response that contains the secret of a token.
 fn describe_new(made: &NewToken, ttl_ms: Option<u64>) -> Response {
     let mut body = json!({"id": made.id.to_string(), "user": made.user, "token": made.text});
     if let Some(ttl_ms) = ttl_ms {
@@ -404,7 +404,7 @@ fn describe_new(made: &NewToken, ttl_ms: Option<u64>) -> Response {
 
 /// `DELETE /v1/auth/tokens/{id}`
 pub(super) async fn delete_token(call: &mut Call<'_>) -> Reply {
-    let id = decimal(&call.argument).ok_or_else(|| invalid("a token's id is a decimal number: the part after `mct_`".to_owned()))?;
+    let id = decimal(&call.argument).ok_or_else(|| invalid("a token ID must be a decimal number: the digits after `mct_`".to_owned()))?;
     let context = call.context()?;
     call.params.finish()?;
     call.refuse_conditions()?;
@@ -413,10 +413,10 @@ pub(super) async fn delete_token(call: &mut Call<'_>) -> Reply {
     Ok(respond::empty(StatusCode::NO_CONTENT))
 }
 
-// ---- all of them
+// ---- helpers
 
 fn name(call: &Call<'_>) -> Result<String, ApiError> {
-    String::from_utf8(call.argument.to_vec()).map_err(|_| invalid("a name is UTF-8".to_owned()))
+    String::from_utf8(call.argument.to_vec()).map_err(|_| invalid("the name is not valid UTF-8".to_owned()))
 }
 
 fn deletion<'a>(call: &mut Call<'a>) -> Result<(Context<'a>, DeleteNamed), ApiError> {
@@ -427,8 +427,8 @@ fn deletion<'a>(call: &mut Call<'a>) -> Result<(Context<'a>, DeleteNamed), ApiEr
     Ok((context, DeleteNamed { name, conditions }))
 }
 
-/// To tell what became of a change: it is applied on this member. Whoever made it was permitted to, though what it signed in with may have ended by
-/// that.
+/// Returns a context for reading back a change that this member has applied. It skips the permission check, because the change may have
+/// revoked the caller's credentials.
 fn applied_here(mut context: Context<'_>) -> Context<'_> {
     context.consistency.serializable = true;
     context.caller = Caller::Local;
@@ -439,7 +439,7 @@ fn created_or_ok(created: bool) -> StatusCode {
     if created { StatusCode::CREATED } else { StatusCode::OK }
 }
 
-/// With the auth revision that changed it last, for `If-Match`.
+/// Sets the `ETag` to the auth revision of the last change, for use in `If-Match`.
 fn tagged(mut response: Response, revision: u64) -> Response {
     let headers: &mut HeaderMap<HeaderValue> = response.headers_mut();
     headers.insert(header::ETAG, respond::etag(revision, false));

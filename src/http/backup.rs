@@ -1,4 +1,4 @@
-//! `GET /v1/snapshot`: one moment of everything, as a stream with checksums of its own.
+//! `GET /v1/snapshot`: streams a consistent snapshot with embedded checksums.
 
 use std::io;
 
@@ -17,7 +17,7 @@ pub(super) async fn snapshot(call: &mut Call<'_>) -> Reply {
     call.params.finish()?;
     let backup = call.app.api.backup(&context).await?;
     let (revision, estimate) = (backup.revision(), backup.estimated_bytes());
-    // An error breaks the body off, and without its trailer no restore takes it.
+    // An error aborts the body. Restore rejects a snapshot without its trailer.
     let body = Body::from_stream(stream::unfold(backup, |mut backup| async move {
         let piece = backup.next().await.map_err(|refused| {
             let code = ApiError::from(refused).problem.code();
@@ -26,7 +26,7 @@ pub(super) async fn snapshot(call: &mut Call<'_>) -> Reply {
         Some((piece.transpose()?, backup))
     }));
     let mut response = respond::at_revision(respond::stream(respond::RAW, body), revision);
-    // How long it is nobody knows before it is read.
+    // The exact length is not known in advance.
     let headers = response.headers_mut();
     headers.insert(&respond::METCD_SNAPSHOT_BYTES_ESTIMATE, HeaderValue::from(estimate));
     response

@@ -1,4 +1,4 @@
-//! Request bodies: read within a size and a time, never buffered beyond the limit.
+//! Reads request bodies with size and time limits. No data beyond the size limit is buffered.
 
 use std::time::Duration;
 
@@ -12,28 +12,27 @@ use tokio::time::{Instant, timeout_at};
 use super::error::{ApiError, Problem};
 use crate::serve::is_body_timeout;
 
-/// How long, and how much of, a body that nobody wants is taken off the wire so that its sender gets to read the answer.
+/// Limits for draining an unread body, which allows the client to receive the response.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 const DRAIN_BYTES: usize = 64 << 20;
 
 /// The body of one request.
 pub(super) struct RequestBody {
-    /// Never locked, only ever reached through `&mut`: the mutex makes the request shareable between awaits (`Sync`).
+    /// Never locked, only accessed through `&mut`. The mutex makes the type `Sync`.
     body: Mutex<Body>,
-    /// `Expect: 100-continue`, and nothing was read yet: the client has not begun to send.
+    /// The request has `Expect: 100-continue` and was not read, so the client has not started sending.
     awaits_continue: bool,
     done: bool,
     received: u64,
 }
 
-/// Bounds on reading a body.
+/// Limits for reading a body.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BodyLimits {
-    /// Bytes.
     pub(super) max_bytes: u64,
-    /// Between two pieces.
+    /// Maximum time between two chunks.
     pub(super) idle: Duration,
-    /// For the whole.
+    /// Deadline for the complete body.
     pub(super) deadline: Instant,
 }
 
@@ -48,25 +47,25 @@ impl RequestBody {
         }
     }
 
-    /// Bytes of it that were read so far.
+    /// Returns the number of bytes read.
     pub(super) fn received(&self) -> u64 {
         self.received
     }
 
-    /// The body itself, for whoever reads it in another way.
+    /// Takes the body for a handler that reads it directly.
     pub(super) fn take(&mut self) -> Body {
         (self.awaits_continue, self.done) = (false, true);
         std::mem::take(self.body.get_mut())
     }
 
-    /// Reads it whole into memory of its own (a slice would pin the connection's read buffer). `too_large` is the answer beyond
-    /// the limit: at once if `Content-Length` says so, otherwise as soon as the limit is passed.
+    /// Copies the complete body, because a slice would pin the read buffer of the connection. Fails with `too_large` as soon as
+    /// `Content-Length` or the received data exceeds the limit.
     pub(super) async fn read(&mut self, limits: BodyLimits, too_large: fn(u64) -> Problem) -> Result<Bytes, ApiError> {
         let declared = self.body.get_mut().size_hint().lower();
         if declared > limits.max_bytes {
             return Err(too_large(limits.max_bytes).into());
         }
-        // Reserves what is promised up to 64 KiB only: memory is given for bytes that arrived, not for a header.
+        // Reserve at most 64 KiB, so that a header cannot cause a large allocation.
         let mut bytes = Vec::with_capacity(usize::try_from(declared).unwrap_or(0).min(64 << 10));
         while let Some(piece) = self.next(limits).await? {
             if (bytes.len() + piece.len()) as u64 > limits.max_bytes {
@@ -88,7 +87,7 @@ impl RequestBody {
         loop {
             match timeout_at(until, body.frame()).await {
                 Ok(Some(Ok(frame))) => {
-                    // Trailers mean nothing here.
+                    // Trailers are ignored.
                     if let Ok(data) = frame.into_data() {
                         self.received += data.len() as u64;
                         return Ok(Some(data));
@@ -100,19 +99,19 @@ impl RequestBody {
                 }
                 Ok(Some(Err(cause))) if is_body_timeout(&cause) => return Err(Problem::RequestTimeout.into()),
                 Ok(Some(Err(cause))) => {
-                    tracing::debug!(%cause, "a request's body broke off");
+                    tracing::debug!(%cause, "request body was aborted");
                     self.done = true;
-                    return Err(Problem::InvalidRequest("the request's body broke off".to_owned()).into());
+                    return Err(Problem::InvalidRequest("the request body is incomplete".to_owned()).into());
                 }
                 Err(_elapsed) => return Err(Problem::RequestTimeout.into()),
             }
         }
     }
 
-    /// Called once the answer is made. A server that closes while its client still sends makes the client's system discard the
-    /// answer, so the rest is taken off the wire in the background, within bounds.
+    /// Drains the rest of the body in the background, within limits. If the server closed the connection while the client is sending, the
+    /// client's kernel would discard the response.
     ///
-    /// Whether there was a rest: if it does not come soon, HTTP/1 cannot use the connection for another request.
+    /// Returns whether data was left unread. In that case an HTTP/1 connection may not be reusable.
     pub(super) fn discard(self) -> bool {
         let mut body = self.body.into_inner();
         if self.done || body.is_end_stream() {
@@ -130,7 +129,7 @@ impl RequestBody {
                     left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
                 }
             };
-            // Whatever is still to come after that is cut off with the connection.
+            // Any remaining data is dropped with the connection.
             let _ = timeout_at(Instant::now() + DRAIN_TIME, drained).await;
         });
         true
@@ -164,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_declared_length_over_the_limit_is_refused_unread() {
+    async fn a_declared_length_over_the_limit_is_rejected_unread() {
         assert_eq!(
             read(Body::from(vec![0; 11]), limits(10, 50)).await,
             Err(Problem::Refused(Refusal::ValueTooLarge { max: 10 }))
@@ -174,7 +173,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_endless_body_is_refused_when_it_passes_the_limit() {
+    async fn an_endless_body_is_rejected_at_the_limit() {
         let endless = stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from_static(b"abcd")));
         assert_eq!(
             read(Body::from_stream(endless), limits(10, 50)).await,

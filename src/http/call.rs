@@ -1,4 +1,4 @@
-//! [`Call`]: one request on its way through a handler, and what most handlers need of it.
+//! [`Call`]: the request as handlers see it, with common parsing helpers.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,22 +23,22 @@ use crate::serve::Remote;
 
 static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 const MAX_LOGIN_BYTES: u64 = 16 << 10;
-/// Longest `Idempotency-Key`.
+/// Maximum length of an `Idempotency-Key`.
 const MAX_IDEMPOTENCY_KEY: usize = 64;
 
-/// What handlers return.
+/// The result of a handler.
 pub(super) type Reply = Result<Response, ApiError>;
 
-/// One request, parsed as far as all requests are alike.
+/// A request with its route and query parsed.
 pub(super) struct Call<'a> {
     pub(super) app: &'a Arc<App>,
     pub(super) parts: &'a Parts,
     pub(super) body: &'a mut RequestBody,
     pub(super) route: Route,
-    /// The key or id in the path.
+    /// The key or ID in the path.
     pub(super) argument: Bytes,
     pub(super) params: Params,
-    /// Where its time goes.
+    /// Collects the duration of each stage.
     pub(super) stages: &'a Stages,
     pub(super) arrived: Instant,
     pub(super) caller: Caller,
@@ -53,7 +53,7 @@ impl<'a> Call<'a> {
         self.parts.extensions.get::<Remote>().map(|remote| remote.addr.ip())
     }
 
-    /// Who asks for a change, and when the head of the answer is due, by `?timeout=`.
+    /// Returns the context of a write: the caller, and the deadline from `?timeout=`.
     pub(super) fn context(&mut self) -> Result<Context<'a>, ApiError> {
         let timeout = self.params.duration("timeout", false, self.app.config.limits.max_timeout)?;
         Ok(Context {
@@ -65,7 +65,7 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Refuses whoever is nobody, while users are on. The request is not parsed any further for them.
+    /// Authenticates the caller. Runs before the handler, so unauthenticated requests are not parsed further.
     pub(super) async fn sign_in(&mut self) -> Result<(), ApiError> {
         if self.app.api.knows_token(&self.caller) {
             return Ok(());
@@ -87,14 +87,13 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// The same for a read, with its `?consistency=` and `?min_revision=`.
+    /// Returns the context of a read, including `?consistency=` and `?min_revision=`.
     pub(super) fn read_context(&mut self) -> Result<Context<'a>, ApiError> {
         let mut context = self.context()?;
         context.consistency = self.consistency()?;
         Ok(context)
     }
 
-    /// `?consistency=` and `?min_revision=`.
     fn consistency(&mut self) -> Result<Consistency, ApiError> {
         let serializable = match self.params.bytes("consistency").as_deref() {
             None | Some(b"linearizable") => false,
@@ -108,26 +107,26 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// The body of a PUT: a value.
+    /// Reads the value of a PUT.
     pub(super) async fn read_value(&mut self, deadline: Instant) -> Result<Bytes, ApiError> {
         let limits = self.body_limits(self.app.config.limits.max_value_bytes, deadline);
         self.receive(limits, |max| Problem::Refused(Refusal::ValueTooLarge { max })).await
     }
 
-    /// Any other body.
+    /// Reads a body that is not a value.
     pub(super) async fn read_body(&mut self, deadline: Instant) -> Result<Bytes, ApiError> {
         let limits = self.body_limits(self.app.config.limits.max_request_bytes, deadline);
         self.receive(limits, |max| Problem::RequestTooLarge { max }).await
     }
 
-    /// A body of whoever has not signed in: nobody needs more for a name and a password.
+    /// Reads a login body. The limit is small because the caller is not authenticated.
     pub(super) async fn read_login<T: DeserializeOwned>(&mut self, deadline: Instant) -> Result<T, ApiError> {
         let limits = self.body_limits(MAX_LOGIN_BYTES, deadline);
-        let too_large = |max| Problem::InvalidRequest(format!("a login has at most {max} bytes"));
+        let too_large = |max| Problem::InvalidRequest(format!("a login request must have at most {max} bytes"));
         json::parse(&self.receive(limits, too_large).await?)
     }
 
-    /// Reads the body of a request that has none to give: nothing, or `{}`. A field that would be ignored is a mistake to be told of.
+    /// Requires an empty body or `{}`, so that no field is silently ignored.
     pub(super) async fn read_nothing(&mut self, deadline: Instant) -> Result<(), ApiError> {
         #[derive(serde::Deserialize)]
         #[serde(deny_unknown_fields)]
@@ -139,11 +138,11 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// For mutations that are not about one key: a condition that is passed over would be taken for one that holds.
+    /// Rejects condition headers on writes that do not support them. An ignored condition would appear to have succeeded.
     pub(super) fn refuse_conditions(&self) -> Result<(), ApiError> {
         if self.headers().contains_key(IF_MATCH) || self.headers().contains_key(IF_NONE_MATCH) {
             return Err(invalid(
-                "`If-Match` and `If-None-Match` are about one key; for more use the compares of `POST /v1/txn`".to_owned(),
+                "`If-Match` and `If-None-Match` apply to one key only: use the comparisons of `POST /v1/txn`".to_owned(),
             ));
         }
         Ok(())
@@ -156,7 +155,7 @@ impl<'a> Call<'a> {
         body
     }
 
-    /// A body that is JSON, whatever its `Content-Type` says.
+    /// Parses the body as JSON, regardless of `Content-Type`.
     pub(super) async fn read_json<T: DeserializeOwned>(&mut self, deadline: Instant) -> Result<T, ApiError> {
         json::parse(&self.read_body(deadline).await?)
     }
@@ -169,7 +168,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// The request's `Idempotency-Key` with the identity it is bound to.
+    /// Returns the `Idempotency-Key` with the fingerprint of the request.
     pub(super) fn idempotency(&self, conditions: Option<&Conditions>, body: &[u8]) -> Result<Option<IdempotencyKey>, ApiError> {
         let mut keys = self.headers().get_all(&IDEMPOTENCY_KEY).iter();
         let Some(key) = keys.next() else { return Ok(None) };
@@ -185,8 +184,7 @@ impl<'a> Call<'a> {
         }))
     }
 
-    /// Digest of method, decoded key, conditions, parameters but `timeout`, and body; every piece with its length, so that none
-    /// can pass for part of another.
+    /// Hashes the method, decoded key, conditions, body, and all parameters except `timeout`. Length prefixes keep the fields unambiguous.
     fn fingerprint(&self, conditions: Option<&Conditions>, body: &[u8]) -> Bytes {
         let mut hasher = blake3::Hasher::new();
         let mut add = |piece: &[u8]| {
@@ -194,7 +192,7 @@ impl<'a> Call<'a> {
             hasher.update(piece);
         };
         add(self.parts.method.as_str().as_bytes());
-        // Both forms of a key's URL are the same request.
+        // The short and the full URL of a key identify the same request.
         let route = if self.route == Route::ShortKey { Route::Key } else { self.route };
         add(route.template().as_bytes());
         add(&self.argument);

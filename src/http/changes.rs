@@ -1,4 +1,4 @@
-//! `GET /v1/changes`: what changed, newest first.
+//! `GET /v1/changes`: the history of a key range, newest first.
 
 use http::StatusCode;
 use time::OffsetDateTime;
@@ -11,7 +11,7 @@ use crate::api::{HistoryPage, HistoryQuery, PastChange};
 
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;
-/// A page ends behind the revision that makes it as long.
+/// A page ends after the revision that reaches this size.
 const MAX_PAGE_BYTES: usize = 8 << 20;
 
 /// `GET /v1/changes`
@@ -72,7 +72,7 @@ fn answer(page: &HistoryPage, with_values: bool) -> axum::response::Response {
     respond::at_revision(respond::with_body(StatusCode::OK, respond::JSON, body), page.revision)
 }
 
-/// Milliseconds since 1970 as `2026-12-31T23:59:59.999Z`.
+/// Formats milliseconds since 1970 as `2026-12-31T23:59:59.999Z`.
 fn rfc_3339(ms: u64) -> Option<String> {
     let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(ms) * 1_000_000).ok()?;
     time.format(&Rfc3339).ok()

@@ -1,6 +1,7 @@
-//! Pages are compressed for whoever asks for it (`Accept-Encoding: gzip`): lists, the description of the API, the metrics, the files of `/ui`.
+//! gzip compression of lists, the OpenAPI document, metrics and Web UI files.
 //!
-//! Nothing else is. A single value comes back as it was sent, with an entity tag of its bytes; a stream or a backup is to arrive as it is made.
+//! Single values are not compressed, because their entity tag identifies the stored bytes. Streams and backups are not compressed, because
+//! compression would delay their chunks.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -13,15 +14,15 @@ use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate as _, SizeAbove};
 
-/// Shorter ones fit into one packet as they are.
+/// Shorter bodies fit into one packet without compression.
 const MIN_BYTES: u16 = 1024;
 
-/// Whether the answers at this path are pages.
+/// Returns whether responses for this path can be compressed.
 pub(super) fn is_page(path: &str) -> bool {
     matches!(path, "/v1/kv" | "/v1/changes" | "/openapi.json" | "/metrics") || path.starts_with("/ui")
 }
 
-/// Answers by `serve`, compressed if that is wanted.
+/// Calls `serve` and compresses the response if the client accepts gzip.
 pub(super) async fn answer<F>(request: Request<Body>, serve: impl FnMut(Request<Body>) -> F) -> Response
 where
     F: Future<Output = Result<Response, Infallible>>,
@@ -31,7 +32,7 @@ where
     let layer = CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(predicate);
     let Ok(mut response) = layer.layer(service_fn(serve)).oneshot(request).await;
     if is_head {
-        // The length of the page as it is, which a GET would perhaps not send.
+        // The uncompressed length could differ from the length that a GET returns.
         response.headers_mut().remove(header::CONTENT_LENGTH);
     }
     response.map(Body::new)
@@ -70,7 +71,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_long_page_is_compressed_for_those_who_can_read_it() {
+    async fn a_long_page_is_compressed_if_the_client_accepts_gzip() {
         let page: &str = "0123456789".repeat(1000).leak();
         let (headers, body) = ask("GET", "br, gzip", "application/json", page).await;
         assert_eq!(headers["content-encoding"], "gzip");

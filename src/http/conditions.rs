@@ -1,4 +1,4 @@
-//! `If-Match` and `If-None-Match`: lists of entity tags, over one header line or several.
+//! Parses `If-Match` and `If-None-Match`. A list of entity tags can span several header lines.
 
 use std::fmt;
 
@@ -13,16 +13,16 @@ use crate::api::{Conditions, KeyValue, Refusal};
 pub(super) enum Tags {
     /// `*`
     Any,
-    /// A list. Tags that this server never makes are left out: they match nothing.
+    /// Tags that this server never generates are omitted, because they cannot match.
     List(Vec<Tag>),
 }
 
-/// A tag that names a revision, in either form (`"7"`, `"7-json"`).
+/// The entity tag of a revision: `"7"` or `"7-json"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Tag {
     /// The mod_revision.
     pub(super) revision: u64,
-    /// Of the JSON form.
+    /// The tag belongs to the JSON representation.
     pub(super) json: bool,
     /// `W/"7"`: never matches `If-Match`.
     pub(super) weak: bool,
@@ -36,7 +36,7 @@ impl fmt::Display for Tag {
 }
 
 impl Tags {
-    /// `If-Match` on a key that exists.
+    /// Evaluates `If-Match` for an existing key.
     pub(super) fn matches_strongly(&self, mod_revision: u64) -> bool {
         match self {
             Tags::Any => true,
@@ -44,7 +44,7 @@ impl Tags {
         }
     }
 
-    /// `If-None-Match` of a read: whether the client has this form of the key.
+    /// Evaluates `If-None-Match` for a read. Returns whether the client has this representation.
     pub(super) fn matches_form(&self, mod_revision: u64, json: bool) -> bool {
         match self {
             Tags::Any => true,
@@ -52,7 +52,7 @@ impl Tags {
         }
     }
 
-    /// Whether a revision is named, in either form: to a wait, which is about the revision.
+    /// Returns whether a tag of either representation matches the revision. Used by long polls.
     pub(super) fn names(&self, mod_revision: u64) -> bool {
         match self {
             Tags::Any => true,
@@ -61,7 +61,7 @@ impl Tags {
     }
 }
 
-/// Both headers of a request.
+/// The condition headers of a request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct ConditionHeaders {
     /// `If-Match`
@@ -71,7 +71,7 @@ pub(super) struct ConditionHeaders {
 }
 
 impl ConditionHeaders {
-    /// Parses them; what is neither `*` nor a list of quoted tags is refused.
+    /// Parses both headers. Each must be `*` or a list of quoted tags.
     pub(super) fn parse(headers: &HeaderMap) -> Result<ConditionHeaders, ApiError> {
         Ok(ConditionHeaders {
             if_match: parse_header(headers, &IF_MATCH)?,
@@ -79,7 +79,7 @@ impl ConditionHeaders {
         })
     }
 
-    /// `If-Match` of a GET. A key that does not exist is not found, whatever the condition (RFC 9110, section 13.2.1).
+    /// Evaluates `If-Match` for a GET. A missing key gives 404 regardless of the condition (RFC 9110, section 13.2.1).
     pub(super) fn if_match_holds(&self, kv: Option<&KeyValue>) -> bool {
         match (&self.if_match, kv) {
             (Some(tags), Some(kv)) => tags.matches_strongly(kv.mod_revision),
@@ -87,7 +87,7 @@ impl ConditionHeaders {
         }
     }
 
-    /// A refusal that is due to a weak tag names it.
+    /// Adds the weak tag to an error that it caused.
     pub(super) fn explain(&self, mut error: ApiError) -> ApiError {
         if let Problem::Refused(Refusal::PreconditionFailed { current: Some(current) }) = error.problem
             && let Some(tags @ Tags::List(list)) = &self.if_match
@@ -99,7 +99,7 @@ impl ConditionHeaders {
         error
     }
 
-    /// As a command carries them, sorted; `None` if there are none.
+    /// Converts the headers to the sorted conditions of a command. Returns `None` if there are no conditions.
     pub(super) fn to_command(&self) -> Option<Conditions> {
         let mut conditions = Conditions::default();
         match &self.if_match {
@@ -165,7 +165,7 @@ fn parse_header(headers: &HeaderMap, name: &HeaderName) -> Result<Option<Tags>, 
     }
 }
 
-/// One `[W/]"..."` at the front, and the rest. The tag is `None` if it is not one of ours.
+/// Parses a leading `[W/]"..."` and returns the remaining text. The tag is `None` if it does not have this server's format.
 fn parse_tag(text: &[u8]) -> Option<(Option<Tag>, &[u8])> {
     let (weak, quoted) = match text.strip_prefix(b"W/") {
         Some(quoted) => (true, quoted),
@@ -180,7 +180,7 @@ fn parse_tag(text: &[u8]) -> Option<(Option<Tag>, &[u8])> {
     Some((own_tag(opaque, weak), rest))
 }
 
-/// `7` or `7-json`, written as this server writes them.
+/// Parses `7` or `7-json`, without leading zeros.
 fn own_tag(opaque: &[u8], weak: bool) -> Option<Tag> {
     let (digits, json) = opaque.strip_suffix(b"-json").map_or((opaque, false), |digits| (digits, true));
     let revision = decimal(digits).filter(|_| !digits.starts_with(b"0"))?;
@@ -206,7 +206,6 @@ mod tests {
         parse_header(&headers, &IF_MATCH)
     }
 
-    /// The tags as they are written.
     fn written(tags: Option<Tags>) -> String {
         match tags {
             Some(Tags::List(tags)) => tags.iter().map(Tag::to_string).collect::<Vec<_>>().join(" "),
@@ -228,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_refused() {
+    fn malformed_headers_are_rejected() {
         for bad in ["7", "", ",", "\"7", "*, \"7\"", "\"7\" \"8\"", "w/\"7\"", "\"7 8\"", "* *", "'7'"] {
             let mut headers = HeaderMap::new();
             headers.append(IF_MATCH, HeaderValue::from_static(bad));

@@ -1,9 +1,9 @@
-//! What a refusal says to people, with what they can do about it over HTTP.
+//! The human-readable `detail` of each error, with the remedy for HTTP clients.
 
 use super::error::Problem;
 use crate::api::{AuthRefusal, KeyAccess, KeySpan, Late, MAX_KEY_BYTES, Needed, Refusal, TxnList};
 
-/// A sentence for people.
+/// Returns the message for a problem.
 pub(super) fn of(problem: &Problem) -> String {
     match problem {
         Problem::Refused(refusal) => of_refusal(refusal),
@@ -14,12 +14,13 @@ pub(super) fn of(problem: &Problem) -> String {
         | Problem::UnknownHost(detail)
         | Problem::MethodNotAllowed { detail, .. }
         | Problem::ReservedKey { detail, .. } => detail.clone(),
-        Problem::NoScheme => "the `Authorization` header has one word where two belong: `Authorization: Bearer TOKEN`".to_owned(),
-        Problem::UnknownRoute(None) => "there is nothing here; the API is described at `/openapi.json`".to_owned(),
-        Problem::UnknownRoute(Some(meant)) => format!("there is nothing here; did you mean `{meant}`?"),
-        Problem::RequestTimeout => "the request's body did not arrive in time".to_owned(),
+        Problem::NoScheme => "the `Authorization` header needs a scheme and credentials: `Authorization: Bearer TOKEN`".to_owned(),
+        Problem::UnknownRoute(None) => "unknown route; `/openapi.json` describes the API".to_owned(),
+        Problem::UnknownRoute(Some(meant)) => format!("unknown route; did you mean `{meant}`?"),
+        Problem::RequestTimeout => "timed out reading the request body".to_owned(),
         Problem::WeakTag { current, tag } => format!(
-            "the condition does not hold: the key is at revision {current}; `{tag}` is a weak tag, which never matches `If-Match` (proxies that compress make them): send it without `W/`"
+            "precondition failed: the key is at revision {current}. `{tag}` is a weak tag and never matches `If-Match`. \
+             Compressing proxies create weak tags. Send the tag without `W/`"
         ),
         Problem::RequestTooLarge { max } => format!("the body is larger than {max} bytes (`limits.max_request_bytes`)"),
         Problem::UriTooLong { bytes, max } => format!("the request target has {bytes} bytes, at most {max} are allowed"),
@@ -35,76 +36,80 @@ fn of_refusal(refusal: &Refusal) -> String {
         | Refusal::NotCapable(detail)
         | Refusal::QuotaExceeded(detail) => detail.clone(),
         Refusal::Quarantined(reason) => format!("this member is quarantined: {reason}"),
-        Refusal::EmptyKey => "the key is empty; a list is at `/v1/kv?prefix=`, with no `/` before the `?`".to_owned(),
+        Refusal::EmptyKey => "the key is empty; to list keys, use `/v1/kv?prefix=` without `/` before the `?`".to_owned(),
         Refusal::KeyTooLarge { bytes } => format!("the key has {bytes} bytes, at most {MAX_KEY_BYTES} are allowed"),
         Refusal::ValueTooLarge { max } => format!("the value is larger than {max} bytes (`limits.max_value_bytes`)"),
-        Refusal::NotFound => "there is no such key".to_owned(),
-        Refusal::PreconditionFailed { current: Some(current) } => format!("the condition does not hold: the key is at revision {current}"),
-        Refusal::PreconditionFailed { current: None } => "the condition does not hold: there is no such key".to_owned(),
+        Refusal::NotFound => "key not found".to_owned(),
+        Refusal::PreconditionFailed { current: Some(current) } => format!("precondition failed: the key is at revision {current}"),
+        Refusal::PreconditionFailed { current: None } => "precondition failed: the key does not exist".to_owned(),
         Refusal::LeaseNotFound { id } => {
-            format!("there is no lease {id} (one that `?ttl=` made belongs to its key, and is attached to nothing else)")
+            format!("lease {id} not found (a lease created by `?ttl=` cannot be used for other keys)")
         }
-        Refusal::LeaseExists { id } => format!("there is a lease {id} already"),
+        Refusal::LeaseExists { id } => format!("lease {id} already exists"),
         Refusal::Auth(refusal) => of_users(refusal),
-        Refusal::MemberNotFound { id } => format!("there is no member {id}"),
+        Refusal::MemberNotFound { id } => format!("member {id} not found"),
         Refusal::RangeTooLarge { keys, max } => {
-            format!("the range holds {keys} keys, at most {max} may go at once (`limits.max_range_delete`)")
+            format!("the range contains {keys} keys, but one request can delete at most {max} (`limits.max_range_delete`)")
         }
         Refusal::TooManyOperations { list, length, max } => {
             format!("`{}` has {length} elements, at most {max} are allowed", name(*list))
         }
-        Refusal::TxnTooDeep { max } => format!("at most {max} transactions may be within each other"),
+        Refusal::TxnTooDeep { max } => format!("transactions can be nested at most {max} levels deep"),
         Refusal::PutTwice { list, key } => format!("`{}` puts the key `{}` twice", name(*list), shown(key)),
         Refusal::PutAndDeleted { list, key } => format!("`{}` puts and deletes the key `{}`", name(*list), shown(key)),
         Refusal::AnswerTooLarge { max } => format!(
-            "what this request would answer is more than {max} bytes: ask for fewer keys (`limit`), for `keys_only`, or list them with GET /v1/kv"
+            "the response would exceed {max} bytes: use a lower `limit` or `keys_only`, or list the keys with GET /v1/kv"
         ),
         Refusal::TooManyKeys { max } => format!(
-            "the ranges of this transaction hold more than {max} keys, which is as many as it may look at: use narrower ranges, or GET /v1/kv"
+            "the ranges of this transaction contain more than {max} keys: use narrower ranges, or GET /v1/kv"
         ),
-        Refusal::FutureRevision { current } => format!("this revision is in the future: the current one is {current}"),
+        Refusal::FutureRevision { current } => format!("the requested revision is in the future: the current revision is {current}"),
         Refusal::Compacted { compacted_revision } => format!(
-            "history before revision {compacted_revision} is compacted: read at {compacted_revision} or later; watch from {} or later, after reading the keys anew",
+            "history before revision {compacted_revision} is compacted. Read at {compacted_revision} or later. To resume a watch, \
+             read the keys again and watch from {} or later",
             compacted_revision.saturating_add(1)
         ),
         Refusal::IdempotencyKeyReused => {
-            "this `Idempotency-Key` came before with another request: a new request needs a new one".to_owned()
+            "this `Idempotency-Key` was already used for a different request: use a new key for each request".to_owned()
         }
-        Refusal::IdempotencyTableFull => "the table of idempotency keys is full".to_owned(),
-        Refusal::QueueFull => "the proposal queue is full".to_owned(),
+        Refusal::IdempotencyTableFull => "too many idempotency keys are stored (`idempotency.max_entries`): retry later".to_owned(),
+        Refusal::QueueFull => "the proposal queue is full (`raft.proposal_queue`): retry later".to_owned(),
         Refusal::TooManySignIns => {
-            "too many passwords are waiting to be compared: a token (`POST /v1/auth/login`) signs in without".to_owned()
+            "too many password checks are pending: retry later, or authenticate with a token".to_owned()
         }
-        Refusal::TooManyWatchers { max } => format!("{max} watches and waits are open on this member (`limits.max_watchers`)"),
-        Refusal::NoLeader => "no leader took this request within its timeout. Is there one (`GET /status`, `leader`)? Then allow more time with `?timeout=`; if not, are most of the members running? Reads with `?consistency=serializable` need no leader".to_owned(),
+        Refusal::TooManyWatchers { max } => format!("this member has reached its limit of {max} watches and long polls (`limits.max_watchers`)"),
+        Refusal::NoLeader => "no leader accepted the request before the timeout. If `GET /status` shows a `leader`, increase `?timeout=`. Otherwise \
+         check that a majority of the members is running. Reads with `?consistency=serializable` need no leader".to_owned(),
         Refusal::ShuttingDown => "this member is shutting down".to_owned(),
         Refusal::Timeout(late) => of_late(*late).to_owned(),
-        Refusal::Internal => "an internal error; the server's log has the cause".to_owned(),
+        Refusal::Internal => "internal error: see the server log for the cause".to_owned(),
     }
 }
 
 fn of_users(refusal: &AuthRefusal) -> String {
     match refusal {
-        AuthRefusal::NoCredentials => "this cluster has users: sign in, as in `curl -u NAME` with a password or a token, or `Authorization: Bearer TOKEN` (`METCD_TOKEN` for `metcd`)".to_owned(),
-        AuthRefusal::WrongCredentials => "this token or password is not valid: it was mistyped, or has ended, or is another user's".to_owned(),
-        AuthRefusal::Denied(needed) => format!("not permitted: this needs {}", of_needed(needed)),
-        AuthRefusal::NoSuchUser(name) => format!("there is no user `{}`", shown(name.as_bytes())),
-        AuthRefusal::NoSuchRole(name) => format!("there is no role `{}`", shown(name.as_bytes())),
-        AuthRefusal::NoSuchToken(id) => format!("there is no token {id}"),
-        AuthRefusal::Changed { current: Some(current) } => format!("the condition does not hold: the last change was at auth revision {current}"),
-        AuthRefusal::Changed { current: None } => "the condition does not hold: there is none of this name".to_owned(),
+        AuthRefusal::NoCredentials => "authentication is required: use `curl -u NAME` with a password or token, or send `Authorization: Bearer TOKEN` \
+         (`METCD_TOKEN` for `metcd`)".to_owned(),
+        AuthRefusal::WrongCredentials => "the token or password is not valid: it is incorrect, expired or revoked, or belongs to another user".to_owned(),
+        AuthRefusal::Denied(needed) => format!("permission denied: the request requires {}", of_needed(needed)),
+        AuthRefusal::NoSuchUser(name) => format!("user `{}` not found", shown(name.as_bytes())),
+        AuthRefusal::NoSuchRole(name) => format!("role `{}` not found", shown(name.as_bytes())),
+        AuthRefusal::NoSuchToken(id) => format!("token {id} not found"),
+        AuthRefusal::Changed { current: Some(current) } => format!("precondition failed: the last change was at auth revision {current}"),
+        AuthRefusal::Changed { current: None } => "precondition failed: the user or role does not exist".to_owned(),
         AuthRefusal::LastAdmin => {
-            "nobody would be left who has the role `root`, and a password or a token that does not end: make one first (`POST /v1/auth/tokens`)".to_owned()
+            "at least one user must have the role `root` and a password or a token without expiry: create one first (`POST \
+             /v1/auth/tokens`)".to_owned()
         }
         AuthRefusal::Invalid(detail) => (*detail).to_owned(),
     }
 }
 
-/// Names nothing but what was asked for.
+/// Describes a missing permission. Reveals only keys that the request contained.
 fn of_needed(needed: &Needed) -> String {
     let (access, span) = match needed {
         Needed::Role(role) => return format!("the role `{}`", role.name()),
-        Needed::Owner => return "the role `root`, or to be its owner".to_owned(),
+        Needed::Owner => return "the role `root` or ownership of the resource".to_owned(),
         Needed::Keys(access, span) => (access, span),
     };
     let access = match access {
@@ -128,7 +133,7 @@ fn of_needed(needed: &Needed) -> String {
     format!("`{access}` on the keys from `{}` to {end}", shown(&span.start))
 }
 
-/// As it stands in the body.
+/// Returns the field name in the request body.
 fn name(list: TxnList) -> &'static str {
     match list {
         TxnList::Compare => "compare",
@@ -137,20 +142,21 @@ fn name(list: TxnList) -> &'static str {
     }
 }
 
-/// The beginning of a key.
+/// Truncates a key for use in a message.
 fn shown(key: &[u8]) -> String {
     String::from_utf8_lossy(key).chars().take(64).collect()
 }
 
 fn of_late(late: Late) -> &'static str {
     match late {
-        Late::Command => "the command was handed to raft, and its outcome is not known at the deadline",
-        Late::Result => "the command was applied, and its result is no longer known",
-        Late::Leader => "not done within the request's timeout; it may still happen",
-        Late::Here => "the change is made, but was not seen applied on this member within the request's timeout",
-        Late::Read => "a quorum did not confirm the read within the request's timeout",
+        Late::Command => "the request timed out after it was proposed and may still be applied",
+        Late::Result => "the request was applied, but its result is no longer available",
+        Late::Leader => "the request timed out and may still be applied",
+        Late::Here => "the change is committed, but this member did not apply it before the timeout",
+        Late::Read => "a quorum did not confirm the read before the timeout",
         Late::Behind => {
-            "this member has not reached the revision that `min_revision` asks for, or that of the page before, within the request's timeout: does it exist (`GET /status`, `revision`)?"
+            "this member did not reach `min_revision` or the revision of the previous page before the timeout: check that the \
+             revision exists (`revision` in `GET /status`)"
         }
     }
 }

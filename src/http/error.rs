@@ -1,7 +1,7 @@
-//! Every refusal of the client API, and the one place that knows its status code.
+//! The errors of the HTTP API and their status codes.
 //!
-//! The body is `application/problem+json` (RFC 9457) with a stable `code`. On a mutation it also says whether the change can still
-//! happen: `outcome` is `unknown` for what may be applied now or later, `not_applied` for everything else, and it must be true.
+//! The body is `application/problem+json` (RFC 9457) with a stable `code`. For a write, `outcome` is `unknown` if the write may have been
+//! applied or can still be applied. Otherwise it is `not_applied`. Clients rely on this field to retry safely.
 
 use std::fmt::Write as _;
 
@@ -13,43 +13,42 @@ use super::conditions::Tag;
 use super::{detail, respond};
 use crate::api::{AuthRefusal, ConflictCode, Outcome, Refusal, Refused};
 
-/// What went wrong, as the client is told: a refusal of the member's, or of HTTP's own.
+/// An error from the member or from the HTTP layer.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Problem {
-    /// What any front would be refused.
+    /// A protocol-independent error.
     Refused(Refusal),
-    /// 400: malformed; the detail names the field.
+    /// 400: malformed request. The detail names the field.
     InvalidRequest(String),
-    /// 400: no key, or a broken escape in it.
+    /// 400: the key is missing or has an invalid escape.
     InvalidKey(String),
-    /// 400: a query parameter that the request does not take.
+    /// 400: unsupported query parameter.
     UnknownParameter(String),
-    /// 401: `Authorization` is one word: a token as it is, or `Bearer` alone.
+    /// 401: `Authorization` lacks the scheme or the credentials.
     NoScheme,
-    /// 403: a page of another origin.
+    /// 403: cross-origin request.
     CrossOrigin(String),
-    /// 403: a `Host` that is not this server's.
+    /// 403: `Host` is not a name of this server.
     UnknownHost(String),
-    /// 404; with the route that was probably meant.
+    /// 404, with a similar route as a suggestion.
     UnknownRoute(Option<&'static str>),
     /// 405.
     MethodNotAllowed { allow: &'static str, detail: String },
-    /// 405: the short form of a key that begins with a reserved segment.
+    /// 405: the short URL of a key starts with a reserved segment.
     ReservedKey { allow: &'static str, detail: String },
-    /// 408: the body did not come in time.
+    /// 408: reading the body timed out.
     RequestTimeout,
-    /// 412: the key is at this revision, and the condition named it by a weak tag, which never matches `If-Match`.
+    /// 412: `If-Match` contains a weak tag, which never matches.
     WeakTag { current: u64, tag: Tag },
-    /// 413: a body that is no value.
+    /// 413: a body other than a value is too large.
     RequestTooLarge { max: u64 },
-    /// 414: longer than any target that has a meaning.
+    /// 414: the request target is too long.
     UriTooLong { bytes: usize, max: usize },
-    /// 431: header fields over the bound.
+    /// 431: the header fields are too large.
     HeadersTooLarge { max: usize },
 }
 
 impl Problem {
-    /// Status and stable code.
     fn status_and_code(&self) -> (StatusCode, &'static str) {
         match self {
             Problem::Refused(refusal) => of_refusal(refusal),
@@ -71,7 +70,6 @@ impl Problem {
     }
 }
 
-/// Status and stable code of what any front would be refused.
 fn of_refusal(refusal: &Refusal) -> (StatusCode, &'static str) {
     match refusal {
         Refusal::Invalid(_)
@@ -131,38 +129,38 @@ fn conflict_code(code: ConflictCode) -> &'static str {
 }
 
 impl Problem {
-    /// The stable code.
+    /// Returns the stable problem code.
     pub(super) fn code(&self) -> &'static str {
         self.status_and_code().1
     }
 
-    /// The status.
+    /// Returns the HTTP status.
     pub(super) fn status(&self) -> StatusCode {
         self.status_and_code().0
     }
 
-    /// A sentence for people.
+    /// Returns the human-readable message.
     pub(super) fn detail(&self) -> String {
         detail::of(self)
     }
 
-    /// What a mutation that was refused so says of the change: `unknown` if it may still happen.
+    /// Returns the `outcome` of a failed write: `unknown` if it may still be applied.
     fn outcome(&self) -> &'static str {
-        // HTTP's own refusals come before anything is done.
+        // The HTTP layer rejects requests before they have any effect.
         let Problem::Refused(refusal) = self else { return "not_applied" };
         match refusal.outcome() {
             Outcome::NotApplied => "not_applied",
-            // A change that ends in a read, which says nothing of the change.
+            // A failed read after a write does not reveal the outcome of the write.
             Outcome::Unknown | Outcome::NotAMutation => "unknown",
         }
     }
 
-    /// Seconds for `Retry-After` where trying again is the thing to do.
+    /// Returns whether the response gets a `Retry-After` header.
     fn retry_after(&self) -> bool {
         matches!(self.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
     }
 
-    /// The revision of the key that a condition did not hold for.
+    /// Returns the current revision of the key whose condition failed.
     fn current_revision(&self) -> Option<u64> {
         if let Problem::WeakTag { current, .. } = self {
             return Some(*current);
@@ -174,16 +172,15 @@ impl Problem {
     }
 }
 
-/// A problem and what its answer carries besides.
+/// A problem with the metadata of its response.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct ApiError {
-    /// What.
     pub(super) problem: Problem,
-    /// The revision the answer reflects, where one was read or made; otherwise the member's current one is sent.
+    /// The revision at which the request failed. Defaults to the current revision of the member.
     pub(super) revision: Option<u64>,
-    /// `GET /health` says it in its own words too.
+    /// Adds the fields `health` and `reason`, for `GET /health`.
     pub(super) health: bool,
-    /// The answer is a recorded one.
+    /// The error is the stored result of an earlier request with the same idempotency key.
     pub(super) replayed: bool,
 }
 
@@ -216,7 +213,7 @@ impl From<Problem> for ApiError {
 }
 
 impl ApiError {
-    /// With the revision it reflects.
+    /// Creates an error that occurred at a revision.
     pub(super) fn at(refusal: Refusal, revision: u64) -> ApiError {
         ApiError {
             revision: Some(revision),
@@ -224,7 +221,7 @@ impl ApiError {
         }
     }
 
-    /// Says which part of a JSON body it is about.
+    /// Prefixes the message with a location in the JSON body.
     pub(super) fn within(mut self, part: &str) -> ApiError {
         if self.problem == Problem::Refused(Refusal::EmptyKey) {
             self.problem = Problem::InvalidKey(self.problem.detail());
@@ -235,7 +232,7 @@ impl ApiError {
         self
     }
 
-    /// The answer. `mutation`: the request would have changed something, so the body tells the outcome.
+    /// Builds the response. If `mutation` is set, the body includes `outcome`.
     pub(super) fn into_response(self, mutation: bool) -> Response {
         let mut response = Response::new(Body::from(self.body(mutation)));
         *response.status_mut() = self.problem.status();

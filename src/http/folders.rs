@@ -1,4 +1,4 @@
-//! `GET /v1/kv?delimiter=/`: one level of a tree.
+//! `GET /v1/kv?delimiter=/`: lists one level of a key hierarchy.
 
 use axum::response::Response;
 use http::{HeaderValue, StatusCode, header};
@@ -10,17 +10,17 @@ use super::page::PageToken;
 use super::respond;
 use crate::api::{FolderPage, FolderQuery, RangeQuery};
 
-/// The query with its delimiter, if a list by levels can be made of it.
+/// Checks that the range supports a delimiter and builds the query.
 pub(super) fn query(range: RangeQuery, prefix: Option<Vec<u8>>, delimiter: Vec<u8>) -> Result<FolderQuery, ApiError> {
     if delimiter.is_empty() {
-        return Err(invalid("`delimiter` is empty; leave it out for a plain list".to_owned()));
+        return Err(invalid("`delimiter` is empty; omit it for a flat list".to_owned()));
     }
     if range.count_only {
         return Err(invalid("`delimiter` and `count_only` exclude each other".to_owned()));
     }
     let is_prefix = range.span == crate::api::KeySpan::prefix(prefix.as_deref().unwrap_or_default());
     if !is_prefix {
-        return Err(invalid("`delimiter` goes with a `prefix`, not with `start` or `end`".to_owned()));
+        return Err(invalid("`delimiter` can be used with `prefix`, but not with `start` or `end`".to_owned()));
     }
     Ok(FolderQuery {
         range,
@@ -29,7 +29,7 @@ pub(super) fn query(range: RangeQuery, prefix: Option<Vec<u8>>, delimiter: Vec<u
     })
 }
 
-/// A page of a level. `counted`: what the first page says of the keys below the prefix.
+/// Encodes one page. `counted` is the number of keys with the prefix, from the first page.
 pub(super) fn answer(query: &FolderQuery, page: &FolderPage, counted: Option<u64>, links: &Links) -> Response {
     let count = counted.unwrap_or(page.count);
     let next = page.next.as_ref().map(|last| {

@@ -1,4 +1,4 @@
-//! See [`crate::fuzzing`]. Only what is parsed before a request has any effect.
+//! Fuzz targets for the parsers that run before a request has any effect. See [`crate::fuzzing`].
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
@@ -19,9 +19,9 @@ use super::{json, percent, span, txn, watch};
 use crate::api::{NewMember, Txn, check_txn};
 use crate::config::{Config, Sources};
 
-/// A path and, behind the first `?`, a query.
+/// Parses a path with an optional query.
 pub(crate) fn urls(data: &[u8]) {
-    // hyper lets only such bytes through.
+    // hyper passes only UTF-8.
     let Ok(text) = std::str::from_utf8(data) else { return };
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
     if let Ok(target) = resolve(path)
@@ -37,7 +37,7 @@ pub(crate) fn urls(data: &[u8]) {
     read_params(&mut params);
 }
 
-/// Every kind of parameter that a route takes. They must only not panic.
+/// Parses every kind of parameter, to detect panics.
 fn read_params(params: &mut Params) {
     let max = Duration::from_secs(3600);
     let _ = (
@@ -62,7 +62,7 @@ fn read_params(params: &mut Params) {
     let _ = params.finish();
 }
 
-/// Every body that is JSON: each parser gets it.
+/// Passes the input to every JSON body parser.
 pub(crate) fn json_bodies(data: &[u8]) {
     thread_local! {
         static CONFIG: Option<Config> = crate::config::load(&Sources::default()).ok().map(|loaded| loaded.config);
@@ -76,19 +76,19 @@ pub(crate) fn json_bodies(data: &[u8]) {
         }
     });
     if let Ok(ms) = json::parse::<GrantJson>(data).and_then(|grant| ttl_ms(grant.ttl)) {
-        assert!(ms >= 1, "a lease lives for a while");
+        assert!(ms >= 1, "a TTL is positive");
     }
     if let Ok(NewMember { peer_url, .. }) = json::parse::<AddJson>(data).and_then(new_member) {
         assert_eq!(check_url("peer_url", &peer_url).ok(), Some(peer_url));
     }
-    // They must only not panic.
+    // These calls only check for panics.
     let _ = json::parse::<UpdateJson>(data);
     let _ = json::parse::<ReplaceJson>(data).map(|replace| new_member(replace.add.0));
     let _ = json::parse::<TransferJson>(data);
     let _ = json::parse::<CompactJson>(data);
 }
 
-/// The headers of a client that are parsed here.
+/// Parses request headers.
 pub(crate) fn headers(headers: &HeaderMap) {
     if let Ok(conditions) = ConditionHeaders::parse(headers)
         && let Some(command) = conditions.to_command()

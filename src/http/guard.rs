@@ -1,5 +1,5 @@
-//! What keeps a web page from reaching a server on its visitor's machine or network: checks of `Host` (DNS rebinding), `Origin` and
-//! `Sec-Fetch-Site`, before anything else is looked at.
+//! Prevents a web page from accessing a server on its visitor's machine or network. `Host` (DNS rebinding), `Origin` and `Sec-Fetch-Site`
+//! are checked before a request is dispatched.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -14,17 +14,16 @@ use crate::serve::OverTls;
 static SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 static SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
-/// Longest request target in bytes. The longest that has a meaning is a list from one key to another, both of 4 KiB and every byte
-/// escaped, with the token of such a key.
+/// The longest valid target is a list with `start`, `end` and a page token, for fully escaped keys of 4 KiB.
 const MAX_TARGET_BYTES: usize = 32 << 10;
-/// Most bytes of all header names and values together.
+/// Limit for the total size of header names and values.
 const MAX_HEADER_BYTES: usize = 64 << 10;
 
-/// How long a browser may keep the answer to a preflight.
+/// Cache lifetime of a preflight response.
 const PREFLIGHT_SECONDS: &str = "600";
 
-/// Refuses a body that would not be understood, and heads that are larger than any honest one: [`crate::serve`] bounds what is buffered of
-/// them, with room to say which part it was.
+/// Rejects unsupported transfer codings and oversized targets or headers. The buffer limit in [`crate::serve`] is higher, so that this
+/// check can report which part is too large.
 pub(super) fn check_head(parts: &Parts) -> Result<(), ApiError> {
     let bytes = parts.uri.path_and_query().map_or(0, |target| target.as_str().len());
     if bytes > MAX_TARGET_BYTES {
@@ -34,8 +33,8 @@ pub(super) fn check_head(parts: &Parts) -> Result<(), ApiError> {
     let is_chunked = |coding: &HeaderValue| coding.as_bytes().eq_ignore_ascii_case(b"chunked");
     let mut codings = parts.headers.get_all(header::TRANSFER_ENCODING).iter();
     if !codings.next().is_none_or(is_chunked) || codings.next().is_some() {
-        // Only the chunks are undone: the rest of it would become part of the value.
-        let detail = "`Transfer-Encoding` may only be `chunked`, once: send the body as it is".to_owned();
+        // Only chunking is decoded. Any other coding would become part of the value.
+        let detail = "`Transfer-Encoding` must be a single `chunked`: send the body without other codings".to_owned();
         return Err(Problem::InvalidRequest(detail).into());
     }
     let headers: usize = parts.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
@@ -45,27 +44,27 @@ pub(super) fn check_head(parts: &Parts) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Endings of names that nobody can register, so that no page of a stranger can be under one. Nor can a single word be registered.
+/// Domains that cannot be registered, so an attacker cannot host a page there. Single-label names cannot be registered either.
 const PRIVATE_DOMAINS: [&str; 7] = [".local", ".internal", ".lan", ".home.arpa", ".test", ".svc", ".cluster.local"];
 
-/// Pages for people, which a link from elsewhere may open.
+/// Pages that other sites can link to.
 const LINKED_PAGES: [&str; 3] = ["/", "/ui", "/ui/"];
 
-/// The checks, prepared from the configuration.
+/// The allowed hosts and origins.
 #[derive(Debug)]
 pub(super) struct Guard {
-    /// Lower case, without port: the advertised hosts and `http.allowed_hosts`; `.example.com` is all that ends so.
+    /// The advertised hosts and `http.allowed_hosts`, in lower case and without port. `.example.com` matches all subdomains.
     hosts: Vec<String>,
-    /// Others than this machine can connect: names that nobody can register are let in.
+    /// The listener is not on loopback. Names that cannot be registered are then allowed.
     is_public: bool,
-    /// Lower case: the advertised origin.
+    /// The advertised origin, in lower case.
     own_origin: String,
-    /// Lower case: `http.allowed_origins`.
+    /// `http.allowed_origins`, in lower case.
     allowed_origins: Vec<String>,
 }
 
 impl Guard {
-    /// From `[listen]`, `[advertise]` and `[http]`.
+    /// Reads `[listen]`, `[advertise]` and `[http]`.
     pub(super) fn new(config: &Config) -> Guard {
         let advertised = [&config.advertise.client_url, &config.advertise.peer_url];
         let advertised = advertised.into_iter().filter_map(|url| url.split_once("://"));
@@ -83,14 +82,12 @@ impl Guard {
         }
     }
 
-    /// Whether the same request may be answered otherwise for a page of another origin: caches must know.
+    /// Returns whether responses need `Vary: Origin`.
     pub(super) fn depends_on_origin(&self) -> bool {
         !self.allowed_origins.is_empty()
     }
 
-    /// Lets a request in or refuses it. The answer is the origin to name in CORS headers: set only if `http.allowed_origins` lists it.
-    ///
-    /// With users on, a page under a name of its own learns nothing without credentials, which it does not have; without users it could add any.
+    /// Checks the host and origin. Returns the origin for the CORS headers if `http.allowed_origins` lists it.
     pub(super) fn check(&self, parts: &Parts, has_users: bool) -> Result<Option<HeaderValue>, ApiError> {
         let signs_in = has_users && parts.headers.contains_key(header::AUTHORIZATION);
         let authority = self.check_host(parts, signs_in)?;
@@ -110,7 +107,7 @@ impl Guard {
             if self.allowed_origins.contains(&text) {
                 return Ok(Some(origin.clone()));
             }
-            // A proxy may have rewritten `Host`, or added TLS: the browser knows better what the page and this server are to each other.
+            // A proxy may rewrite `Host` or add TLS, so the browser's `Sec-Fetch-Site` takes precedence.
             let is_own = match site {
                 Site::Same => true,
                 Site::Cross => false,
@@ -123,28 +120,29 @@ impl Guard {
         Err(cross_origin(text))
     }
 
-    /// The host the client believes to speak to, checked; empty if it names none.
+    /// Checks and returns the authority of the request, which is empty if the request has none.
     fn check_host<'a>(&self, parts: &'a Parts, signs_in: bool) -> Result<&'a str, ApiError> {
         let authority = match parts.uri.authority() {
-            // HTTP/2's `:authority` and the absolute form of HTTP/1: it overrides `Host`.
+            // `:authority` in HTTP/2 and the absolute form in HTTP/1 override `Host`.
             Some(authority) => authority.as_str(),
             None => match single_host(&parts.headers)? {
                 Some(host) => host,
-                // Nothing to check; HTTP/1.0 had no `Host`, and every browser sends one.
+                // `Host` is optional in HTTP/1.0, and browsers always send it.
                 None if parts.version < Version::HTTP_11 => return Ok(""),
                 None => return Err(Problem::InvalidRequest("the `Host` header is missing".to_owned()).into()),
             },
         };
-        // A request-target with user information is not sent by any well-meaning client.
+        // Legitimate clients send no user information (`@`) in the authority.
         let host = host_of(authority);
-        // Over TLS the client has made sure of the name.
+        // With TLS, the client has verified the name.
         let is_sure = parts.extensions.get::<OverTls>().is_some();
         if !authority.contains('@') && (is_sure || signs_in || self.knows(host)) {
             return Ok(authority);
         }
         let shown: String = host.chars().take(80).collect();
         let detail = format!(
-            "`{shown}` is not known as a name of this server: list it in `http.allowed_hosts` (`--set 'http.allowed_hosts=[\"{shown}\"]'`), or use an IP address"
+            "unknown host name `{shown}`: add it to `http.allowed_hosts` (`--set 'http.allowed_hosts=[\"{shown}\"]'`), or use an \
+             IP address"
         );
         Err(Problem::UnknownHost(detail).into())
     }
@@ -160,7 +158,7 @@ impl Guard {
     }
 }
 
-/// Whether a host is the known one or, if that begins with a dot, below it.
+/// Returns whether `host` equals `known`. If `known` starts with a dot, its subdomains match.
 fn is_named(host: &str, known: &str) -> bool {
     match known.strip_prefix('.') {
         Some(_) => host.len() > known.len() && host.ends_with(known),
@@ -168,20 +166,20 @@ fn is_named(host: &str, known: &str) -> bool {
     }
 }
 
-/// A single word (a container, a machine of the own network), or below a domain that is set aside.
+/// Returns whether the host is a single label (a container or a LAN host) or belongs to a reserved domain.
 fn is_private_name(host: &str) -> bool {
     let is_name = !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
     is_name && (!host.contains('.') || PRIVATE_DOMAINS.iter().any(|domain| is_named(host, domain)))
 }
 
-/// What the browser says of the page that a request comes from (`Sec-Fetch-Site`). No page can set it.
+/// The value of `Sec-Fetch-Site`. The browser sets it, and scripts cannot change it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Site {
-    /// The page has this server's own origin, as the browser sees it.
+    /// `same-origin`
     Same,
-    /// It is of another site.
+    /// `cross-site`, or a repeated header.
     Cross,
-    /// No page, a neighbour of the same site, or a client that does not say.
+    /// `none`, `same-site`, or no header.
     Other,
 }
 
@@ -197,7 +195,7 @@ impl Site {
     }
 }
 
-/// Somebody follows a link to a page for people.
+/// Returns whether the request is a navigation to one of [`LINKED_PAGES`].
 fn is_link(parts: &Parts) -> bool {
     let navigates = parts.headers.get(&SEC_FETCH_MODE).is_some_and(|mode| mode == "navigate");
     navigates && parts.method == Method::GET && LINKED_PAGES.contains(&parts.uri.path())
@@ -211,11 +209,11 @@ fn single_host(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     }
     match host.to_str() {
         Ok(host) => Ok(Some(host)),
-        Err(_) => Err(Problem::UnknownHost("the `Host` header is not readable".to_owned()).into()),
+        Err(_) => Err(Problem::UnknownHost("the `Host` header contains invalid characters".to_owned()).into()),
     }
 }
 
-/// The host of `host[:port]`; an IPv6 literal keeps its brackets.
+/// Returns the host of `host[:port]`. An IPv6 literal keeps its brackets.
 fn host_of(authority: &str) -> &str {
     match authority.rfind(':') {
         Some(colon) if authority[colon + 1..].bytes().all(|byte| byte.is_ascii_digit()) && !authority[colon..].contains(']') => {
@@ -225,8 +223,7 @@ fn host_of(authority: &str) -> &str {
     }
 }
 
-/// Whether a (lower case) origin is this authority, the port being the one that goes without saying. With `https` it is a proxy's, which
-/// adds TLS and keeps the name.
+/// Compares a lower-case origin with an authority, ignoring default ports. `https` matches too, because a proxy may terminate TLS.
 fn is_origin_of(origin: &str, authority: &str) -> bool {
     let (of_origin, port) = match (origin.strip_prefix("http://"), origin.strip_prefix("https://")) {
         (Some(rest), _) => (rest, ":80"),
@@ -240,12 +237,12 @@ fn is_origin_of(origin: &str, authority: &str) -> bool {
 fn cross_origin(origin: &str) -> ApiError {
     let shown: String = origin.chars().take(80).collect();
     Problem::CrossOrigin(format!(
-        "requests from pages of another origin ({shown}) are refused unless `http.allowed_origins` lists it"
+        "cross-origin request ({shown}) rejected: add the origin to `http.allowed_origins`"
     ))
     .into()
 }
 
-/// Lets a page of a listed origin read the answer.
+/// Adds the CORS headers for an allowed origin.
 pub(super) fn add_cors(headers: &mut HeaderMap, origin: HeaderValue, method: &Method, allow: &'static str) {
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     let exposed = "ETag, Link, Retry-After, Metcd-Member, Metcd-Revision, Idempotent-Replayed, traceparent";
@@ -264,7 +261,6 @@ mod tests {
 
     use super::*;
 
-    /// One that listens on this machine only, or on every address.
     fn guard(listen: &str) -> Guard {
         let mut config = Config::default();
         config.listen.client = listen.parse().unwrap();
@@ -330,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_nobody_can_register_pass_where_others_can_connect() {
+    fn private_names_pass_on_a_non_loopback_listener() {
         for host in [
             "metcd:3379",
             "my_app-1",
@@ -361,7 +357,7 @@ mod tests {
         }
     }
 
-    /// No page of a stranger can be under a name that the certificate has not.
+    /// The certificate check already prevents DNS rebinding.
     #[test]
     fn over_tls_every_name_passes_and_other_origins_do_not() {
         let check = |origin: &str| {
@@ -373,9 +369,8 @@ mod tests {
         assert_eq!(check("https://evil.example"), Err("cross_origin"));
     }
 
-    /// T28
     #[test]
-    fn with_users_whoever_signs_in_may_use_any_name_and_others_may_not() {
+    fn requests_whose_credentials_are_verified_can_use_any_host() {
         let request = |headers: &[(&str, &str)]| {
             let mut request = Request::builder().uri("/a");
             for (name, value) in headers {
@@ -405,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_origin_passes_and_others_do_not() {
+    fn only_the_same_origin_passes() {
         for origin in ["http://localhost:3379", "http://LOCALHOST:3379", "http://kv.example:3379"] {
             assert_eq!(check(&[("host", "localhost:3379"), ("origin", origin)]), Ok(None), "{origin}");
         }
@@ -427,8 +422,8 @@ mod tests {
     }
 
     #[test]
-    fn a_page_behind_a_proxy_or_tls_is_the_servers_own() {
-        // The name is kept, TLS is added; old browsers say no more than this.
+    fn a_page_behind_a_proxy_is_same_origin() {
+        // The proxy keeps the name and adds TLS. Old browsers send no `Sec-Fetch-Site`.
         for host in ["kv.example", "kv.example:443"] {
             assert_eq!(check(&[("host", host), ("origin", "https://kv.example")]), Ok(None), "{host}");
         }
@@ -436,7 +431,7 @@ mod tests {
             check(&[("host", "kv.example"), ("origin", "https://kv.example:8443")]),
             Err("cross_origin")
         );
-        // The name is not even kept.
+        // The proxy rewrites `Host`.
         let page = [("host", "127.0.0.1:3379"), ("origin", "https://shop.example")];
         assert_eq!(check(&page), Err("cross_origin"));
         for (site, expected) in [
@@ -452,7 +447,7 @@ mod tests {
             check(&[page[0], page[1], same, ("sec-fetch-site", "cross-site")]),
             Err("cross_origin")
         );
-        // A name that a page brought along is looked at first.
+        // The host check comes first.
         assert_eq!(
             check(&[("host", "evil.example"), ("origin", "http://evil.example"), same]),
             Err("unknown_host")
@@ -460,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_from_elsewhere_opens_the_pages_for_people_and_nothing_else() {
+    fn cross_site_links_open_only_the_start_page_and_the_web_ui() {
         let host = ("host", "localhost:3379");
         let (cross, link) = (("sec-fetch-site", "cross-site"), ("sec-fetch-mode", "navigate"));
         for (target, expected) in [
@@ -478,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn cross_site_fetches_are_refused_unless_listed() {
+    fn cross_site_fetches_are_rejected_unless_listed() {
         let host = ("host", "localhost:3379");
         assert_eq!(check(&[host, ("sec-fetch-site", "cross-site")]), Err("cross_origin"));
         assert_eq!(check(&[host, ("sec-fetch-site", "same-origin")]), Ok(None));

@@ -1,4 +1,4 @@
-//! JSON in and out: key-values written straight into a buffer, bodies parsed strictly with errors that name the field.
+//! JSON encoding directly into a buffer, and strict parsing with errors that name the field.
 
 use std::marker::PhantomData;
 
@@ -47,7 +47,7 @@ pub(super) fn write_bytes(out: &mut Vec<u8>, name: &str, bytes: &[u8]) {
     }
 }
 
-/// Base64 in the standard alphabet, padded.
+/// Encodes as padded standard Base64.
 pub(super) fn to_base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
@@ -64,10 +64,10 @@ pub(super) fn write_number(out: &mut Vec<u8>, before: &str, number: u64) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
-/// Parses a body. Unknown and repeated fields, trailing garbage and wrong types are refused, with the path of the field.
-/// A byte-order mark and UTF-16 are read as what they say.
+/// Parses a body. Rejects unknown and repeated fields, trailing data and wrong types, and reports the path of the field. Accepts a
+/// byte-order mark and UTF-16.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
-    let body = to_utf8(body).map_err(|error| invalid(format!("the JSON body: {error}")))?;
+    let body = to_utf8(body).map_err(|error| invalid(format!("invalid JSON body: {error}")))?;
     let mut deserializer = serde_json::Deserializer::from_slice(&body);
     let Object(parsed) = serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
         let path = error.path().to_string();
@@ -76,13 +76,13 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
         } else {
             format!("`{path}`: ")
         };
-        invalid(format!("the JSON body: {at}{}", plain_words(&error.inner().to_string())))
+        invalid(format!("invalid JSON body: {at}{}", plain_words(&error.inner().to_string())))
     })?;
-    deserializer.end().map_err(|error| invalid(format!("the JSON body: {error}")))?;
+    deserializer.end().map_err(|error| invalid(format!("invalid JSON body: {error}")))?;
     Ok(parsed)
 }
 
-/// serde's message without the names of Rust's types.
+/// Replaces Rust type names in a serde message with JSON terms.
 fn plain_words(message: &str) -> String {
     let plain = [
         ("expected u64", "expected a whole number from 0 to 18446744073709551615"),
@@ -98,7 +98,7 @@ fn plain_words(message: &str) -> String {
         .fold(message.to_owned(), |message, (rust, json)| message.replace(rust, json))
 }
 
-/// What must be a JSON object: serde by itself takes an array for a struct as well, field by field, and nobody means that.
+/// Requires a JSON object. By default serde also accepts an array for a struct.
 #[derive(Debug)]
 pub(super) struct Object<T>(pub(super) T);
 
@@ -118,18 +118,18 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Object<T> {
     }
 }
 
-/// The bytes of a pair of fields of which exactly one is given.
+/// Decodes the field `name` or `name_base64`. Exactly one must be present.
 pub(super) fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {
     match (text, base64) {
         (Some(text), None) => Ok(text.into_bytes()),
         (None, Some(base64)) => STANDARD
             .decode(base64)
             .map_err(|_| invalid(format!("`{name}_base64` is not base64 (standard alphabet, padded)"))),
-        _ => Err(invalid(format!("exactly one of `{name}` and `{name}_base64` is needed"))),
+        _ => Err(invalid(format!("exactly one of `{name}` and `{name}_base64` is required"))),
     }
 }
 
-/// Milliseconds as a JSON number of seconds: whole where it is whole.
+/// Converts milliseconds to seconds, as an integer if possible.
 pub(super) fn seconds(ms: u64) -> serde_json::Number {
     if ms.is_multiple_of(1000) {
         return (ms / 1000).into();
@@ -137,7 +137,7 @@ pub(super) fn seconds(ms: u64) -> serde_json::Number {
     serde_json::Number::from_f64(ms as f64 / 1000.0).unwrap_or_else(|| (ms / 1000).into())
 }
 
-/// A 400 that names what is wrong.
+/// Returns a `400 invalid_request` error.
 pub(super) fn invalid(detail: String) -> ApiError {
     Problem::InvalidRequest(detail).into()
 }
@@ -229,12 +229,12 @@ mod tests {
         }
         assert!(
             parse::<Value>(format!("{{\"a\":{}", "[".repeat(100_000)).as_bytes()).is_err(),
-            "deep nesting is refused, not followed"
+            "deep nesting is rejected"
         );
     }
 
     #[test]
-    fn a_body_is_the_same_with_a_mark_and_as_utf16() {
+    fn a_byte_order_mark_and_utf16_are_accepted() {
         let text = "\u{feff}{\"name\":\"\u{e4}\u{1d11e}\"}";
         let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
         for body in [text.as_bytes().to_vec(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn seconds_are_whole_where_they_can_be() {
+    fn seconds_are_integers_if_possible() {
         assert_eq!(seconds(30_000).to_string(), "30");
         assert_eq!(seconds(1_500).to_string(), "1.5");
     }

@@ -1,4 +1,4 @@
-//! One key: PUT, GET, HEAD, DELETE, and GET's long poll.
+//! Single-key requests: PUT, GET, HEAD, DELETE and long polls.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::json::{self, invalid};
 use super::respond;
 use crate::api::{self, Applied, Delete, KeyValue, MAX_TTL, Put, Refusal, Seen};
 
-/// Longest `?wait=`.
+/// Upper limit of `?wait=`.
 const MAX_WAIT: Duration = Duration::from_secs(600);
 
 /// `PUT /{key}`
@@ -27,16 +27,16 @@ pub(super) async fn put(call: &mut Call<'_>) -> Reply {
     call.params.finish()?;
     match (lease, ttl) {
         (Some(_), Some(_)) => return Err(invalid("`ttl` and `lease` exclude each other".to_owned())),
-        (Some(0), None) => return Err(invalid("`lease` must be a lease's id; leave it out for none".to_owned())),
+        (Some(0), None) => return Err(invalid("`lease` must be a lease ID; omit it for a key without a lease".to_owned())),
         _ => {}
     }
     if call.headers().contains_key(header::CONTENT_RANGE) {
-        // RFC 9110 §14.5: a part taken for the whole would replace it.
-        return Err(invalid("`Content-Range`: a value is put as a whole".to_owned()));
+        // RFC 9110 §14.5: ignoring the header would replace the value with a fragment.
+        return Err(invalid("`Content-Range` is not supported: send the complete value".to_owned()));
     }
     let asked = ConditionHeaders::parse(call.headers())?;
     let conditions = asked.to_command();
-    // Before the body is read: a malformed request is not worth its upload.
+    // Validate the header before the client uploads the body.
     call.idempotency(conditions.as_ref(), b"")?;
     let value = call.read_value(context.deadline).await?;
     let idempotency = call.idempotency(conditions.as_ref(), &value)?;
@@ -56,7 +56,7 @@ pub(super) async fn put(call: &mut Call<'_>) -> Reply {
         (false, true) => respond::empty(StatusCode::CREATED),
         (false, false) => respond::empty(StatusCode::NO_CONTENT),
     };
-    // The revision a put makes is the key's new mod_revision.
+    // The revision of the put is the new mod_revision of the key.
     response.headers_mut().insert(header::ETAG, respond::etag(applied.revision, false));
     Ok(respond::applied(&applied, response))
 }
@@ -109,11 +109,11 @@ pub(super) async fn get(call: &mut Call<'_>) -> Reply {
     call.params.finish()?;
     if wait.is_some() && revision.is_some() {
         return Err(invalid(
-            "`wait` and `revision` exclude each other: the past does not change".to_owned(),
+            "`wait` and `revision` exclude each other".to_owned(),
         ));
     }
     if wait.is_none() && after.is_some() {
-        return Err(invalid("`after` says from where on to wait: it needs `wait`".to_owned()));
+        return Err(invalid("`after` requires `wait`".to_owned()));
     }
     let conditions = ConditionHeaders::parse(call.headers())?;
     let form = if raw {
@@ -138,7 +138,7 @@ pub(super) async fn get(call: &mut Call<'_>) -> Reply {
     }
     while let Some(changed) = api.next_change(&context, key, seen.revision, until).await? {
         seen = changed;
-        // `*` and a list may name the new revision as well: only a 304 before its time would say so.
+        // `*` or a list can match the new revision too. Keep waiting instead of returning 304 early.
         if !known.is_some_and(|tags| still_names(tags, seen.kv.as_ref())) {
             return answer(seen, &conditions, form);
         }
@@ -146,7 +146,7 @@ pub(super) async fn get(call: &mut Call<'_>) -> Reply {
     Ok(not_modified(api.revision().max(seen.revision), seen.kv.as_ref(), form))
 }
 
-/// Whether the key is where the client knows it to be. A key that does not exist is nowhere.
+/// Returns whether the key exists and its revision matches the client's tags.
 fn still_names(tags: &Tags, kv: Option<&KeyValue>) -> bool {
     kv.is_some_and(|kv| tags.names(kv.mod_revision))
 }
@@ -174,7 +174,7 @@ fn answer(Seen { revision: at, kv }: Seen, conditions: &ConditionHeaders, form: 
         respond::with_body(StatusCode::OK, respond::JSON, body)
     } else {
         let mut response = respond::with_body(StatusCode::OK, respond::RAW, kv.value.clone());
-        // Should a browser ever show one as a page, it is none of this server's.
+        // If a browser renders the value, it must not get this server's origin.
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
         response
@@ -191,7 +191,7 @@ fn tagged(response: Response, at: u64, kv: Option<&KeyValue>, form: Form) -> Res
     let headers = response.headers_mut();
     if let Some(kv) = kv {
         headers.insert(header::ETAG, respond::etag(kv.mod_revision, form == Form::Json));
-        // To be kept, and asked for again before each use.
+        // Caches can store the response but must revalidate it.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     }
     headers.insert(header::VARY, HeaderValue::from_static("Accept"));
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn each_form_has_a_tag_of_its_own() {
+    fn each_representation_has_a_distinct_tag() {
         let none = ConditionHeaders::default();
         let raw = answer(seen(kv()), &none, Form::Raw).unwrap();
         assert_eq!(
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_key_is_not_where_the_client_left_it() {
+    fn a_deleted_key_matches_no_tag() {
         assert!(!still_names(&Tags::Any, None));
         assert!(still_names(&Tags::Any, kv().as_ref()));
         assert!(!still_names(&names(6).unwrap(), kv().as_ref()));

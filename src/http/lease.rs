@@ -14,22 +14,22 @@ use crate::api::{LeaseGrant, LeaseInfo, Leases, MAX_TTL};
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct GrantJson {
-    /// Seconds; a fraction is allowed, down to a millisecond.
+    /// Seconds, with millisecond precision.
     pub(super) ttl: f64,
-    /// One that clients know already; else the cluster chooses it.
+    /// If absent, the cluster assigns the ID.
     id: Option<IdJson>,
 }
 
-/// An id, which is a text wherever it is answered.
+/// A lease ID. Responses always use the string form.
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a lease's id: decimal digits")]
+#[serde(untagged, expecting = "expected a decimal lease ID")]
 enum IdJson {
     Number(u64),
     Text(String),
 }
 
 impl GrantJson {
-    /// 0 if the cluster is to choose.
+    /// Returns the requested ID, or 0 if the cluster assigns it.
     fn id(&self) -> Result<u64, ApiError> {
         let id = match &self.id {
             None => return Ok(0),
@@ -37,7 +37,7 @@ impl GrantJson {
             Some(IdJson::Text(text)) => decimal(text.as_bytes()),
         };
         id.filter(|&id| id > 0)
-            .ok_or_else(|| invalid("`id` must be a decimal number from 1; leave it out, and the cluster chooses one".to_owned()))
+            .ok_or_else(|| invalid("`id` must be a positive decimal number; omit it to let the cluster assign an ID".to_owned()))
     }
 }
 
@@ -60,7 +60,7 @@ pub(super) async fn grant(call: &mut Call<'_>) -> Reply {
     Ok(respond::applied(&granted, response))
 }
 
-/// Checked: 1 ms to [`MAX_TTL`].
+/// Converts a TTL to milliseconds. The valid range is 1 ms to [`MAX_TTL`].
 pub(super) fn ttl_ms(ttl_seconds: f64) -> Result<u64, ApiError> {
     let range = 0.001..=MAX_TTL.as_secs_f64();
     if !range.contains(&ttl_seconds) {
@@ -84,7 +84,7 @@ pub(super) async fn list(call: &mut Call<'_>) -> Reply {
 fn describe(lease: &LeaseInfo) -> Value {
     let mut described = json!({"id": lease.id.to_string(), "ttl": seconds(lease.ttl_ms)});
     if lease.owned {
-        // Made by a `?ttl=`: it lives and dies with its key.
+        // The lease was created by `?ttl=` and is deleted with its key.
         described["owned"] = true.into();
     }
     described
@@ -144,7 +144,7 @@ pub(super) async fn revoke(call: &mut Call<'_>) -> Reply {
 fn lease_id(call: &Call<'_>) -> Result<u64, ApiError> {
     decimal(&call.argument)
         .filter(|&id| id > 0)
-        .ok_or_else(|| invalid("a lease's id is a decimal number from 1".to_owned()))
+        .ok_or_else(|| invalid("a lease ID must be a positive decimal number".to_owned()))
 }
 
 #[cfg(test)]
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_decimal_or_the_cluster_s_to_choose() {
+    fn an_id_is_decimal_and_optional() {
         let id = |body: &str| parse::<GrantJson>(body.as_bytes()).and_then(|grant| grant.id());
         assert_eq!(id(r#"{"ttl":30}"#).unwrap(), 0);
         assert_eq!(id(r#"{"ttl":30,"id":"18446744073709551615"}"#).unwrap(), u64::MAX);

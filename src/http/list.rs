@@ -1,4 +1,4 @@
-//! Many keys: lists with pages, the NDJSON stream of a whole range, and the range delete.
+//! Range requests: paginated lists, NDJSON streams and range deletes.
 
 use std::io;
 use std::time::Duration;
@@ -20,12 +20,11 @@ use super::span;
 use crate::api::{CHUNK_BYTES, DeleteRange, FolderQuery, KeySpan, RangePage, RangeQuery, RangeStream};
 use crate::serve::WriteTimeout;
 
-/// Of the lists, as it is here.
 const PATH: &str = "/v1/kv";
-/// What a proxy has taken off the path.
+/// The path prefix that a proxy removed.
 static X_FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
 
-/// Key-values of a JSON page: by default, and at most.
+/// Default and maximum number of keys per JSON page.
 pub(super) const DEFAULT_LIMIT: u64 = 1000;
 pub(super) const MAX_LIMIT: u64 = 10_000;
 /// A JSON page ends early, with `more`, when its keys and values exceed this.
@@ -63,7 +62,7 @@ pub(super) async fn list(call: &mut Call<'_>) -> Reply {
         .transpose()?;
     let form = negotiate(call.headers(), Form::Json, Form::Ndjson);
     if form == Form::Ndjson && folders.is_some() {
-        return Err(invalid("`delimiter` gives pages of JSON, no stream of lines".to_owned()));
+        return Err(invalid("`delimiter` is not supported with NDJSON: request `application/json`".to_owned()));
     }
     if form == Form::Ndjson {
         query.with_count = query.count_only || (limit.is_some() && counted.is_none());
@@ -100,22 +99,22 @@ fn descending(order: Option<&[u8]>) -> Result<bool, ApiError> {
     }
 }
 
-/// Sets a query to go on where a page ended; the answer is the count of the whole range, if it is known.
+/// Applies a page token to the query. Returns the number of keys in the range if the token contains it.
 fn continue_after(query: &mut RangeQuery, after: &[u8]) -> Result<Option<u64>, ApiError> {
     let token = PageToken::decode(after, &query.span, query.descending)?;
     if query.revision.is_some_and(|revision| revision != token.revision) {
-        return Err(invalid("`revision` is another than that of the page before".to_owned()));
+        return Err(invalid("`revision` differs from the revision of the previous page".to_owned()));
     }
     query.revision = Some(token.revision);
     query.after = Some(token.last_key);
-    // Older members did not count what is in folders.
+    // Older releases put no count into the tokens of folder lists.
     let counted = Some(token.count).filter(|count| *count > 0);
     query.with_count = counted.is_none();
     Ok(counted)
 }
 
-/// Makes the `Link` to the next page: with its path, which scripts put behind `http://host:port`. Where a proxy shows this route under a longer
-/// one, only a reference relative to the page holds.
+/// Builds the `Link` to the next page. The link contains the path, so that scripts can append it to `http://host:port`. If a proxy adds a
+/// path prefix, the link contains only the query.
 pub(super) struct Links {
     path: &'static str,
     query: String,
@@ -170,12 +169,12 @@ fn answer_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>, links
     response
 }
 
-/// A range on its way out, line by line.
+/// The state of an NDJSON response.
 struct Lines {
     range: RangeStream,
-    /// As it was asked for: the token of what a limit cut off is bound to it.
+    /// The original query, to which the page token is bound.
     query: RangeQuery,
-    /// Keys of the whole range, if there is a limit: that token carries it.
+    /// The number of keys in the range, for the page token. Counted only if the request has a limit.
     counted: Option<u64>,
     sent: u64,
 }
@@ -199,7 +198,7 @@ fn stream_range(range: RangeStream, query: RangeQuery, counted: Option<u64>, max
 }
 
 impl Lines {
-    /// The next piece of the body. An error breaks the body off without its last chunk, so that no client takes it for whole.
+    /// Returns the next chunk. An error aborts the body, so that clients can detect the truncation.
     async fn next(&mut self) -> Option<Result<Bytes, io::Error>> {
         if self.range.is_over() {
             return None;
@@ -224,7 +223,7 @@ impl Lines {
         if self.range.is_over() {
             let count = if self.query.count_only { page.count } else { self.sent };
             json::write_number(&mut out, "{\"end\":true,\"count\":", count);
-            // A `limit` cut it short: it goes on with `after`, in either form.
+            // The `limit` was reached. The token works with both JSON and NDJSON.
             if let Some(token) = next_token(&self.query, page, self.counted.unwrap_or(count)) {
                 out.extend_from_slice(b",\"more\":true,\"next\":");
                 json::write_text(&mut out, &token);
@@ -243,13 +242,13 @@ pub(super) async fn delete_range(call: &mut Call<'_>) -> Reply {
     span::refuse_bare_start(start.as_deref(), end.as_deref())?;
     if call.params.is_bare("prefix") {
         return Err(invalid(
-            "`prefix` has no value, which would delete everything; say so with `prefix=`".to_owned(),
+            "`prefix` has no value; to delete all keys, use `prefix=`".to_owned(),
         ));
     }
     call.params.finish()?;
     let Some(span) = span else {
         return Err(invalid(
-            "a `prefix`, or a `start` or `end`, is required; `prefix=` deletes everything".to_owned(),
+            "`prefix`, `start` or `end` is required; `prefix=` deletes all keys".to_owned(),
         ));
     };
     call.refuse_conditions()?;

@@ -1,4 +1,4 @@
-//! The cluster: `/members` and `/leader`.
+//! Membership and leadership: `/members` and `/leader`.
 
 use axum::response::Response;
 use http::StatusCode;
@@ -22,7 +22,7 @@ pub(super) struct AddJson {
     client_url: Option<String>,
     name: Option<String>,
     role: Option<RoleJson>,
-    /// The data directory the member will come from, sent by a member that registers itself; decimal digits.
+    /// The decimal ID of the data directory. Sent by a member that registers itself.
     incarnation: Option<String>,
 }
 
@@ -61,7 +61,7 @@ pub(super) async fn list(call: &mut Call<'_>) -> Reply {
     let found = call.app.api.members(&context).await?;
     let members = found.members.iter().map(|(member, health)| {
         let mut described = describe(member);
-        // `null`: the leader was not asked.
+        // `null` if the leader was not queried.
         described["healthy"] = health.healthy.into();
         if let Some(match_index) = health.match_index {
             described["match_index"] = match_index.into();
@@ -73,7 +73,7 @@ pub(super) async fn list(call: &mut Call<'_>) -> Reply {
     Ok(respond::json(StatusCode::OK, &body))
 }
 
-/// The cluster's id as it is written everywhere: 16 hexadecimal digits (a JSON number would lose its last bits in many readers).
+/// Formats a cluster ID as 16 hexadecimal digits. Many JSON parsers would round a 64-bit number.
 pub(super) fn cluster_id(id: u64) -> String {
     format!("{id:016x}")
 }
@@ -95,7 +95,7 @@ fn describe(member: &Member) -> Value {
     described
 }
 
-/// The answer to a change of a member.
+/// Builds the response to a membership change.
 fn changed(status: StatusCode, changed: &Changed) -> Response {
     let body = changed.member.as_ref().map_or_else(|| json!({"id": changed.id}), describe);
     respond::json(status, &body)
@@ -122,11 +122,11 @@ pub(super) async fn replace(call: &mut Call<'_>) -> Reply {
     let add = new_member(replace.add.0).map_err(|error| error.within("add"))?;
     if !add.voter {
         return Err(invalid(
-            "`add.role` must be `voter`: the new member takes the other's place; add a learner with `POST /members`".to_owned(),
+            "`add.role` must be `voter`; to add a learner, use `POST /members`".to_owned(),
         ));
     }
     if add.id == Some(replace.remove) {
-        return Err(invalid("`add.id` and `remove` are the same; an id is never used again".to_owned()));
+        return Err(invalid("`add.id` must differ from `remove`: member IDs are never reused".to_owned()));
     }
     let replaced = call.app.api.replace_member(&context, replace.remove, add).await?;
     let status = match replaced.progress {
@@ -152,7 +152,7 @@ pub(super) async fn update(call: &mut Call<'_>) -> Reply {
     call.params.finish()?;
     let update: UpdateJson = call.read_json(context.deadline).await?;
     if update.peer_url.is_none() && update.client_url.is_none() && update.name.is_none() {
-        return Err(invalid("nothing to change: give `peer_url`, `client_url` or `name`".to_owned()));
+        return Err(invalid("at least one of `peer_url`, `client_url` and `name` is required".to_owned()));
     }
     let update = MemberUpdate {
         id,
@@ -198,7 +198,7 @@ fn describe_leader(leader: &Leader) -> Response {
 
 fn member_id(call: &Call<'_>) -> Result<u64, ApiError> {
     decimal(&call.argument).filter(|&id| id > 0).ok_or_else(|| {
-        invalid("a member's id is a decimal number from 1; a key whose name begins with `members/` is at `/v1/kv/members/…`".to_owned())
+        invalid("a member ID must be a positive decimal number; for keys that start with `members/`, use `/v1/kv/members/…`".to_owned())
     })
 }
 
@@ -231,7 +231,7 @@ fn check_name(name: String) -> Result<String, ApiError> {
 
 const PEER_URL: &str = "peer_url";
 
-/// An address that others can reach: `http://host:port`, and nothing that only makes sense on the machine that listens.
+/// Validates and normalizes `http://host:port`. Rejects wildcard addresses, which peers and clients cannot connect to.
 pub(super) fn check_url(name: &str, url: &str) -> Result<String, ApiError> {
     let refuse = |flaw: Flaw| invalid(format!("`{name}` {flaw}: write it as `http://host:port`"));
     let url = MemberUrl::parse(url).and_then(MemberUrl::reachable).map_err(refuse)?;
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_is_a_voter_unless_it_says_learner() {
+    fn a_new_member_is_a_voter_by_default() {
         let member = |body: &str| parse(body.as_bytes()).and_then(new_member).map_err(|error| error.problem.detail());
         let plain = member(r#"{"id":4,"peer_url":"http://127.0.0.1:6380"}"#).unwrap();
         assert!(plain.voter && plain.id == Some(4) && plain.incarnation.is_none());

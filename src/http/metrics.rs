@@ -1,6 +1,6 @@
-//! What `GET /metrics` shows: requests as they were counted, the node and the store as they are at the scrape.
+//! `GET /metrics`: request counters, and the state of the member and the store at the time of the scrape.
 //!
-//! Counting is a few relaxed atomic additions: arrays by route and status, no locks and no maps on the way of a request.
+//! Counting a request uses relaxed atomic additions on arrays indexed by route and status, without locks or maps.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::route::Route;
 use crate::api::{Figures, Histogram, HistogramView, PeerMetrics, PeerProgress, Role, Status, StreamMetrics};
 
 const ROUTES: usize = Route::ALL.len();
-/// The statuses this server gives; any other is counted as the last, 0.
+/// The statuses that have a counter. All other statuses are counted as 0.
 const STATUSES: [u16; 24] = [
     200, 201, 202, 204, 304, 400, 401, 403, 404, 405, 408, 409, 410, 412, 413, 414, 422, 429, 431, 500, 503, 504, 507, 0,
 ];
@@ -40,7 +40,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Counts an answer and the time to its head.
+    /// Records a response and the time until its headers were ready.
     pub(super) fn observe(&self, route: Route, status: StatusCode, took: Duration) {
         let status = STATUSES
             .iter()
@@ -52,13 +52,13 @@ impl Metrics {
     }
 }
 
-/// The text of a scrape, in the OpenMetrics format.
+/// Encodes all metrics in the OpenMetrics format.
 pub(super) fn scrape(app: &Arc<App>, status: Status, figures: Figures) -> Result<String, fmt::Error> {
     let mut named_otherwise = Registry::default();
     named_otherwise.register_collector(app.etcd.figures(status.clone(), figures.clone()));
-    // Every program's name for it, which `etcdctl check datascale` wants to see.
+    // `etcdctl check datascale` requires the standard name.
     let memory = ConstGauge::new(i64::try_from(resident_bytes()).unwrap_or(i64::MAX));
-    named_otherwise.register("process_resident_memory_bytes", "As metcd_process_resident_bytes", memory);
+    named_otherwise.register("process_resident_memory_bytes", "Resident memory of the process in bytes", memory);
     let mut registry = Registry::with_prefix("metcd");
     registry.register_collector(Box::new(Scrape {
         app: app.clone(),
@@ -71,8 +71,7 @@ pub(super) fn scrape(app: &Arc<App>, status: Status, figures: Figures) -> Result
     Ok(page)
 }
 
-/// The same page in Prometheus' older text format, in which a counter's `# HELP` and `# TYPE` carry the `_total` of its samples, and
-/// the end has no mark.
+/// Converts OpenMetrics to the Prometheus text format: adds `_total` to the `# HELP` and `# TYPE` lines of counters and removes `# EOF`.
 pub(super) fn plain(page: &str) -> String {
     let is_counter = |name: &str| page.contains(&format!("# TYPE {name} counter\n"));
     let mut text = String::with_capacity(page.len() + 256);
@@ -110,7 +109,7 @@ impl Collector for Scrape {
         encode_peers(status, &mut encoder)?;
         encode_queues(&figures.peers, &mut encoder)?;
         if let Some(seconds) = app.connections.view().certificate_seconds {
-            let help = "Seconds until the certificate for clients ends; negative if it has ended";
+            let help = "Seconds until the certificate of the client listener expires, negative after expiry";
             ConstGauge::new(seconds).encode(encoder.encode_descriptor("tls_expiry_seconds", help, None, MetricType::Gauge)?)?;
         }
         for (name, help, value) in self.gauges() {
@@ -128,7 +127,7 @@ fn signed(value: u64) -> i64 {
 }
 
 fn encode_build(app: &App, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    let help = "Always 1; the labels say which build runs, on which engines";
+    let help = "Always 1, with the version and the storage engines as labels";
     let labels = [
         ("version", env!("CARGO_PKG_VERSION")),
         ("wal", app.config.wal.engine.name()),
@@ -139,7 +138,7 @@ fn encode_build(app: &App, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fm
 }
 
 fn encode_requests(metrics: &Metrics, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    let mut family = encoder.encode_descriptor("http_requests", "Requests answered, by route and status", None, MetricType::Counter)?;
+    let mut family = encoder.encode_descriptor("http_requests", "Number of HTTP requests, by route and status", None, MetricType::Counter)?;
     for route in Route::ALL {
         for (status, count) in STATUSES.iter().zip(&metrics.0[route as usize].by_status) {
             let count = count.load(Ordering::Relaxed);
@@ -153,7 +152,7 @@ fn encode_requests(metrics: &Metrics, encoder: &mut DescriptorEncoder<'_>) -> Re
 }
 
 fn encode_durations(metrics: &Metrics, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    let help = "Time from a request's head to the head of its answer";
+    let help = "Latency from the request headers to the response headers";
     let mut family = encoder.encode_descriptor("http_request_duration_seconds", help, None, MetricType::Histogram)?;
     for route in Route::ALL {
         let counted = metrics.0[route as usize].by_time.view();
@@ -168,28 +167,28 @@ fn encode_histogram(mut encoder: MetricEncoder<'_>, view: &HistogramView) -> Res
     encoder.encode_histogram::<NoLabelSet>(view.sum_seconds, view.count, &view.buckets, None)
 }
 
-/// What the threads of the node took their time for.
+/// Encodes the latency histograms of the log, apply and snapshots.
 fn encode_node(figures: &Figures, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     for (name, help, histogram) in [
         (
             "wal_append_duration_seconds",
-            "Time of a durable append to the write-ahead log: write and sync",
+            "Latency of appends to the write-ahead log, including the sync",
             &figures.wal_appends,
         ),
         (
             "wal_sync_duration_seconds",
-            "Time of the sync of an append (raft-engine, RocksDB: of the one call that writes and syncs)",
+            "Latency of syncs of the write-ahead log (includes the write for raft-engine and RocksDB)",
             &figures.wal_syncs,
         ),
         (
             "apply_duration_seconds",
-            "Time of a batch of committed entries in the state machine and the store",
+            "Time to apply a batch of committed entries to the store",
             &figures.applies,
         ),
     ] {
         encode_histogram(encoder.encode_descriptor(name, help, None, MetricType::Histogram)?, histogram)?;
     }
-    let help = "Time to write the state outside the log, to send a snapshot to a member, to install a received one";
+    let help = "Time to write, send or install a snapshot";
     let mut family = encoder.encode_descriptor("snapshot_duration_seconds", help, None, MetricType::Histogram)?;
     for (kind, histogram) in [
         ("write", &figures.snapshots_written),
@@ -201,23 +200,23 @@ fn encode_node(figures: &Figures, encoder: &mut DescriptorEncoder<'_>) -> Result
     Ok(())
 }
 
-/// The other members as this one sees them: as the leader their progress, and the queues to them.
+/// Encodes the replication progress of each peer, which only the leader knows.
 fn encode_peers(status: &Status, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     type Figure<'a> = (&'static str, &'static str, &'a dyn Fn(&PeerProgress) -> u64);
     let status = &status.node;
     let progress = status.peers.iter().filter(|peer| peer.id != status.id);
     let of_peers: [Figure<'_>; 3] = [
-        ("peer_match_index", "On the leader: highest index in a member's log", &|peer| {
+        ("peer_match_index", "Highest log index replicated to a peer (leader only)", &|peer| {
             peer.match_index
         }),
         (
             "peer_lag_entries",
-            "On the leader: entries that a member's log is behind",
+            "Number of log entries missing on a peer (leader only)",
             &|peer| status.last_index.saturating_sub(peer.match_index),
         ),
         (
             "peer_active",
-            "On the leader: 1 if a member answered within the election timeout",
+            "1 if a peer responded within the election timeout (leader only)",
             &|peer| u64::from(peer.active),
         ),
     ];
@@ -236,18 +235,18 @@ fn encode_queues(queues: &[PeerMetrics], encoder: &mut DescriptorEncoder<'_>) ->
     let figures: [Figure; 4] = [
         (
             "peer_queue_messages",
-            "Messages that wait to be sent to a member",
+            "Number of messages queued for a peer",
             false,
             |stream| stream.queued as u64,
         ),
-        ("peer_sent_bytes", "Bytes of messages sent to a member", true, |stream| stream.bytes),
+        ("peer_sent_bytes", "Bytes of messages sent to a peer", true, |stream| stream.bytes),
         (
             "peer_dropped_messages",
-            "Messages to a member dropped: its queue was full, or it was down",
+            "Number of messages dropped because the peer was unreachable or its queue was full",
             true,
             |stream| stream.dropped,
         ),
-        ("peer_send_failures", "POSTs to a member that it did not take", true, |stream| {
+        ("peer_send_failures", "Number of failed requests to a peer", true, |stream| {
             stream.failures
         }),
     ];
@@ -278,22 +277,22 @@ impl Scrape {
         rows.extend([
             (
                 "connections",
-                "Open connections of clients",
+                "Number of open client connections",
                 self.app.connections.view().open as u64,
             ),
             (
                 "connections_plain",
-                "Open connections of clients that speak plain HTTP although tls.client is set",
+                "Number of open plaintext client connections while tls.client is set",
                 self.app.connections.view().plain as u64,
             ),
             (
                 "peer_plain_connections",
-                "Open connections between this member and others that speak plain HTTP although tls.peer is set",
+                "Number of open plaintext peer connections while tls.peer is set",
                 self.figures.plain_peer_connections as u64,
             ),
-            ("watchers", "Open watches and waits", self.status.watchers as u64),
+            ("watchers", "Number of open watches and long polls", self.status.watchers as u64),
             ("process_resident_bytes", "Resident memory of the process", resident_bytes()),
-            ("uptime_seconds", "Seconds since the start", self.status.uptime.as_secs()),
+            ("uptime_seconds", "Seconds since the member started", self.status.uptime.as_secs()),
         ]);
         rows
     }
@@ -302,20 +301,20 @@ impl Scrape {
         let status = &self.status.node;
         vec![
             ("raft_term", "Current term", status.term),
-            ("raft_leader", "Id of the known leader, 0 if none", status.leader.unwrap_or(0)),
-            ("raft_is_leader", "1 on the leader", u64::from(status.role == Role::Leader)),
+            ("raft_leader", "ID of the current leader, 0 if unknown", status.leader.unwrap_or(0)),
+            ("raft_is_leader", "1 if this member is the leader", u64::from(status.role == Role::Leader)),
             ("raft_commit_index", "Commit index", status.commit_index),
             ("raft_applied_index", "Applied index", status.applied_index),
             ("raft_last_index", "Last index in the log", status.last_index),
             (
                 "proposals_pending",
-                "Proposals that wait for their result on this member",
+                "Number of pending proposals on this member",
                 status.proposals_pending as u64,
             ),
             ("ready", "1 if the member has a leader and is caught up", u64::from(status.ready)),
             (
                 "quarantined",
-                "1 while the member refuses to serve because its state differs",
+                "1 if the member is quarantined and rejects requests",
                 u64::from(status.quarantined.is_some()),
             ),
             ("wal_bytes", "Bytes of the write-ahead log on disk", status.wal_bytes),
@@ -328,29 +327,29 @@ impl Scrape {
             ("store_bytes", "Logical bytes of keys, values and history", status.store_bytes),
             (
                 "store_limit_bytes",
-                "limits.max_store_bytes: at so many logical bytes writes get 507; 0 is no limit",
+                "Store quota (limits.max_store_bytes) at which writes fail with 507, 0 if unlimited",
                 figures.max_store_bytes,
             ),
             (
                 "disk_full",
-                "1 while writes get 507 because less than limits.min_free_disk is free",
+                "1 if writes fail with 507 because free disk space is below limits.min_free_disk",
                 u64::from(figures.is_refusing_writes),
             ),
             ("store_revision", "Current revision", status.revision),
             (
                 "store_compacted_revision",
-                "Revision below which history is gone",
+                "Revision of the last compaction",
                 status.compacted_revision,
             ),
-            ("leases", "Leases that are granted", status.leases as u64),
+            ("leases", "Number of active leases", status.leases as u64),
             (
                 "idempotency_entries",
-                "Idempotency keys that are remembered",
+                "Number of stored idempotency keys",
                 figures.idempotency_keys as u64,
             ),
             (
                 "idempotency_limit_entries",
-                "idempotency.max_entries: with so many remembered a new one gets 429",
+                "Limit of stored idempotency keys (idempotency.max_entries) at which new keys fail with 429",
                 self.app.config.idempotency.max_entries,
             ),
         ]
@@ -362,70 +361,70 @@ impl Scrape {
         vec![
             (
                 "http_slow_requests",
-                "Requests that took more than 100 ms; waits and streams are not among them",
+                "Number of requests slower than 100 ms, excluding long polls and streams",
                 app.slow.total(),
             ),
             (
                 "anonymous_requests",
-                "Requests without credentials that were served while users are on",
+                "Number of anonymous requests served while authentication is enabled",
                 app.anonymous.load(Ordering::Relaxed),
             ),
             (
                 "raft_leader_changes",
-                "How often another leader, or none, was known than before",
+                "Number of leader changes seen, including the loss of the leader",
                 figures.leader_changes,
             ),
             (
                 "wal_syncs",
-                "Syncs of the write-ahead log since the start",
+                "Number of syncs of the write-ahead log",
                 self.status.node.wal_syncs,
             ),
             (
                 "wal_entries",
-                "Entries appended to the write-ahead log since the start",
+                "Number of entries appended to the write-ahead log",
                 figures.wal_entries,
             ),
             (
                 "wal_entry_bytes",
-                "Bytes of the entries appended to the write-ahead log since the start",
+                "Bytes of entries appended to the write-ahead log",
                 figures.wal_entry_bytes,
             ),
             (
                 "log_lines_dropped",
-                "Log lines lost because the log's disk or pipe was too slow",
+                "Number of log lines dropped because the log disk or pipe was too slow",
                 app.log.as_ref().map_or(0, |log| log.dropped_lines()),
             ),
-            ("connections_accepted", "Connections of clients served", connections.accepted),
+            ("connections_accepted", "Number of accepted client connections", connections.accepted),
             (
                 "connections_turned_away",
-                "Connections answered 429 because there were too many",
+                "Number of connections rejected with 429 at the connection limit",
                 connections.turned_away,
             ),
             (
                 "connections_accept_errors",
-                "Failures of accept that made the listener pause",
+                "Number of accept errors that paused the listener",
                 connections.accept_errors,
             ),
             (
                 "connections_head_timeouts",
-                "Connections ended because a request head did not arrive in time",
+                "Number of connections closed after a timeout reading request headers",
                 connections.head_timeouts,
             ),
             (
                 "connections_write_timeouts",
-                "Connections ended because their client did not take its answer",
+                "Number of connections closed because the client did not read the response",
                 connections.write_timeouts,
             ),
             (
                 "tls_reload_errors",
-                "New files of the certificate for clients that could not be used",
+                "Number of failed certificate reloads of the client listener",
                 connections.certificate_errors,
             ),
         ]
     }
 }
 
-/// Resident memory of this process; 0 where the system does not say.
+/// Returns the resident memory of this process, or 0 if it is unavailable.
 fn resident_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -438,7 +437,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_older_text_format_types_a_counter_by_the_name_of_its_samples() {
+    fn the_prometheus_format_adds_total_to_counter_metadata() {
         let page = "# HELP a_b Bees.\n# TYPE a_b counter\na_b_total{x=\"1\"} 3\n# HELP a A.\n# TYPE a gauge\na 1\n# EOF\n";
         assert_eq!(
             plain(page),
@@ -447,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_is_counted_once_under_its_route_status_and_time() {
+    fn a_response_is_counted_by_route_status_and_latency() {
         let metrics = Metrics::default();
         metrics.observe(Route::Key, StatusCode::CREATED, Duration::from_micros(70));
         metrics.observe(Route::Key, StatusCode::IM_A_TEAPOT, Duration::from_secs(100));

@@ -1,19 +1,17 @@
-//! The client API over HTTP.
+//! The HTTP API.
 //!
-//! A request goes [`route::resolve`] (raw path bytes to a route) → `Guard` (is the caller allowed to be here) → one handler → `finish`
-//! (headers that every answer carries, metrics). A handler parses its [`call::Call`], calls the [`Api`], and answers: with a response or an
-//! [`error::ApiError`], which is the one type that knows status codes.
+//! A request passes [`route::resolve`] (path to route) → `Guard` (host and origin checks) → one handler → `finish` (common headers). A
+//! handler parses its [`call::Call`], calls the [`Api`], and returns a response or an [`error::ApiError`], which determines the status
+//! code.
 //!
 //! Invariants:
-//! - The path is decoded once, as bytes; nothing folds dot segments or slashes. Query parameters likewise.
-//! - Nothing is buffered beyond a limit, in or out: bodies are refused while they stream, lists and watches are pulled.
-//! - A handler has no effect before its request is parsed to the last parameter.
-//! - `outcome` is never `not_applied` for a command that was handed to raft.
+//! - The path and the query parameters are decoded once, as bytes. Dot segments and slashes are not normalized.
+//! - All buffers are bounded. Oversized bodies are rejected while they arrive. Lists and watches are produced on demand.
+//! - A handler has no effect until all parameters are parsed.
+//! - `outcome` is never `not_applied` for a proposed command that can still be applied.
 //!
-//! Calls of gRPC leave it before the first step, for [`crate::etcd`].
-//!
-//! Not here: what can be asked of a member, and of which state it answers ([`crate::api`]); accepting connections, header timeouts and TLS
-//! ([`crate::serve`] calls [`Service`]).
+//! gRPC calls go to [`crate::etcd`] before routing. [`crate::api`] implements the operations. [`crate::serve`] handles connections, header
+//! timeouts and TLS, and calls [`Starting`].
 
 mod accept;
 mod audit;
@@ -97,7 +95,7 @@ impl LogControl for LogHandle {
     }
 }
 
-/// What the handlers share. Cheap to clone.
+/// The state shared by all handlers. Cheap to clone.
 #[derive(Clone)]
 pub struct AppState(Arc<App>);
 
@@ -111,7 +109,7 @@ pub(in crate::http) struct App {
     metrics: Metrics,
     connections: Arc<ServeStats>,
     slow: SlowRequests,
-    /// Requests of nobody in particular that were served while users are on.
+    /// Number of anonymous requests served while authentication is enabled.
     anonymous: AtomicU64,
     log: Option<Arc<dyn LogControl>>,
     started: Instant,
@@ -128,8 +126,8 @@ pub trait LogControl: Send + Sync {
 }
 
 impl AppState {
-    /// Over what a member can be asked, with a checked configuration. `connections` is what the listener counts. Without a `log`, `/debug/log`
-    /// is not served.
+    /// Creates the state from a validated configuration. `connections` holds the counters of the listener. Without `log`, `/debug/log`
+    /// returns 404.
     pub fn new(api: Api, config: Arc<Config>, connections: Arc<ServeStats>, log: Option<Arc<dyn LogControl>>) -> AppState {
         AppState(Arc::new(App {
             member: HeaderValue::from(api.id()),
@@ -147,7 +145,7 @@ impl AppState {
     }
 }
 
-/// An extension of a request that has waited: since when.
+/// Request extension with the arrival time of a request that waited for the member to start.
 #[derive(Debug, Clone, Copy)]
 struct Arrived(Instant);
 
@@ -192,7 +190,7 @@ where
     }
 }
 
-/// A call of etcd's clients, whose answer has its status behind it: here it is 200 whatever comes.
+/// Serves a gRPC call. The HTTP status is always 200, because gRPC has a separate status.
 async fn serve_grpc(app: &App, request: Request<Body>) -> Response {
     let has_users = app.api.has_users();
     let is_about_users = is_about_users(request.uri().path());
@@ -214,7 +212,7 @@ async fn serve_grpc(app: &App, request: Request<Body>) -> Response {
     response
 }
 
-/// Whether a request is one by which users are made, or turned on: from then on it is of interest where they come from.
+/// Returns whether the request can create users or enable authentication. Client addresses are needed from then on.
 fn is_about_users(path: &str) -> bool {
     ["/v1/auth", "/v3/auth/", "/v3beta/auth/", "/etcdserverpb.Auth/"]
         .iter()
@@ -234,13 +232,13 @@ async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
         path => path,
     };
     let target = guard::check_head(&parts).and_then(|()| {
-        // Where etcd's clients of old have it. Of a key nothing but a POST has a meaning of its own there.
+        // Old etcd clients use this prefix. It does not conflict with keys, which do not support POST.
         if parts.method == Method::POST && path.starts_with("/v3beta/") && etcd::is_call(path) {
             return Ok(Target::whole(Route::Etcd));
         }
         route::resolve(path)
     });
-    // A path that is too long or cannot be decoded is a key that cannot be read.
+    // An oversized or undecodable path counts as an invalid key.
     let route = target.as_ref().map_or(Route::ShortKey, |target| target.route);
     let (cors, reply) = match (app.guard.check(&parts, had_users), target) {
         (Err(refused), _) => (None, Err(refused)),
@@ -260,7 +258,7 @@ async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
     if app.guard.depends_on_origin() {
         response.headers_mut().append(header::VARY, HeaderValue::from_static("Origin"));
     }
-    // The rest of a body would stand before the next request.
+    // The unread body would block the next request.
     if is_unread && parts.version <= Version::HTTP_11 {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
@@ -284,7 +282,7 @@ async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
     response
 }
 
-/// One line of the access log, when the answer is about to be sent. A stream's length is not known then.
+/// Writes an access log line before the response is sent. The length of a stream is unknown at that time.
 fn log_access(parts: &Parts, response: &Response, received: u64, took: Duration, trace: &TraceContext) {
     let client = parts.extensions.get::<Remote>().map(|remote| tracing::field::display(remote.addr));
     let (method, target, status) = (&parts.method, &parts.uri, response.status().as_u16());
@@ -388,7 +386,7 @@ async fn dispatch(app: &Arc<App>, parts: &Parts, body: &mut RequestBody, target:
     }
 }
 
-/// What every answer carries.
+/// Adds the headers common to all responses.
 fn finish(app: &App, route: Route, parts: &Parts, trace: &TraceContext, mut response: Response) -> Response {
     let status = response.status();
     let headers = response.headers_mut();
@@ -396,7 +394,7 @@ fn finish(app: &App, route: Route, parts: &Parts, trace: &TraceContext, mut resp
     headers.insert(&respond::METCD_MEMBER, app.member.clone());
     respond::seal(headers);
     if status == StatusCode::UNAUTHORIZED {
-        // How often something is written is not for everybody.
+        // The revision would reveal the write rate to unauthenticated clients.
         headers.remove(&respond::METCD_REVISION);
         sign_in::add_challenge(headers, &parts.headers);
     } else if route.is_data() && !headers.contains_key(&respond::METCD_REVISION) && app.knows_caller(parts) {
@@ -408,7 +406,7 @@ fn finish(app: &App, route: Route, parts: &Parts, trace: &TraceContext, mut resp
     response
 }
 
-/// A HEAD is answered as the GET would be, with its length and without its body.
+/// Converts a GET response to a HEAD response with the same `Content-Length`.
 fn strip_body(response: &mut Response) {
     if let Some(length) = response.body().size_hint().exact()
         && response.status() != StatusCode::NOT_MODIFIED

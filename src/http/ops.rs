@@ -1,5 +1,4 @@
-//! Operations: what people, probes and dashboards ask a member. Each takes a `timeout`, as every request does, also where nothing is
-//! waited for.
+//! Operational endpoints for operators, probes and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
 
 use http::{HeaderValue, StatusCode};
 use serde::Deserialize;
@@ -55,7 +54,7 @@ pub(super) async fn readyz(call: &mut Call<'_>) -> Reply {
     let verbose = call.params.flag("verbose")?;
     call.params.finish()?;
     let api = &call.app.api;
-    // An open route, which tells less than the status.
+    // This route needs no credentials and returns only a part of the status.
     let status = api.status(&Caller::Local)?.node;
     let leader = status.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
     let (applied, committed) = (status.applied_index, status.commit_index);
@@ -86,7 +85,7 @@ pub(super) async fn health(call: &mut Call<'_>) -> Reply {
         Ok(()) => Ok(respond::json(StatusCode::OK, &healthy(call.app.api.write_refusal()))),
         Err(refused) => {
             let mut problem = Problem::Refused(refused.refusal);
-            // A probe asks about this member, not about a gateway.
+            // 504 would suggest a gateway problem to a probe.
             if let Problem::Refused(Refusal::Timeout(_)) = problem {
                 problem = Problem::Refused(Refusal::NotReady(problem.detail()));
             }
@@ -98,7 +97,7 @@ pub(super) async fn health(call: &mut Call<'_>) -> Reply {
     }
 }
 
-/// A member whose disk is nearly full answers reads all the same.
+/// A member that is low on disk space still serves reads.
 fn healthy(write_refusal: Option<String>) -> serde_json::Value {
     match write_refusal {
         Some(reason) => json!({"health": true, "writes_refused": reason}),
@@ -181,13 +180,12 @@ pub(super) fn metrics(call: &mut Call<'_>) -> Reply {
         Ok(page) if wants_openmetrics(call) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
         Ok(page) => Ok(respond::with_body(StatusCode::OK, PROMETHEUS, scrape_metrics::plain(&page))),
         Err(cause) => {
-            tracing::error!(%cause, "the metrics could not be written");
+            tracing::error!(%cause, "failed to encode metrics");
             Err(Refusal::Internal.into())
         }
     }
 }
 
-/// Scrapers that know OpenMetrics say so.
 fn wants_openmetrics(call: &Call<'_>) -> bool {
     let accepted = call.headers().get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
     accepted.is_some_and(|accepted| accepted.contains("application/openmetrics-text"))
@@ -204,12 +202,12 @@ pub(super) fn openapi(call: &mut Call<'_>) -> Reply {
 #[serde(deny_unknown_fields)]
 pub(super) struct CompactJson {
     revision: u64,
-    /// The revision may lie ahead: the store goes on from there.
+    /// Allows a future revision: the store jumps to it.
     #[serde(default)]
     leap: bool,
 }
 
-/// Far enough for every store there is, and far from where numbers end, which are signed for clients of etcd and exact in JSON up to 2^53.
+/// Upper limit of a revision jump. Revisions are signed in the etcd API, and JSON numbers are exact only up to 2^53.
 const MAX_LEAP: u64 = 1 << 50;
 
 /// `POST /v1/compact`
@@ -224,7 +222,7 @@ pub(super) async fn compact(call: &mut Call<'_>) -> Reply {
         return Err(invalid("`revision` must be at least 1".to_owned()));
     }
     if leap && revision > MAX_LEAP {
-        return Err(invalid(format!("`revision` must be at most {MAX_LEAP} for a leap")));
+        return Err(invalid(format!("`revision` must be at most {MAX_LEAP} with `leap`")));
     }
     let applied = match leap {
         true => call.app.api.leap(&context, revision, idempotency).await?,
@@ -251,17 +249,17 @@ pub(super) async fn set_log_filter(call: &mut Call<'_>) -> Reply {
     call.params.finish()?;
     let body = call.read_body(context.deadline).await?;
     let filter = std::str::from_utf8(&body)
-        .map_err(|_| invalid("the filter is not UTF-8".to_owned()))?
+        .map_err(|_| invalid("the log filter is not valid UTF-8".to_owned()))?
         .trim();
     if filter.is_empty() {
         return Err(invalid(
-            "the filter is empty; write it as in `info` or `info,metcd::http=debug`".to_owned(),
+            "the log filter is empty: use, for example, `info` or `info,metcd::http=debug`".to_owned(),
         ));
     }
     call.app.api.may_change_log(&call.caller)?;
     let log = log_control(call)?;
-    log.set_filter(filter).map_err(|why| invalid(format!("the filter: {why}")))?;
-    tracing::info!(filter, "the log filter was changed");
+    log.set_filter(filter).map_err(|why| invalid(format!("invalid log filter: {why}")))?;
+    tracing::info!(filter, "log filter changed");
     Ok(respond::with_body(StatusCode::OK, respond::TEXT, format!("{}\n", log.filter())))
 }
 
@@ -279,7 +277,7 @@ mod tests {
     use super::*;
     use crate::http::route::Route;
 
-    /// `METHOD path` of everything the document describes.
+    /// Returns `METHOD path` for each operation in the document.
     fn described() -> BTreeSet<String> {
         let document: Value = serde_json::from_str(OPENAPI).unwrap();
         let mut described = BTreeSet::new();
@@ -311,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_has_a_name_of_its_own_and_head_takes_what_get_takes() {
+    fn operation_ids_are_unique_and_head_has_the_parameters_of_get() {
         let document: Value = serde_json::from_str(OPENAPI).unwrap();
         let mut names = BTreeSet::new();
         for (path, item) in document["paths"].as_object().unwrap() {
@@ -328,7 +326,7 @@ mod tests {
 
     #[test]
     fn every_code_of_a_problem_is_in_the_openapi_document() {
-        // As they stand in the tables of the two places that make problems.
+        // These two files define all problem codes.
         let sources = [include_str!("error.rs"), include_str!("../serve/problem.rs")].concat();
         let document: Value = serde_json::from_str(OPENAPI).unwrap();
         let listed = document.pointer("/components/schemas/Problem/properties/code/examples").unwrap();

@@ -1,4 +1,4 @@
-//! The opaque token that continues a list: it names the first page's revision, so that pages never tear.
+//! Opaque page tokens. A token contains the revision of the first page, so that all pages are consistent.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -7,25 +7,25 @@ use super::error::ApiError;
 use super::json::invalid;
 use crate::api::KeySpan;
 
-/// First byte of a token: the layout.
+/// Format version, in the first byte.
 const LAYOUT: u8 = 1;
 /// Layout, revision, count.
 const HEAD_BYTES: usize = 1 + 8 + 8;
 const DIGEST_BYTES: usize = 8;
 
-/// Where a list goes on.
+/// The position at which a list continues.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PageToken {
-    /// Revision of the first page, and so of all.
+    /// The revision of all pages.
     pub(super) revision: u64,
-    /// Keys in the whole range at that revision: counted once. 0 if they were not counted.
+    /// The number of keys in the range, or 0 if they were not counted.
     pub(super) count: u64,
-    /// The last key of the page before.
+    /// The last key of the previous page.
     pub(super) last_key: Vec<u8>,
 }
 
 impl PageToken {
-    /// As text. The digest binds it to the range and the order it was made for.
+    /// Encodes the token. A digest binds it to the range and the order.
     pub(super) fn encode(&self, span: &KeySpan, descending: bool) -> String {
         let mut bytes = Vec::with_capacity(HEAD_BYTES + self.last_key.len() + DIGEST_BYTES);
         bytes.push(LAYOUT);
@@ -37,10 +37,10 @@ impl PageToken {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// Refuses a token of another range or order, or one that this server did not make.
+    /// Decodes a token. Fails if it is corrupted or belongs to another range or order.
     pub(super) fn decode(text: &[u8], span: &KeySpan, descending: bool) -> Result<PageToken, ApiError> {
         Self::try_decode(text, span, descending)
-            .ok_or_else(|| invalid("`after` must be the `next` of the page before, with the same range and order".to_owned()))
+            .ok_or_else(|| invalid("`after` must be the `next` token of the previous page, with the same range and order".to_owned()))
     }
 
     fn try_decode(text: &[u8], span: &KeySpan, descending: bool) -> Option<PageToken> {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn rubbish_is_refused() {
+    fn malformed_tokens_are_rejected() {
         let span = KeySpan::prefix(b"");
         let text = PageToken {
             revision: 7,

@@ -1,4 +1,4 @@
-//! Query parameters: bytes, decoded once, each at most once, and none that the route does not know.
+//! Query parameters, decoded once as bytes. Repeated and unknown parameters are rejected.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use super::error::{ApiError, Problem};
 use super::percent;
 use crate::config::units::read_duration;
 
-/// The parameters of one request. A handler takes the ones it knows and calls [`finish`](Self::finish) before it has any effect.
+/// The parameters of a request. A handler reads the supported parameters and calls [`finish`](Self::finish) before it has any effect.
 #[derive(Debug, Default)]
 pub(super) struct Params {
     pairs: Vec<Pair>,
-    /// What the handler asked for: offered when a name is mistyped.
+    /// The names that the handler read, used for suggestions.
     known: Vec<&'static str>,
 }
 
@@ -18,7 +18,7 @@ pub(super) struct Params {
 struct Pair {
     name: Vec<u8>,
     value: Vec<u8>,
-    /// Its name stands alone, without `=`.
+    /// The parameter has no `=`.
     bare: bool,
     taken: bool,
 }
@@ -29,8 +29,8 @@ impl Params {
         let mut pairs: Vec<Pair> = Vec::new();
         for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
             let (name, value, bare) = part.split_once('=').map_or((part, "", true), |(name, value)| (name, value, false));
-            let name = decode(name, "a parameter's name", Problem::InvalidRequest)?;
-            // Keys are keys wherever they stand in a URL.
+            let name = decode(name, "parameter name", Problem::InvalidRequest)?;
+            // An invalid key has the same problem code in the query as in the path.
             let broken = match &name[..] {
                 b"key" | b"prefix" | b"start" | b"end" => Problem::InvalidKey,
                 _ => Problem::InvalidRequest,
@@ -49,7 +49,7 @@ impl Params {
         Ok(Params { pairs, known: Vec::new() })
     }
 
-    /// The bytes of a parameter.
+    /// Reads a parameter as bytes.
     pub(super) fn bytes(&mut self, name: &'static str) -> Option<Vec<u8>> {
         if self.pairs.is_empty() {
             return None;
@@ -62,17 +62,17 @@ impl Params {
         Some(pair.value.clone())
     }
 
-    /// Whether a parameter has this value. Does not count as taken.
+    /// Returns whether a parameter has this value, without marking it as read.
     pub(super) fn is(&self, name: &str, value: &[u8]) -> bool {
         self.pairs.iter().any(|pair| pair.name == name.as_bytes() && pair.value == value)
     }
 
-    /// Whether a parameter is given by its name alone.
+    /// Returns whether a parameter is present without `=`.
     pub(super) fn is_bare(&self, name: &str) -> bool {
         self.pairs.iter().any(|pair| pair.bare && pair.name == name.as_bytes())
     }
 
-    /// A parameter that is text.
+    /// Reads a parameter as UTF-8.
     pub(super) fn text(&mut self, name: &'static str) -> Result<Option<String>, ApiError> {
         let Some(value) = self.bytes(name) else { return Ok(None) };
         String::from_utf8(value)
@@ -80,7 +80,7 @@ impl Params {
             .map_err(|_| invalid(format!("`{name}` is not UTF-8")))
     }
 
-    /// A switch: `true` or `false`; the bare name means `true`.
+    /// Reads `true` or `false`. A name without a value means `true`.
     pub(super) fn flag(&mut self, name: &'static str) -> Result<bool, ApiError> {
         match self.bytes(name).as_deref() {
             None | Some(b"false") => Ok(false),
@@ -89,7 +89,7 @@ impl Params {
         }
     }
 
-    /// A decimal number.
+    /// Reads a decimal number.
     pub(super) fn number(&mut self, name: &'static str) -> Result<Option<u64>, ApiError> {
         let Some(value) = self.bytes(name) else { return Ok(None) };
         match decimal(&value) {
@@ -98,7 +98,7 @@ impl Params {
         }
     }
 
-    /// A revision: a number from 1.
+    /// Reads a revision, which is at least 1.
     pub(super) fn revision(&mut self, name: &'static str) -> Result<Option<u64>, ApiError> {
         match self.number(name)? {
             Some(0) => Err(invalid(format!("`{name}` must be at least 1: an empty store is at revision 1"))),
@@ -106,7 +106,9 @@ impl Params {
         }
     }
 
-    /// A duration within `1ms..=max`, or 0 where `zero` allows it.
+    /// Reads a duration in `1ms..=max`. If `zero` is set, 0 is valid too.
+    ///
+    /// Released clients match the start of the message for a value above `max`.
     pub(super) fn duration(&mut self, name: &'static str, zero: bool, max: Duration) -> Result<Option<Duration>, ApiError> {
         let Some(value) = self.text(name)? else { return Ok(None) };
         let Some(duration) = parse_duration(&value) else {
@@ -121,13 +123,13 @@ impl Params {
         Ok(Some(duration))
     }
 
-    /// Refuses what nobody took: a mistyped parameter must not silently change a request's meaning.
+    /// Rejects unread parameters, so that a typo cannot silently change the meaning of a request.
     pub(super) fn finish(&self) -> Result<(), ApiError> {
         let Some(unknown) = self.pairs.iter().find(|pair| !pair.taken) else {
             return Ok(());
         };
         let name = shown(&unknown.name);
-        // `rev` is short for `revision`; `key` is not for `keys_only`.
+        // Suggest `revision` for `rev`, but not `keys_only` for `key`.
         let is_short_for = |known: &str| name.len() > 1 && known.strip_prefix(&name).is_some_and(|rest| !rest.starts_with('s'));
         let slips = |known: &str| match is_short_for(known) {
             true => 0,
@@ -136,13 +138,13 @@ impl Params {
         let nearest = self.known.iter().map(|known| (slips(known), known)).min();
         let hint = match nearest {
             Some((slips, known)) if slips <= 2 && slips * 2 <= name.len() => format!("; did you mean `{known}`?"),
-            _ if self.known.is_empty() => "; this request takes none".to_owned(),
+            _ if self.known.is_empty() => "; this request takes no parameters".to_owned(),
             _ => format!("; this request takes `{}`", self.known.join("`, `")),
         };
         Err(Problem::UnknownParameter(format!("unknown parameter `{name}`{hint}")).into())
     }
 
-    /// The query again, without one parameter.
+    /// Encodes the query without one parameter.
     pub(super) fn without(&self, name: &str) -> String {
         let kept = self.pairs.iter().filter(|pair| pair.name != name.as_bytes());
         kept.map(|pair| format!("{}={}", percent::encode(&pair.name), percent::encode(&pair.value)))
@@ -150,7 +152,7 @@ impl Params {
             .join("&")
     }
 
-    /// All parameters but `timeout`, in the order of their names: part of a request's identity.
+    /// Returns all parameters except `timeout`, sorted by name, for the request fingerprint.
     pub(super) fn identity(&self) -> Vec<(&[u8], &[u8])> {
         let mut pairs: Vec<_> = self
             .pairs
@@ -164,10 +166,10 @@ impl Params {
 }
 
 fn decode(raw: &str, what: &str, broken: fn(String) -> Problem) -> Result<Vec<u8>, ApiError> {
-    percent::decode(raw.as_bytes()).ok_or_else(|| broken(format!("a broken percent escape in `{what}` of the query")).into())
+    percent::decode(raw.as_bytes()).ok_or_else(|| broken(format!("invalid percent escape in `{what}` of the query: use `%25` for a percent sign")).into())
 }
 
-/// A name as it can be quoted in an error: short, and without control characters.
+/// Truncates a name and replaces control characters, for use in a message.
 fn shown(name: &[u8]) -> String {
     String::from_utf8_lossy(name)
         .chars()
@@ -180,7 +182,7 @@ fn invalid(detail: String) -> ApiError {
     Problem::InvalidRequest(detail).into()
 }
 
-/// Digits only (no sign, no blanks), in the range of a u64.
+/// Parses a u64 without sign or spaces.
 pub(super) fn decimal(digits: &[u8]) -> Option<u64> {
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
@@ -214,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_parameter_given_twice_is_refused_even_if_spelled_differently() {
+    fn a_repeated_parameter_is_rejected_in_any_encoding() {
         assert_eq!(code(Params::parse(Some("ttl=1s&%74tl=2s")).unwrap_err()), "invalid_request");
     }
 
@@ -223,7 +225,7 @@ mod tests {
         let mut params = Params::parse(Some("tll=30s")).unwrap();
         assert_eq!(params.duration("ttl", false, Duration::MAX).unwrap(), None);
         assert_eq!(params.bytes("ttl"), None);
-        assert_eq!(params.known, ["ttl"], "named once, however often it is asked for");
+        assert_eq!(params.known, ["ttl"], "each name is recorded once");
         let error = params.finish().unwrap_err();
         assert_eq!(error.problem.code(), "unknown_parameter");
         assert!(
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_name_is_no_slip_for_any_other() {
+    fn only_similar_names_are_suggested() {
         for (query, hint) in [
             ("rev=2", "did you mean `revision`?"),
             ("revison=2", "did you mean `revision`?"),
@@ -252,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_escape_in_the_query_is_refused() {
+    fn an_invalid_escape_in_the_query_is_rejected() {
         for (query, expected) in [
             ("a=%zz", "invalid_request"),
             ("%zz=a", "invalid_request"),

@@ -1,6 +1,6 @@
-//! Percent encoding, byte by byte: decoded exactly once, `+` is a plus, nothing is folded.
+//! Percent-encoding of bytes. Input is decoded exactly once and is not normalized. `+` does not mean a space.
 
-/// Decodes `%XX` escapes; every other byte stands for itself. `None` if an escape is broken.
+/// Decodes `%XX` escapes. Returns `None` if an escape is invalid.
 pub(super) fn decode(raw: &[u8]) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(raw.len());
     let mut rest = raw.iter();
@@ -22,7 +22,7 @@ fn hex_digit(digit: u8) -> Option<u8> {
     }
 }
 
-/// Encodes bytes so that they can stand in a path or a query value of any URL; `/` stays, for readability.
+/// Encodes bytes for a path or a query value. `/` is not escaped, for readability.
 pub(super) fn encode(bytes: &[u8]) -> String {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
     let mut text = String::with_capacity(bytes.len());
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn decodes_once_and_leaves_plus_alone() {
+    fn decodes_once_and_keeps_plus() {
         assert_eq!(decode(b"a%252Fb+c%2f%00"), Some(b"a%2Fb+c/\0".to_vec()));
     }
 

@@ -1,4 +1,4 @@
-//! Answers: header names, tags, and the few shapes a body can have.
+//! Response builders, header names and entity tags.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -7,13 +7,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
 use crate::api::Applied;
 
-/// The member that answered.
+/// The ID of the responding member.
 pub(super) static METCD_MEMBER: HeaderName = HeaderName::from_static("metcd-member");
-/// The revision an answer reflects.
+/// The revision of the response.
 pub(super) static METCD_REVISION: HeaderName = HeaderName::from_static("metcd-revision");
-/// Set on the answer to a retry.
+/// Marks a stored response to a repeated request.
 pub(super) static IDEMPOTENT_REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
-/// About how long a backup will be, for a progress bar.
+/// The estimated size of a backup, for progress bars.
 pub(super) static METCD_SNAPSHOT_BYTES_ESTIMATE: HeaderName = HeaderName::from_static("metcd-snapshot-bytes-estimate");
 static X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
@@ -26,7 +26,7 @@ pub(super) const NDJSON: HeaderValue = HeaderValue::from_static("application/x-n
 /// `text/plain`
 pub(super) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
-/// The entity tag of a key at a revision, in its raw or its JSON form.
+/// Returns the entity tag of the raw or JSON representation of a key.
 pub(super) fn etag(mod_revision: u64, json: bool) -> HeaderValue {
     let mut digits = itoa::Buffer::new();
     let digits = digits.format(mod_revision).as_bytes();
@@ -38,14 +38,14 @@ pub(super) fn etag(mod_revision: u64, json: bool) -> HeaderValue {
     HeaderValue::from_maybe_shared(Bytes::from(tag)).unwrap_or(HeaderValue::from_static("\"\""))
 }
 
-/// An answer without a body.
+/// Builds a response without a body.
 pub(super) fn empty(status: StatusCode) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response
 }
 
-/// An answer with a body in memory.
+/// Builds a response with a body.
 pub(super) fn with_body(status: StatusCode, content_type: HeaderValue, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
@@ -53,25 +53,25 @@ pub(super) fn with_body(status: StatusCode, content_type: HeaderValue, body: imp
     response
 }
 
-/// An answer that is made while it is read. A proxy that collected it first would show nothing for long.
+/// Builds a streamed response and disables proxy buffering, which would delay the chunks.
 pub(super) fn stream(content_type: HeaderValue, body: Body) -> Response {
     let mut response = with_body(StatusCode::OK, content_type, body);
     response.headers_mut().insert(&X_ACCEL_BUFFERING, HeaderValue::from_static("no"));
     response
 }
 
-/// What every answer carries besides who gave it. No cache may keep one, but for a found key, which says by itself that it has to be asked for again.
+/// Disables content sniffing, and disables caching unless the handler has set `Cache-Control`.
 pub(super) fn seal(headers: &mut HeaderMap) {
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
 }
 
-/// A JSON answer.
+/// Builds a JSON response.
 pub(super) fn json(status: StatusCode, value: &serde_json::Value) -> Response {
     with_body(status, JSON, value.to_string())
 }
 
-/// Completes the answer to a change.
+/// Adds the headers of a successful write.
 pub(super) fn applied<T>(applied: &Applied<T>, response: Response) -> Response {
     let mut response = at_revision(response, applied.revision);
     if applied.replayed {

@@ -1,7 +1,7 @@
-//! From a request-target to a [`Route`]: one decode, one `match`.
+//! Maps a request target to a [`Route`].
 //!
-//! Keys may hold any byte, so the path is decoded once as a whole and matched as bytes; a router that matches or folds the raw path
-//! (`//`, `.`, `%2F`) could not tell keys apart.
+//! Keys can contain any byte, so the path is decoded once and matched as bytes. A router that matches the raw path or normalizes it (`//`,
+//! `.`, `%2F`) would confuse keys.
 
 use bytes::Bytes;
 
@@ -9,7 +9,7 @@ use super::error::{ApiError, Problem};
 use super::percent;
 use crate::etcd;
 
-/// What can be asked for. The order is the order of the metrics.
+/// An endpoint. Metrics are listed in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(usize)]
 pub(super) enum Route {
@@ -85,18 +85,18 @@ pub(super) enum Route {
     OpenApi,
     /// `/debug/log`
     DebugLog,
-    /// `/v3/…`, where etcd has a call
+    /// `/v3/…`: the JSON gateway of the etcd API.
     Etcd,
     /// `/ui`
     Ui,
     /// `/ui/{file}`
     UiFile,
-    /// Below a reserved first segment, and nothing of the above.
+    /// Any other path with a reserved first segment.
     Unknown,
 }
 
 impl Route {
-    /// All routes, each at the index that is its number.
+    /// All routes, indexed by discriminant.
     pub(super) const ALL: [Route; 40] = [
         Route::ShortKey,
         Route::Key,
@@ -140,7 +140,7 @@ impl Route {
         Route::Unknown,
     ];
 
-    /// The path as documents and metrics name it.
+    /// Returns the path template used in OpenAPI and metrics.
     pub(super) fn template(self) -> &'static str {
         match self {
             Route::ShortKey => "/{key}",
@@ -186,7 +186,7 @@ impl Route {
         }
     }
 
-    /// The methods it serves, as `Allow` lists them (`HEAD` wherever `GET` is, `OPTIONS` everywhere).
+    /// Returns the `Allow` header. `GET` implies `HEAD`, and all routes support `OPTIONS`.
     pub(super) fn allow(self) -> &'static str {
         match self {
             Route::ShortKey | Route::Key => "GET, HEAD, PUT, DELETE, OPTIONS",
@@ -226,12 +226,12 @@ impl Route {
         }
     }
 
-    /// Whether it serves a method.
+    /// Returns whether the route supports a method.
     pub(super) fn allows(self, method: &http::Method) -> bool {
         self.allow().split(", ").any(|allowed| allowed == method.as_str())
     }
 
-    /// Whether it is served to those who do not sign in while users are on. What is not named here is closed.
+    /// Returns whether the route needs no credentials while authentication is enabled. New routes need credentials by default.
     pub(super) fn is_open(self, method: &http::Method) -> bool {
         let reads = method == http::Method::GET || method == http::Method::HEAD;
         matches!(
@@ -248,23 +248,22 @@ impl Route {
         ) || (self == Route::Auth && reads)
     }
 
-    /// Whether its answers are about the store, and so carry `Metcd-Revision`.
+    /// Returns whether the route accesses the store. Its responses then have `Metcd-Revision`.
     pub(super) fn is_data(self) -> bool {
         (self as usize) <= (Route::Snapshot as usize)
     }
 }
 
-/// A route and what stands in for `{key}` or `{id}` in it.
+/// A route with its path parameter.
 #[derive(Debug, PartialEq)]
 pub(super) struct Target {
-    /// Which.
     pub(super) route: Route,
-    /// The key or the id; empty for the others. With [`Route::Unknown`] the whole path without its first `/`.
+    /// The path parameter, or empty. For [`Route::Unknown`], the path without the leading `/`.
     pub(super) argument: Bytes,
 }
 
 impl Target {
-    /// Of a path without a key or id.
+    /// Creates a target without a path parameter.
     pub(super) fn whole(route: Route) -> Target {
         Target {
             route,
@@ -275,12 +274,12 @@ impl Target {
 
 /// Finds the target of a raw path.
 pub(super) fn resolve(raw_path: &str) -> Result<Target, ApiError> {
-    // `*` asks about the server as a whole, and is no path; an authority alone (CONNECT) has none.
+    // `*` is not a path. The target of CONNECT has an empty path.
     let Some(raw) = raw_path.strip_prefix('/').or(raw_path.is_empty().then_some("")) else {
         return Err(Problem::InvalidRequest("the request target must begin with `/`".to_owned()).into());
     };
     let Some(path) = percent::decode(raw.as_bytes()) else {
-        return Err(Problem::InvalidKey("the path holds a broken percent escape: write `%25` for a percent sign".to_owned()).into());
+        return Err(Problem::InvalidKey("invalid percent escape in the path: use `%25` for a percent sign".to_owned()).into());
     };
     let path = Bytes::from(path);
     let first = path.split(|&byte| byte == b'/').next().unwrap_or_default();
@@ -363,7 +362,7 @@ fn resolve_v1(path: Bytes) -> Target {
     }
 }
 
-/// A user or a role, whose name is all that follows, or a token.
+/// Resolves the path of a user, role or token. The name is the rest of the path.
 fn resolve_auth(path: Bytes) -> Target {
     for (before, route) in [
         (&b"v1/auth/users/"[..], Route::User),
@@ -411,22 +410,22 @@ fn by_id(rest: &Bytes, suffix: &[u8], plain: Route, suffixed: Route) -> Option<T
     })
 }
 
-/// Why a route does not serve a method, with the `Allow` list and, where there is one, the URL that works.
+/// Returns the error for an unsupported method, with the `Allow` list and the correct URL if one exists.
 pub(super) fn refuse_method(target: &Target, method: &http::Method, raw_path: &str) -> ApiError {
     let allow = target.route.allow();
     let writes = method == http::Method::PUT || method == http::Method::DELETE;
     let route = target.route;
     if route == Route::Root && writes {
-        return Problem::InvalidKey("the key is empty: it is everything after the first `/`".to_owned()).into();
+        return Problem::InvalidKey("the key is empty: put it after the first `/` of the path".to_owned()).into();
     }
     if matches!(route, Route::ShortKey | Route::Key) {
-        let detail = format!("a key takes {allow}; a transaction is `POST /v1/txn`, a list is `GET /v1/kv?prefix=`");
+        let detail = format!("keys support {allow}. Use `POST /v1/txn` for transactions and `GET /v1/kv?prefix=` for lists");
         return Problem::MethodNotAllowed { allow, detail }.into();
     }
     if writes {
         let key = percent::decode(raw_path.strip_prefix('/').unwrap_or(raw_path).as_bytes()).unwrap_or_default();
         let detail = format!(
-            "`{raw_path}` is reserved: the key of this name is at `/v1/kv/{}`",
+            "`{raw_path}` is reserved: use `/v1/kv/{}` for the key with this name",
             percent::encode(&key)
         );
         return Problem::ReservedKey { allow, detail }.into();
@@ -436,12 +435,12 @@ pub(super) fn refuse_method(target: &Target, method: &http::Method, raw_path: &s
     }
     Problem::MethodNotAllowed {
         allow,
-        detail: format!("`{}` takes {allow}", route.template()),
+        detail: format!("`{}` supports {allow}", route.template()),
     }
     .into()
 }
 
-/// Nothing is at this path, which has no `/` before it. It may be a slip, or lack its `/v1`, or have one.
+/// Returns the error for an unknown path (without the leading `/`). Suggests a route that differs by a typo or by `/v1`.
 pub(super) fn unknown(path: &[u8]) -> Problem {
     fn plain(path: &str) -> &str {
         let path = path.trim_matches('/');
@@ -564,7 +563,7 @@ mod tests {
     }
 
     #[test]
-    fn nearly_a_route_is_answered_with_it() {
+    fn a_similar_route_is_suggested() {
         for (path, meant) in [
             ("v1/members", Some("/members")),
             ("members/", Some("/members")),
@@ -582,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_stand_at_their_number_and_head_is_wherever_get_is() {
+    fn routes_are_indexed_by_discriminant_and_get_implies_head() {
         for (at, route) in Route::ALL.into_iter().enumerate() {
             assert_eq!(route as usize, at);
             assert_eq!(route.allows(&Method::GET), route.allows(&Method::HEAD), "{route:?}");

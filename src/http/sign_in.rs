@@ -1,4 +1,4 @@
-//! Who sends a request: `Authorization`, and what a client is asked for that needs one.
+//! Parses `Authorization` and builds the `WWW-Authenticate` challenge.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::etcd;
 use crate::serve::Remote;
 
 impl App {
-    /// Who a request says it is from, in the words of its route.
+    /// Returns the claimed identity, using etcd's header syntax on etcd routes.
     pub(super) fn caller_at(&self, route: Route, parts: &Parts) -> Caller {
         if route == Route::Etcd {
             etcd::caller_of_json(&parts.headers)
@@ -24,7 +24,7 @@ impl App {
         }
     }
 
-    /// Who a request says it is from.
+    /// Returns the claimed identity.
     pub(super) fn caller_of(&self, parts: &Parts) -> Caller {
         let remembers = parts.extensions.get::<Remote>().zip(only(&parts.headers));
         if let Some(credentials) = remembers.and_then(|(remote, header)| remote.token.get(header)) {
@@ -43,17 +43,17 @@ impl App {
         caller
     }
 
-    /// Whether this is the token in the member's data directory, and it comes from this machine.
+    /// Returns whether this is the admin token from the data directory, sent from this machine.
     fn is_local(&self, token: &str, parts: &Parts) -> bool {
         Credentials::local(token).is_some_and(|hash| self.api.is_local_token(hash)) && self.is_from_here(parts)
     }
 
-    /// Whether somebody is behind a request, as far as this member knows; while users are off, anybody is.
+    /// Returns whether the credentials are valid in the local state. Always true while authentication is disabled.
     pub(super) fn knows_caller(&self, parts: &Parts) -> bool {
         !self.api.has_users() || self.api.knows(&self.caller_of(parts))
     }
 
-    /// Whether a request comes from this machine.
+    /// Returns whether a request comes from this machine.
     fn is_from_here(&self, parts: &Parts) -> bool {
         let remote = parts.extensions.get::<Remote>().map(|remote| remote.addr.ip().to_canonical());
         let own = self.config.listen.client.ip().to_canonical();
@@ -61,15 +61,15 @@ impl App {
     }
 }
 
-/// `Authorization`: `Bearer TOKEN`, or `Basic` with a password or a token in its place.
+/// `Authorization`: `Bearer TOKEN`, or `Basic` with a password or token.
 enum Given<'a> {
     Nothing,
-    /// The user, if one is named, and what goes with it.
+    /// An optional user name and the secret.
     Token(Option<String>, Cow<'a, str>),
     Unreadable,
 }
 
-/// The header, if it is there once.
+/// Returns the `Authorization` header if it occurs exactly once.
 fn only(headers: &HeaderMap) -> Option<&HeaderValue> {
     let mut given = headers.get_all(AUTHORIZATION).iter();
     given.next().filter(|_| given.next().is_none())
@@ -84,7 +84,7 @@ impl Given<'_> {
         credentials.map_or(Given::Unreadable, |(user, token)| Given::Token(user, token))
     }
 
-    /// What cannot be read is nobody's: it must not pass for a request without credentials.
+    /// A malformed header counts as invalid credentials, never as an anonymous request.
     fn into_caller(self) -> Caller {
         Caller::Known(Arc::new(match self {
             Given::Nothing => return Caller::Anybody,
@@ -108,13 +108,13 @@ fn read(header: &HeaderValue) -> Option<(Option<String>, Cow<'_, str>)> {
     Some((Some(user.to_owned()), token.to_owned().into()))
 }
 
-/// Whether `Authorization` is one word.
+/// Returns whether `Authorization` lacks the scheme or the credentials.
 pub(super) fn is_one_word(headers: &HeaderMap) -> bool {
     let given = only(headers).map(|header| header.as_bytes().trim_ascii());
     given.is_some_and(|given| !given.is_empty() && !given.contains(&b' '))
 }
 
-/// Says how to sign in. A browser would open a dialog of its own for `Basic`, and keep what is typed there.
+/// Adds `WWW-Authenticate`. Browsers are not offered `Basic`, because they would open a dialog and cache the password.
 pub(super) fn add_challenge(headers: &mut HeaderMap, request: &HeaderMap) {
     let agent = request.get(USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();
     if !agent.starts_with(b"Mozilla/") {
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_signs_in_as_bearer_and_as_password() {
+    fn a_token_is_accepted_as_bearer_and_as_password() {
         let known = |user, token| Caller::Known(Arc::new(Credentials::new(user, token)));
         assert_eq!(caller(&["Bearer mct_7_aa"]), known(None, "mct_7_aa"));
         assert_eq!(caller(&["bearer  mct_7_aa "]), known(None, "mct_7_aa"));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_not_nobody() {
+    fn a_malformed_header_is_not_anonymous() {
         let unreadable = Caller::Known(Arc::new(Credentials::unreadable()));
         for values in [
             &["Digest x"][..],

@@ -1,7 +1,6 @@
-//! The warning about a request that took long, with its breakdown.
+//! Logs slow requests with the duration of each stage.
 //!
-//! What is not the server's is not counted: the time in which the client sent its body. Requests that asked to wait, and streams, are
-//! not slow however long they take.
+//! The time in which the client sends the body is excluded. Long polls and streams never count as slow.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -14,26 +13,26 @@ use super::route::Route;
 use super::trace::TraceContext;
 use crate::api::{StageTimes, WalShare};
 
-/// A request that takes longer to answer is worth a warning.
+/// Latency above which a request is logged.
 const SLOW: Duration = Duration::from_millis(100);
-/// Warnings in one second. Where everything is slow, more of them tell nothing and cost what is short; the counter goes on.
+/// Limits warnings under overload. The metric still counts all slow requests.
 const MAX_PER_SECOND: u64 = 10;
 
-/// How many requests were slow, and how many of them were said.
+/// Counts slow requests and limits their warnings.
 #[derive(Debug, Default)]
 pub(super) struct SlowRequests {
     total: AtomicU64,
-    /// Second since the start, and warnings in it: second * 2^16 + warnings.
+    /// Uptime in seconds * 2^16 + number of warnings in that second.
     second: AtomicU64,
 }
 
 impl SlowRequests {
-    /// Slow requests so far.
+    /// Returns the number of slow requests.
     pub(super) fn total(&self) -> u64 {
         self.total.load(Ordering::Relaxed)
     }
 
-    /// Counts one; whether it may be said.
+    /// Counts a slow request and returns whether to log it.
     fn admit(&self, second: u64) -> bool {
         self.total.fetch_add(1, Ordering::Relaxed);
         let admit = |state: u64| match (state >> 16 == second, state & 0xffff) {
@@ -45,7 +44,7 @@ impl SlowRequests {
     }
 }
 
-/// Warns if a request that was answered after `took` was slow.
+/// Logs a warning if the request was slow.
 pub(super) fn check(app: &App, route: Route, parts: &Parts, status: StatusCode, took: Duration, times: &StageTimes, trace: &TraceContext) {
     if took <= SLOW || !is_slow(route, took, times) || !app.slow.admit(app.started.elapsed().as_secs()) {
         return;
@@ -77,7 +76,7 @@ pub(super) fn check(app: &App, route: Route, parts: &Parts, status: StatusCode, 
     );
 }
 
-/// Whether it is the server that was slow.
+/// Returns whether the server caused the delay.
 fn is_slow(route: Route, took: Duration, times: &StageTimes) -> bool {
     let is_stream = matches!(route, Route::Watch | Route::Snapshot);
     !is_stream && !times.waited && took.saturating_sub(times.receive) > SLOW
@@ -99,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn all_are_counted_and_few_are_said() {
+    fn all_slow_requests_are_counted_and_warnings_are_limited() {
         let slow = SlowRequests::default();
         let said = |second| (0..100).filter(|_| slow.admit(second)).count() as u64;
         assert_eq!((said(0), said(0), said(7)), (MAX_PER_SECOND, 0, MAX_PER_SECOND));

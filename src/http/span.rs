@@ -1,31 +1,31 @@
-//! Ranges of keys in requests: a prefix, or `start`..`end`.
+//! Key ranges in requests: a prefix, or `start`..`end`.
 
 use super::error::ApiError;
 use super::json::invalid;
 use super::params::Params;
 use crate::api::{KeySpan, check_key, check_key_size};
 
-/// `?prefix=` or `?start=&end=` (either may be absent); `None` if there is none of them.
+/// Parses `?prefix=`, or `?start=` and `?end=`. Returns `None` if all are absent.
 pub(super) fn from_params(params: &mut Params) -> Result<Option<KeySpan>, ApiError> {
     let (prefix, start, end) = (params.bytes("prefix"), params.bytes("start"), params.bytes("end"));
     from_bounds(prefix, start, end)
 }
 
-/// The same from any source. An empty prefix is everything; `start` alone reaches to the last key, `end` alone from the first.
+/// Builds a key range. An empty prefix matches all keys. A missing `start` or `end` leaves that side unbounded.
 pub(super) fn from_bounds(prefix: Option<Vec<u8>>, start: Option<Vec<u8>>, end: Option<Vec<u8>>) -> Result<Option<KeySpan>, ApiError> {
     for bound in [&prefix, &start].into_iter().flatten() {
         check_key_size(bound)?;
     }
     if let Some(end) = &end {
-        // What comes next after the longest key has one byte more.
+        // The successor of the longest key is one byte longer.
         check_key_size(end.strip_suffix(b"\0").unwrap_or(end))?;
     }
     match (prefix, start, end) {
         (None, None, None) => Ok(None),
         (Some(prefix), None, None) => Ok(Some(KeySpan::prefix(&prefix))),
         (Some(_), _, _) => Err(invalid("`prefix` and `start` or `end` exclude each other".to_owned())),
-        // Most likely a variable that was not set, and no key lies before the empty one.
-        (None, _, Some(end)) if end.is_empty() => Err(invalid("`end` is empty; leave it out to reach to the last key".to_owned())),
+        // This range would be empty. The likely cause is an unset shell variable.
+        (None, _, Some(end)) if end.is_empty() => Err(invalid("`end` is empty; omit it for a range without an upper bound".to_owned())),
         (None, start, end) => Ok(Some(KeySpan {
             start: start.unwrap_or_default().into(),
             end: end.map(Into::into),
@@ -33,7 +33,7 @@ pub(super) fn from_bounds(prefix: Option<Vec<u8>>, start: Option<Vec<u8>>, end: 
     }
 }
 
-/// `?key=` or a range, of which one is needed and not both.
+/// Requires either `?key=` or a range.
 pub(super) fn of_key_or_range(key: Option<Vec<u8>>, range: Option<KeySpan>) -> Result<KeySpan, ApiError> {
     match (key, range) {
         (Some(key), None) => {
@@ -41,16 +41,16 @@ pub(super) fn of_key_or_range(key: Option<Vec<u8>>, range: Option<KeySpan>) -> R
             Ok(KeySpan::single(&key))
         }
         (None, Some(span)) => Ok(span),
-        (None, None) => Err(invalid("a `key` or a `prefix` is required; `prefix=` is everything".to_owned())),
+        (None, None) => Err(invalid("`key` or `prefix` is required; `prefix=` matches all keys".to_owned())),
         (Some(_), Some(_)) => Err(invalid("`key` and a range exclude each other".to_owned())),
     }
 }
 
-/// What is to be deleted may be everything only if that is said: an empty `start` is most likely a variable that was not set.
+/// Rejects an empty `start` without `end` in a delete. An unset shell variable must not delete all keys.
 pub(super) fn refuse_bare_start(start: Option<&[u8]>, end: Option<&[u8]>) -> Result<(), ApiError> {
     match (start, end) {
         (Some(b""), None) => Err(invalid(
-            "`start` is empty, which would delete everything; say so with an empty `prefix`".to_owned(),
+            "`start` is empty; to delete all keys, use an empty `prefix`".to_owned(),
         )),
         _ => Ok(()),
     }
@@ -115,7 +115,7 @@ mod tests {
         }
         assert!(
             span(&format!("start={longest}&end={longest}%00")).is_ok(),
-            "the range of the longest key alone"
+            "the range that contains only the longest key"
         );
     }
 }

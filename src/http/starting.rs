@@ -1,6 +1,7 @@
-//! The client API of a member that has no state yet: it asks to join, opens its log, or loads its store. It says that the process runs, so
-//! that whoever looks after it does not take it for dead, however long that takes; and requests wait for the member, as they wait for a leader:
-//! up to their timeout, and an event stream, after its head, until the member is there.
+//! The service of the client listener, which also runs while the member joins, opens its log and loads its store.
+//!
+//! During startup, liveness probes succeed, so that a supervisor does not kill a member that starts slowly. Data requests wait for the
+//! member until their timeout. An event stream gets its headers and then waits without a limit.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -31,27 +32,27 @@ use crate::api::Refusal;
 use crate::config::Config;
 use crate::etcd;
 
-/// Between two comments in an event stream that waits.
+/// Interval of the comments in a waiting event stream.
 const COMMENT_EVERY: Duration = Duration::from_secs(5);
-/// Longest body of a refusal.
+/// Size limit of an error body.
 const MAX_PROBLEM_BYTES: usize = 64 << 10;
 
-/// Passes requests on to the member once it is there. Cheap to clone.
+/// Forwards requests to the member once it has started. Cheap to clone.
 #[derive(Clone)]
 pub struct Starting(Arc<Inner>);
 
 struct Inner {
     guard: Guard,
-    /// Its id; 0 while a joiner has none.
+    /// The member ID, or 0 until a joining member receives it.
     member: Arc<AtomicU64>,
     request_timeout: Duration,
     max_timeout: Duration,
-    /// `None`: it could not start.
+    /// `None` if startup failed.
     api: SetOnce<Option<Service>>,
 }
 
 impl Starting {
-    /// For a member of this configuration and this id, which is 0 until it is known.
+    /// Creates the service. `member` is 0 until the ID is known.
     pub fn new(config: &Config, member: Arc<AtomicU64>) -> Starting {
         Starting(Arc::new(Inner {
             guard: Guard::new(config),
@@ -62,20 +63,20 @@ impl Starting {
         }))
     }
 
-    /// The member is there.
+    /// Forwards waiting and future requests to the started member.
     pub fn started(&self, api: Service) {
-        // It starts once.
+        // A member starts only once.
         let _ = self.0.api.set(Some(api));
     }
 
-    /// The member will not be there: whoever waits for it is told now.
+    /// Fails waiting and future requests after a failed startup.
     pub fn give_up(&self) {
         let _ = self.0.api.set(None);
     }
 }
 
 impl Inner {
-    /// What can be said without the member; `Ok(None)` if it has to be waited for.
+    /// Responds without the member if possible. Returns `Ok(None)` if the request has to wait.
     fn answer(&self, parts: &Parts) -> Result<Option<Response>, ApiError> {
         guard::check_head(parts)?;
         self.guard.check(parts, false)?;
@@ -86,7 +87,7 @@ impl Inner {
         if route.is_data() {
             return Ok(None);
         }
-        // Whoever asks how it is, or has it do something as a member, wants to know now.
+        // Status and administrative requests fail immediately.
         Err(ApiError {
             health: route == Route::Health,
             ..not_ready()
@@ -114,7 +115,7 @@ impl Inner {
     }
 }
 
-/// An event stream that was asked for too early.
+/// An event stream that was opened during startup.
 enum Early {
     Waiting(Arc<Inner>, Box<Parts>),
     Started(BodyDataStream),
@@ -155,14 +156,14 @@ impl Early {
                 response
             }
         };
-        // What a refusal says is what the last message of a stream says, and more.
+        // A problem body has all fields of an `error` message.
         let problem = to_bytes(refused.into_body(), MAX_PROBLEM_BYTES).await.unwrap_or_default();
         let message = [b"event: error\ndata: ", &problem[..], b"\n\n"].concat();
         Some((Ok(message.into()), Early::Ended))
     }
 }
 
-/// Whether a browser's `EventSource` asks, which no refusal may meet that time would mend.
+/// Returns whether the client can be a browser's `EventSource`, which never reconnects after an error status.
 fn is_event_source(parts: &Parts) -> bool {
     let route = route::resolve(parts.uri.path()).map(|target| target.route);
     route == Ok(Route::Watch)
@@ -171,12 +172,12 @@ fn is_event_source(parts: &Parts) -> bool {
 }
 
 fn not_ready() -> ApiError {
-    let reason = "this member is starting: it joins, or opens its log and loads its store".to_owned();
+    let reason = "this member is starting (joining the cluster, opening its log or loading its store)".to_owned();
     Refusal::NotReady(reason).into()
 }
 
 fn not_started() -> ApiError {
-    let reason = "this member ended before it had started; if nobody stopped it, its log says why".to_owned();
+    let reason = "this member stopped during startup: see its log for the cause".to_owned();
     Refusal::NotReady(reason).into()
 }
 
@@ -228,7 +229,7 @@ where
                 Ok(Some(api)) => {
                     let mut api = api.clone();
                     let mut request = Request::from_parts(parts, body);
-                    // What it has waited counts.
+                    // The wait counts toward the timeout.
                     request.extensions_mut().insert(arrived);
                     api.call(request).await
                 }
@@ -260,7 +261,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waits_for_a_member_that_cannot_start_is_told_so() {
+    async fn waiting_requests_fail_if_startup_fails() {
         let starting = starting();
         let mut early = starting.clone().call(put());
         assert!((&mut early).now_or_never().is_none(), "it waits");
@@ -274,11 +275,11 @@ mod tests {
                 (&problem["code"], &problem["outcome"]),
                 (&"not_ready".into(), &"not_applied".into())
             );
-            assert!(problem["detail"].as_str().expect("a text").contains("ended before it had started"));
+            assert!(problem["detail"].as_str().expect("a text").contains("stopped during startup"));
         }
     }
     #[tokio::test]
-    async fn an_event_source_is_kept_until_the_member_is_there_and_told_when_it_will_not_be() {
+    async fn an_event_stream_waits_for_startup_and_reports_its_failure() {
         let mut starting = starting();
         let request = Request::get("/v1/watch?key=a").header(header::HOST, "127.0.0.1");
         let answer = starting
@@ -294,10 +295,10 @@ mod tests {
             (StatusCode::OK, &"text/event-stream".parse().unwrap(), &"no-store".parse().unwrap())
         );
         let mut pieces = answer.into_body().into_data_stream();
-        let piece = pieces.next().await.expect("a piece").expect("whole");
+        let piece = pieces.next().await.expect("a chunk").expect("whole");
         assert_eq!(piece, ": this member is starting\n\n");
         starting.give_up();
-        let piece = pieces.next().await.expect("a piece").expect("whole");
+        let piece = pieces.next().await.expect("a chunk").expect("whole");
         let problem = piece.strip_prefix(b"event: error\ndata: ").expect("an error");
         let problem: serde_json::Value = serde_json::from_slice(problem).expect("JSON");
         assert_eq!(problem["code"], "not_ready");
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_reads_lines_is_told_to_ask_another_member() {
+    async fn an_ndjson_watch_gets_503_during_startup() {
         let request = Request::get("/v1/watch?key=a&timeout=10ms").header(header::HOST, "127.0.0.1");
         let request = request.header(header::ACCEPT, "application/x-ndjson").body(Body::empty());
         let answer = starting().call(request.expect("a request")).await.expect("infallible");

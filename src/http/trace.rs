@@ -1,11 +1,9 @@
-//! W3C trace context: a request belongs to the trace its `traceparent` names, or to a new one, and the answer says which.
+//! W3C trace context. A request continues the trace in its `traceparent` or starts a new trace. The response contains the trace ID.
 //!
-//! - A `traceparent` that is malformed, given twice or of the forbidden version `ff` is ignored: the request begins a new trace. Of a
-//!   later version only what version 00 knows is read.
-//! - The sampled flag is the caller's. A trace that begins here is sampled if this member records it: as a span in the log or as a line
-//!   of the access log.
-//! - The span is of level DEBUG under the target [`TARGET`]. At the default filter it costs a look at a flag; the two ids are what a
-//!   request pays always.
+//! - A `traceparent` that is malformed, repeated or of the forbidden version `ff` is ignored. For later versions, only the fields of
+//!   version 00 are read.
+//! - The caller's sampled flag is preserved. A new trace is sampled if this member logs its span or writes an access log.
+//! - The span has level DEBUG and target [`TARGET`]. With the default filter, a request costs one flag check and two random IDs.
 
 use std::fmt;
 
@@ -14,16 +12,16 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use tracing::Span;
 
-/// Target of the requests' spans and of the event that ends each: `PUT /debug/log` with `info,request=debug` shows them.
+/// Target of request spans and their final events. Enable it with the filter `info,request=debug`.
 pub(super) const TARGET: &str = "request";
-/// The header, in both directions.
+/// Used in requests and responses.
 pub(super) static TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 
 /// `00-<32 digits>-<16 digits>-<2 digits>`
 const LENGTH: usize = 55;
 const SAMPLED: u8 = 1;
 
-/// A trace id as it is written.
+/// A trace ID, displayed as 32 hexadecimal digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TraceId(u128);
 
@@ -33,7 +31,7 @@ impl fmt::Display for TraceId {
     }
 }
 
-/// Where a request belongs.
+/// The trace context of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TraceContext {
     pub(super) trace: TraceId,
@@ -45,7 +43,7 @@ pub(super) struct TraceContext {
 }
 
 impl TraceContext {
-    /// Of a request: its caller's trace or a new one.
+    /// Continues the caller's trace or starts a new trace.
     pub(super) fn of(headers: &HeaderMap) -> TraceContext {
         let mut given = headers.get_all(&TRACEPARENT).iter();
         let parsed = given.next().and_then(|value| parse(value.as_bytes()));
@@ -57,7 +55,7 @@ impl TraceContext {
                 sampled: flags & SAMPLED != 0,
             },
             None => TraceContext {
-                // 0 is what an absent id looks like.
+                // 0 is not a valid ID.
                 trace: TraceId(rand::random::<u128>().max(1)),
                 parent: None,
                 span: random_id(),
@@ -66,7 +64,7 @@ impl TraceContext {
         }
     }
 
-    /// The request's span; disabled unless the filter asks for it. `logged`: the request is a line of the access log.
+    /// Returns the request span, which the default filter disables. `logged` is set if the access log is enabled.
     pub(super) fn span(&mut self, parts: &Parts, logged: bool) -> Span {
         let span = tracing::debug_span!(
             target: TARGET,
@@ -83,7 +81,7 @@ impl TraceContext {
         span
     }
 
-    /// What the answer carries: this trace, with this request's span as the parent of what follows.
+    /// Returns the `traceparent` of the response, with this request's span as the parent.
     pub(super) fn header(&self) -> HeaderValue {
         let mut text = Vec::with_capacity(LENGTH);
         text.extend_from_slice(b"00-");
@@ -100,12 +98,12 @@ fn random_id() -> u64 {
     rand::random::<u64>().max(1)
 }
 
-/// Trace id, parent id and flags.
+/// Returns the trace ID, parent ID and flags.
 fn parse(text: &[u8]) -> Option<(u128, u64, u8)> {
     let (head, rest) = text.split_at_checked(LENGTH)?;
     let [v0, v1, b'-', fields @ ..] = head else { return None };
     let version = hex(&[*v0, *v1])?;
-    // Version 00 ends here; a later one may go on after another dash.
+    // Version 00 ends here. Later versions can add fields after a dash.
     let is_known = version == 0 && rest.is_empty();
     let is_later = version != 0 && version != 0xff && (rest.is_empty() || rest.first() == Some(&b'-'));
     if !is_known && !is_later {
@@ -119,7 +117,7 @@ fn parse(text: &[u8]) -> Option<(u128, u64, u8)> {
     Some((trace, parent, flags))
 }
 
-/// A number of at most 32 digits, in lower case as the specification demands.
+/// Parses up to 32 hexadecimal digits. The specification requires lower case.
 fn hex(digits: &[u8]) -> Option<u128> {
     digits.iter().try_fold(0, |number: u128, digit| {
         let value = match digit {
@@ -151,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn the_callers_trace_goes_on_under_a_span_of_this_member() {
+    fn the_callers_trace_continues_with_a_new_span() {
         let context = context(&[GIVEN]);
         let answer = context.header();
         let answer = answer.to_str().unwrap();
@@ -164,12 +162,12 @@ mod tests {
         assert_eq!(
             parse(answer.as_bytes()).unwrap().1,
             context.span,
-            "the answer is a traceparent itself"
+            "the response has a valid traceparent"
         );
     }
 
     #[test]
-    fn what_is_malformed_begins_a_new_trace() {
+    fn a_malformed_traceparent_starts_a_new_trace() {
         let later = GIVEN.replacen("00", "cc", 1);
         for good in [GIVEN, &later, &format!("{later}-more"), &GIVEN.replace("-01", "-fe")] {
             assert!(context(&[good]).parent.is_some(), "{good}");
@@ -192,7 +190,7 @@ mod tests {
             assert!(context.parent.is_none() && !context.sampled && context.trace.0 != 0, "{bad}");
             assert!(!context.header().to_str().unwrap().contains("4bf92f"), "{bad}");
         }
-        assert!(context(&[GIVEN, GIVEN]).parent.is_none(), "two are none");
+        assert!(context(&[GIVEN, GIVEN]).parent.is_none(), "a repeated header is ignored");
         assert_ne!(context(&[]).trace, context(&[]).trace);
     }
 }

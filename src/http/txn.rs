@@ -1,4 +1,4 @@
-//! `POST /v1/txn`: compares, then one of two branches, as one command.
+//! `POST /v1/txn`: evaluates comparisons and runs one of two branches atomically.
 
 mod answer;
 
@@ -65,15 +65,15 @@ enum OperatorJson {
     Greater,
 }
 
-/// A number or a text: revisions are numbers, values are texts, lease ids may be either.
+/// Revisions are numbers, values are strings, and lease IDs can be either.
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a string or a number from 0")]
+#[serde(untagged, expecting = "expected a string or a non-negative number")]
 enum ScalarJson {
     Number(u64),
     Text(String),
 }
 
-/// Exactly one of them. Not an enum: serde would refuse a second field without naming it.
+/// Exactly one field must be set. With an enum, serde would reject a second field without naming it.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct OpJson {
@@ -163,7 +163,7 @@ pub(super) async fn txn(call: &mut Call<'_>) -> Reply {
     Ok(respond::applied(&applied, respond::with_body(StatusCode::OK, respond::JSON, body)))
 }
 
-/// Without its limits, which are not HTTP's.
+/// Converts the body to a command. The `api` module sets the limits.
 pub(super) fn into_command(txn: TxnJson) -> Result<Txn, ApiError> {
     Ok(Txn {
         compare: each("compare", txn.compare, compare)?,
@@ -174,7 +174,7 @@ pub(super) fn into_command(txn: TxnJson) -> Result<Txn, ApiError> {
     })
 }
 
-/// Converts the elements of an array; an error says which one it is about.
+/// Converts the elements of an array and adds the index to errors.
 fn each<T, U>(name: &str, elements: Vec<Object<T>>, convert: impl Fn(T) -> Result<U, ApiError>) -> Result<Vec<U>, ApiError> {
     let numbered = elements.into_iter().enumerate();
     numbered
@@ -209,7 +209,7 @@ fn compare(compare: CompareJson) -> Result<Compare, ApiError> {
     let (number, value) = match (target, compare.value, compare.value_base64) {
         (CompareTarget::Value, Some(ScalarJson::Text(text)), None) => (0, text.into_bytes()),
         (CompareTarget::Value, None, base64 @ Some(_)) => (0, bytes_of("value", None, base64)?),
-        (CompareTarget::Value, _, _) => return Err(invalid("exactly one of `value` (a string) and `value_base64` is needed".to_owned())),
+        (CompareTarget::Value, _, _) => return Err(invalid("exactly one of `value` (a string) and `value_base64` is required".to_owned())),
         (_, Some(scalar), None) => (number_of("value", &scalar, lease)?, Vec::new()),
         _ => return Err(invalid("`value` must be a number".to_owned())),
     };
@@ -230,12 +230,12 @@ fn compare(compare: CompareJson) -> Result<Compare, ApiError> {
     })
 }
 
-/// A number; a lease's id may be written as the string it is elsewhere.
+/// Returns a number. A lease ID can also be a string, as in responses.
 fn number_of(name: &str, scalar: &ScalarJson, lease: bool) -> Result<u64, ApiError> {
     match scalar {
         ScalarJson::Number(number) => Ok(*number),
         ScalarJson::Text(text) if lease => {
-            decimal(text.as_bytes()).ok_or_else(|| invalid(format!("`{name}` must be a lease's id: decimal digits")))
+            decimal(text.as_bytes()).ok_or_else(|| invalid(format!("`{name}` must be a decimal lease ID")))
         }
         ScalarJson::Text(_) => Err(invalid(format!("`{name}` must be a number"))),
     }
@@ -257,7 +257,7 @@ fn put(put: PutJson) -> Result<Put, ApiError> {
     let lease = match put.lease {
         None => 0,
         Some(lease) => match number_of("lease", &lease, true)? {
-            0 => return Err(invalid("`lease` must be a lease's id; leave it out for none".to_owned())),
+            0 => return Err(invalid("`lease` must be a lease ID; omit it for a key without a lease".to_owned())),
             id => id,
         },
     };
@@ -316,7 +316,6 @@ fn delete(delete: DeleteJson) -> Result<DeleteRange, ApiError> {
     })
 }
 
-/// What can bound a range.
 struct Bounds {
     prefix: Option<Vec<u8>>,
     start: Option<Vec<u8>>,
@@ -330,7 +329,7 @@ fn optional(name: &str, text: Option<String>, base64: Option<String>) -> Result<
     bytes_of(name, text, base64).map(Some)
 }
 
-/// The span, and whether it is a single key.
+/// Returns the key range and whether it is a single key.
 fn key_or_range(key: Option<Vec<u8>>, bounds: Bounds) -> Result<(KeySpan, bool), ApiError> {
     match (key, span::from_bounds(bounds.prefix, bounds.start, bounds.end)?) {
         (Some(key), None) => {
@@ -339,7 +338,7 @@ fn key_or_range(key: Option<Vec<u8>>, bounds: Bounds) -> Result<(KeySpan, bool),
         }
         (None, Some(span)) => Ok((span, false)),
         (Some(_), Some(_)) => Err(key_and_range()),
-        (None, None) => Err(invalid("a `key`, a `prefix`, or a `start` or `end` is needed".to_owned())),
+        (None, None) => Err(invalid("`key`, `prefix`, `start` or `end` is required".to_owned())),
     }
 }
 
@@ -365,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn the_example_of_the_contract_parses() {
+    fn a_typical_transaction_parses() {
         let txn = parse(&json!({
             "compare": [{"key": "a", "target": "mod_revision", "op": "=", "value": 3},
                         {"key_base64": "/w==", "target": "value", "op": "!=", "value_base64": "AA=="},
@@ -382,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_compared_the_past_is_read_and_transactions_are_within_each_other() {
+    fn range_comparisons_historical_reads_and_nested_transactions_parse() {
         let txn = parse(&json!({
             "compare": [{"prefix": "a/", "target": "create_revision", "op": "=", "value": 0}],
             "then": [{"put": {"key": "a/1", "value": "", "prev": true}}, {"delete": {"key": "b", "prev": true}}],
@@ -402,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn errors_name_the_invalid_field() {
         refused(json!({"thn": []}), "thn");
         refused(json!({"then": [{"put": {"key": "a", "value": "", "ttl": 3}}]}), "ttl");
         refused(json!({"then": [{"put": {"key": "a"}}]}), "then[0]: put: ");

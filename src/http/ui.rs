@@ -1,6 +1,6 @@
-//! The page at `/ui`: the files of `ui/`, which are part of the program. It is a client like any other and knows this API alone.
+//! Serves the Web UI from the files of `ui/`, which are embedded in the program. The Web UI uses only the public HTTP API.
 //!
-//! Debug builds read them from the sources, if those are there: edit, reload.
+//! Debug builds read the files from the source tree if it exists, so that edits need no rebuild.
 
 use std::borrow::Cow;
 
@@ -11,7 +11,7 @@ use super::error::Problem;
 use super::respond;
 use crate::config::Ui;
 
-/// Nothing but these files and this server; no text ever becomes markup or code.
+/// Allows resources and connections from this server only, and forbids converting strings to markup or code.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; \
                       form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 static REFERRER_POLICY: HeaderName = HeaderName::from_static("referrer-policy");
@@ -78,7 +78,7 @@ pub(super) fn page(call: &mut Call<'_>) -> Reply {
     if ui == Ui::Off {
         return Err(Problem::UnknownRoute(None).into());
     }
-    // `/ui/`: the page's files are beside `/ui`.
+    // The relative URLs of the Web UI resolve correctly only against `/ui`.
     if call.parts.uri.path().ends_with('/') {
         let mut response = respond::empty(StatusCode::PERMANENT_REDIRECT);
         response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("../ui"));
@@ -96,7 +96,7 @@ pub(super) fn page(call: &mut Call<'_>) -> Reply {
     Ok(answer(call, file.content_type, bytes))
 }
 
-/// Kept by browsers, and asked for again each time: the next release may have another page.
+/// Browsers must revalidate cached files, because an upgrade can change them.
 fn answer(call: &Call<'_>, content_type: &'static str, bytes: Cow<'static, [u8]>) -> axum::response::Response {
     let tag = format!("\"{:016x}\"", xxhash_rust::xxh3::xxh3_64(&bytes));
     let is_known = call

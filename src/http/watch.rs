@@ -1,13 +1,15 @@
-//! `GET /v1/watch`: changes as they come, as server-sent events or NDJSON.
+//! `GET /v1/watch`: streams changes as server-sent events or NDJSON.
 //!
-//! The body is pulled: the next piece is made when the connection asks for it, from a [`Watch`] that holds one batch at most. So a
-//! slow reader costs neither memory nor anybody's time; it is fed from history at its own pace, until that is compacted.
+//! Each chunk is produced on demand from a [`Watch`] that holds at most one batch. A slow watcher therefore uses bounded memory and delays
+//! no other client. It catches up from history unless that is compacted.
 //!
-//! A browser's `EventSource` gives up for ever after any status but 200: where only a leader is missing, an event stream waits for it after its
-//! head ([`patient`]).
+//! A browser's `EventSource` never reconnects after a status other than 200. Without a leader, an event stream therefore sends its headers
+//! and waits ([`patient`]).
 //!
-//! Invariants: one message a revision; `open` first; a `progress` only when every change up to its revision was sent; after `error`
-//! nothing.
+//! Invariants:
+//! - Each revision is one message.
+//! - `open` is the first message, and no message follows `error`.
+//! - `progress` is sent only after all changes up to its revision.
 
 mod patient;
 
@@ -36,13 +38,13 @@ use crate::api::{Change, Changes, Encoded, Event, EventKind, KeyValue, Refusal, 
 use crate::serve::{Background, WriteTimeout};
 
 static LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-/// An event stream has its head by then, leader or not.
+/// An event stream sends its headers within this time, even without a leader.
 pub(super) const HEAD_WITHIN: Duration = Duration::from_secs(1);
-/// How long without a change until a `progress`.
+/// Idle time before a progress notification.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
-/// A change of so many events is encoded once for all its watchers; a larger one (a range delete) piece by piece for each of them.
+/// A change with up to this number of events is encoded once for all watchers. Larger changes are encoded in chunks for each watcher.
 const SHARED_EVENTS: usize = 128;
-/// Such a piece ends after the event that makes it at least this long.
+/// A chunk of a large change ends after the event that reaches this size.
 const PIECE_BYTES: usize = 64 << 10;
 /// See [`Feed::gives_way`].
 const MUCH_BYTES: usize = 16 << 10;
@@ -62,7 +64,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Reply {
         .ready(context.deadline.min(Instant::now() + HEAD_WITHIN), context.stages)
         .await
     {
-        // A browser that may not watch has to be told so, and no other member will let it.
+        // Neither waiting nor reconnecting fixes an authentication or permission error.
         if let Refusal::Auth(_) = refused.refusal {
             return Err(refused.into());
         }
@@ -77,7 +79,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Reply {
     Ok(respond::at_revision(respond_with(form, body), after))
 }
 
-/// The head of a watch.
+/// Builds a watch response.
 pub(super) fn respond_with(form: Form, body: Body) -> Response {
     let content_type = if form == Form::Ndjson {
         respond::NDJSON
@@ -87,12 +89,12 @@ pub(super) fn respond_with(form: Form, body: Body) -> Response {
     let mut response = respond::stream(content_type, body);
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
     response.extensions_mut().insert(Background);
-    // Who does not read is fed from history when it does again, at its own pace; until then it costs its socket's buffers.
+    // A stalled watcher occupies only its socket buffers, and catches up from history later.
     response.extensions_mut().insert(WriteTimeout(None));
     response
 }
 
-/// The last of the parameters: a mistyped `key` is called that, and not a missing one. With `keys_only`.
+/// Returns the filter and `keys_only`. Must read the last parameters, so that a mistyped `key` is reported as unknown instead of missing.
 fn filter(call: &mut Call<'_>) -> Result<(WatchFilter, bool), ApiError> {
     let (key, range) = (call.params.bytes("key"), span::from_params(&mut call.params)?);
     let (puts, deletes) = match call.params.bytes("only").as_deref() {
@@ -114,8 +116,8 @@ fn filter(call: &mut Call<'_>) -> Result<(WatchFilter, bool), ApiError> {
     Ok((filter, keys_only))
 }
 
-/// The revision to begin after. `Last-Event-ID` wins over `from_revision`: a browser that reconnects repeats the first URL and adds
-/// the header.
+/// Returns the revision to resume after. `Last-Event-ID` overrides `from_revision`, because a reconnecting browser repeats the original
+/// URL.
 pub(super) fn resume_point(headers: &HeaderMap, from_revision: Option<u64>) -> Result<Option<u64>, ApiError> {
     if headers.get_all(&LAST_EVENT_ID).iter().count() > 1 {
         return Err(invalid("`Last-Event-ID` is given twice".to_owned()));
@@ -130,17 +132,17 @@ pub(super) fn resume_point(headers: &HeaderMap, from_revision: Option<u64>) -> R
     }
 }
 
-/// One open watch on its way out.
+/// The state of a watch response.
 struct Feed {
     watch: Watch,
     format: Format,
-    /// What the watch gave last.
+    /// The current batch.
     changes: Option<Changes>,
-    /// The first of them that is not sent yet.
+    /// Index of the first unsent change in the batch.
     next_change: usize,
-    /// Within that: a change of many keys goes out in several pieces.
+    /// Index of the first unsent event of a change that takes several chunks.
     next_event: usize,
-    /// After much at once the others go first: so they stay about as far as this one, and share what is made for it.
+    /// Yield after a large chunk. This keeps watchers at similar revisions, so that they share encoded batches.
     gives_way: bool,
     progress_at: Instant,
     state: FeedState,
@@ -194,7 +196,7 @@ impl Feed {
         } else if self.next_event == 0
             && let Err(refused) = self.watch.confirm()
         {
-            // Not within a message, which would not be one.
+            // Checked only between messages, to keep the framing valid.
             return self.end(refused.refusal);
         }
         self.progress_at = Instant::now() + PROGRESS_EVERY;
@@ -203,7 +205,7 @@ impl Feed {
         Ok(piece)
     }
 
-    /// Ends with an `error` message; an error of the server itself breaks the body off instead.
+    /// Closes the stream with an `error` message. An internal error aborts the body instead.
     fn end(&mut self, refusal: Refusal) -> Result<Bytes, io::Error> {
         self.state = FeedState::Ended;
         let is_internal = refusal == Refusal::Internal;
@@ -214,7 +216,7 @@ impl Feed {
         Ok(self.format.error(&problem))
     }
 
-    /// Some of what waits to be sent: all of it, or a part of a large change.
+    /// Encodes the next small changes, or a part of a large change.
     fn piece(&mut self) -> Bytes {
         let Some(changes) = self.changes.take() else { return Bytes::new() };
         let rest = &changes[self.next_change..];
@@ -256,11 +258,11 @@ impl Feed {
     }
 }
 
-/// How messages are framed: server-sent events, or lines of JSON.
+/// Message framing: server-sent events or NDJSON.
 #[derive(Debug, Clone, Copy)]
 struct Format {
     form: Form,
-    /// Without values.
+    /// Omit values.
     keys_only: bool,
 }
 
@@ -269,7 +271,7 @@ impl Format {
         self.form == Form::Ndjson
     }
 
-    /// `open` and `progress`: a revision and nothing else.
+    /// Encodes an `open` or `progress` message.
     fn mark(&self, kind: &str, revision: u64) -> Bytes {
         if self.is_ndjson() {
             format!("{{\"type\":\"{kind}\",\"revision\":{revision}}}\n").into()
@@ -278,7 +280,7 @@ impl Format {
         }
     }
 
-    /// The last message. It has no `id`, so that a client resumes after the last change it saw.
+    /// Encodes the final `error` message. It has no `id`, so that the client resumes after the last change it received.
     fn error(&self, problem: &Problem) -> Bytes {
         let mut fields = format!(
             "\"code\":\"{}\",\"detail\":{}",
@@ -295,7 +297,7 @@ impl Format {
         }
     }
 
-    /// The slot of what was encoded in this form. With keys alone nothing is kept.
+    /// Returns the cache slot for this format. `keys_only` output is not cached.
     fn slot<'a>(&self, encoded: &'a Encoded) -> Option<&'a OnceLock<Bytes>> {
         match self.keys_only {
             true => None,
@@ -304,7 +306,7 @@ impl Format {
         }
     }
 
-    /// The messages of all changes that a watch gave, put together by the first watcher that sends them.
+    /// Encodes a complete batch. The first watcher caches the result.
     fn all(&self, changes: &Changes) -> Bytes {
         let put_together = || self.messages(changes);
         match self.slot(changes.encoded()) {
@@ -313,7 +315,7 @@ impl Format {
         }
     }
 
-    /// The messages of some changes as one piece: each piece costs the connection more than copying does.
+    /// Concatenates messages into one chunk, because copying is cheaper than sending several chunks.
     fn messages(&self, changes: &[Change]) -> Bytes {
         match changes {
             [change] => self.message(change),
@@ -326,7 +328,7 @@ impl Format {
         }
     }
 
-    /// The whole message of a change, encoded by the first watcher that sends it.
+    /// Encodes one change. The first watcher caches the result.
     fn message(&self, change: &Change) -> Bytes {
         let encode = || {
             let mut out = Vec::with_capacity(256);
@@ -379,7 +381,7 @@ pub(super) fn write_event(out: &mut Vec<u8>, event: &Event, with_values: bool) {
     out.push(b'}');
 }
 
-/// A deleted key has a key and the revision of its end.
+/// Writes the key and the revision of its deletion.
 fn write_deleted(out: &mut Vec<u8>, kv: &KeyValue) {
     out.push(b'{');
     json::write_bytes(out, "key", &kv.key);
@@ -414,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_framed_as_the_contract_shows_them() {
+    fn messages_are_framed_as_documented() {
         let sse = Format {
             form: Form::EventStream,
             keys_only: false,

@@ -1,8 +1,8 @@
-//! A log file that is closed and renamed at a size, at the turn of an hour or day (UTC), or at whichever of the two comes first.
+//! Log file rotation by size, by hour or day (UTC), or by both.
 //!
-//! `metcd.log` is the one being written; closed ones are `metcd-20261121T000000Z.log`, named by the time they were closed, and those of the
-//! same second after it `metcd-20261121T000000Z.000001.log` and so on. No crate does that: `tracing-appender` knows no size, and those that know both
-//! name the files otherwise.
+//! `metcd.log` is the active file. A rotated file is named after the time of the rotation: `metcd-20261121T000000Z.log`, then
+//! `metcd-20261121T000000Z.000001.log` within the same second. `tracing-appender` cannot rotate by size, and the crates that can use other
+//! file names.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -11,7 +11,7 @@ use std::time::SystemTime;
 
 use crate::config::{LogPeriod, LogRotation};
 
-/// One log.
+/// A log file and its rotation state.
 pub struct RotatingFile {
     directory: PathBuf,
     stem: &'static str,
@@ -24,7 +24,7 @@ pub struct RotatingFile {
 }
 
 impl RotatingFile {
-    /// Opens `<directory>/<stem>.log` for appending; makes the directory.
+    /// Opens `<directory>/<stem>.log` for appending. Creates the directory if necessary.
     pub fn open(directory: &Path, stem: &'static str, rotation: LogRotation, keep_files: usize) -> io::Result<Self> {
         Self::open_with_clock(directory, stem, rotation, keep_files, SystemTime::now)
     }
@@ -39,7 +39,7 @@ impl RotatingFile {
         fs::create_dir_all(directory)?;
         let file = open_for_append(&directory.join(format!("{stem}.log")))?;
         let meta = file.metadata()?;
-        // A file that an earlier run left belongs to the period it was last written in, and is closed at the first line of a later one.
+        // An existing file belongs to the period of its last write. The first line of a later period rotates it.
         let last_written = if meta.len() > 0 { meta.modified()? } else { clock() };
         let period = period(rotation, last_written);
         Ok(Self {
@@ -70,7 +70,7 @@ impl RotatingFile {
         self.remove_old()
     }
 
-    /// Later than any that is there, also if the clock was set back: which files go is decided by their names.
+    /// Returns a name that sorts after all existing names, even if the clock was set back. Files are deleted in name order.
     fn next_name(&self, now: SystemTime) -> io::Result<PathBuf> {
         let mut closing = Closing {
             stamp: stamp(now),
@@ -96,7 +96,7 @@ impl RotatingFile {
             .try_for_each(|closing| fs::remove_file(self.path_of(closing)))
     }
 
-    /// The files that were closed, the oldest first. Nothing else in the directory is ever removed.
+    /// Returns the rotated files, oldest first. No other file in the directory is ever deleted.
     fn closed(&self) -> io::Result<Vec<Closing>> {
         let mut closed: Vec<Closing> = fs::read_dir(&self.directory)?
             .filter_map(|entry| Closing::parse(entry.ok()?.file_name().to_str()?, self.stem))
@@ -115,11 +115,11 @@ impl RotatingFile {
     }
 }
 
-/// When a file was closed, as its name says; ordered by age.
+/// The rotation time in a file name. Ordered by age.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Closing {
     stamp: String,
-    /// Of several in one second.
+    /// Distinguishes rotations within one second.
     counter: u64,
 }
 
@@ -143,7 +143,7 @@ impl Write for RotatingFile {
         if self.is_due(now, length)
             && let Err(error) = self.rotate(now)
         {
-            // The line matters more than the file it is in; the next period or the next line tries again.
+            // Keep writing to the old file. The next period or the next line retries the rotation.
             writeln!(self.file, "metcd: log rotation failed: {error}")?;
         }
         self.period = period(self.rotation, now);
@@ -161,7 +161,7 @@ fn open_for_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
 }
 
-/// Number of the hour or day since 1970; the same number for ever if time does not rotate.
+/// Returns the number of the hour or day since 1970, or 0 without rotation by time.
 fn period(rotation: LogRotation, now: SystemTime) -> u64 {
     let seconds = now.duration_since(SystemTime::UNIX_EPOCH).map_or(0, |since| since.as_secs());
     match rotation.period {
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_file_is_closed_before_the_line_that_would_not_fit() {
+    fn a_file_is_rotated_before_it_exceeds_the_size_limit() {
         let directory = tempfile::tempdir().expect("tempdir");
         let mut log = open(directory.path(), at(10), 14);
         for line in ["12345\n", "1234\n", "abc\n"] {
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn the_turn_of_an_hour_or_day_closes_the_file() {
+    fn a_new_hour_or_day_rotates_the_file() {
         for (period, seconds) in [(LogPeriod::Hourly, 3_600), (LogPeriod::Daily, 86_400)] {
             let directory = tempfile::tempdir().expect("tempdir");
             let mut log = open(directory.path(), every(period), 14);
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_period_and_a_size_whichever_is_reached_first_closes_the_file() {
+    fn period_and_size_limits_both_apply() {
         let directory = tempfile::tempdir().expect("tempdir");
         let both = LogRotation {
             max_bytes: Some(10),
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_oldest_of_our_own_files_are_removed() {
+    fn only_the_oldest_rotated_files_are_deleted() {
         let directory = tempfile::tempdir().expect("tempdir");
         for foreign in ["metcd-notes.log", "access-20200101T000000Z.log", "metcd-20200101T000000Z.txt"] {
             fs::write(directory.path().join(foreign), "keep me").expect("write");
@@ -284,12 +284,12 @@ mod tests {
     }
 
     #[test]
-    fn of_several_that_were_closed_in_one_second_the_last_ones_stay() {
+    fn rotations_within_one_second_keep_the_newest_files() {
         let directory = tempfile::tempdir().expect("tempdir");
         let mut log = open(directory.path(), at(1), 3);
         let mut write = |line: u32| log.write_all(format!("{line}\n").as_bytes()).expect("write");
         (0..1_200).for_each(&mut write);
-        // A clock that is set back makes no file older.
+        // Setting the clock back does not change the order.
         NOW.set(NOW.get() - 60);
         (1_200..1_202).for_each(&mut write);
         let mut lines: Vec<String> = names(directory.path())

@@ -1,4 +1,4 @@
-//! Lines that begin with the node's name.
+//! Log formats that start each line with the member name.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{Format, FormatEvent, FormatFields, Full, Json, JsonFields, Writer};
 use tracing_subscriber::registry::LookupSpan;
 
-/// The node's name, which a joiner learns only later.
+/// The member name. A joining member sets it after it receives its ID.
 pub type NodeName = Arc<RwLock<String>>;
 
 /// `node1 2026-11-21T00:15:00.123456Z  INFO metcd::server: message field=value`
@@ -19,7 +19,7 @@ pub struct TextLines {
 }
 
 impl TextLines {
-    /// Lines of `node`.
+    /// Creates the format for a member.
     pub fn new(node: NodeName) -> Self {
         Self {
             node,
@@ -46,7 +46,7 @@ pub struct JsonLines {
 }
 
 impl JsonLines {
-    /// Lines of `node`.
+    /// Creates the format for a member.
     pub fn new(node: NodeName) -> Self {
         Self {
             node,

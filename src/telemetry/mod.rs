@@ -1,12 +1,11 @@
-//! Logs: set up once by `metcd serve`, before anything else.
+//! Logging. `metcd serve` initializes it once, as its first step.
 //!
 //! *Invariants*
-//! - Logging never stops the node. Lines go through a bounded queue to a thread of their own; when a slow disk or a blocked pipe
-//!   fills it, lines are dropped and counted ([`LogHandle::dropped_lines`]), the raft loop goes on.
-//! - Every line names the node.
-//! - Requests are events of the target [`ACCESS_TARGET`]. They are apart from the rest: the filter does not touch them,
-//!   `log.access_log` turns them on, and with a directory they have a file of their own.
-//! - So it is with [`AUDIT_TARGET`] as soon as there is a directory: its file is lines of JSON, whatever the others are.
+//! - Logging never blocks the member. Lines pass through a bounded queue to a writer thread. If a slow disk or a blocked pipe fills the
+//!   queue, lines are dropped and counted ([`LogHandle::dropped_lines`]).
+//! - Every line contains the member name.
+//! - The filter does not apply to [`ACCESS_TARGET`]. `log.access_log` enables these events. With a log directory they have a separate file.
+//! - With a log directory, [`AUDIT_TARGET`] also bypasses the filter and has a separate file, which is always in JSON Lines format.
 
 mod files;
 mod format;
@@ -26,27 +25,27 @@ use crate::config::{LogConfig, LogFormat, parse_filter};
 use files::RotatingFile;
 use format::{JsonLines, NodeName, TextLines};
 
-/// Target of the events that are one line of the access log each.
+/// Target of access log events.
 pub const ACCESS_TARGET: &str = "access";
 
-/// Target of the events about who was refused, who changed the cluster, and what became of its users.
+/// Target of audit events: rejected requests, administrative requests, and changes of users, roles and tokens.
 pub const AUDIT_TARGET: &str = "metcd::audit";
 
-/// Lines that may wait for a slow log disk before lines are dropped.
+/// Queue capacity of each writer thread. Further lines are dropped.
 const QUEUED_LINES: usize = 16_384;
 
-/// Why logging could not be set up.
+/// An error during the initialization of logging.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say what each field is")]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum TelemetryError {
-    /// The directory or a file in it.
+    /// The log directory or a log file cannot be opened.
     #[error("log.directory {directory}: {source}: create it, or make it writable for this user")]
     Directory { directory: String, source: io::Error },
     /// See [`parse_filter`].
     #[error("log.level: {0}")]
     Filter(String),
-    /// Something else in this process logs already.
-    #[error("logging is set up already")]
+    /// The process already has a global subscriber.
+    #[error("logging is already initialized")]
     Twice,
 }
 
@@ -68,15 +67,15 @@ struct Inner {
 }
 
 impl LogHandle {
-    /// The filter in force, as it was written.
+    /// Returns the text of the active filter.
     pub fn filter(&self) -> String {
         self.inner.filter_text.lock().clone()
     }
 
-    /// Puts another filter in force.
+    /// Replaces the filter.
     ///
     /// # Errors
-    /// As [`parse_filter`]; the old filter stays.
+    /// See [`parse_filter`]. The old filter stays active.
     pub fn set_filter(&self, text: &str) -> Result<(), String> {
         let filter = parse_filter(text)?;
         let mut current = self.inner.filter_text.lock();
@@ -85,23 +84,23 @@ impl LogHandle {
         Ok(())
     }
 
-    /// The name on every following line, for a joiner that was just told its id.
+    /// Sets the member name for subsequent lines. Used when a joining member receives its ID.
     pub fn set_node(&self, name: &str) {
         name.clone_into(&mut self.inner.node.write());
     }
 
-    /// Lines lost since the start because the log's disk or pipe was too slow.
+    /// Returns the number of lines dropped because the log disk or pipe was too slow.
     pub fn dropped_lines(&self) -> usize {
         self.inner.dropped.iter().map(ErrorCounter::dropped_lines).sum()
     }
 
-    /// Writes out what is queued and ends logging; takes at most about a second. To be called before the process ends.
+    /// Flushes the queues and stops logging, within about one second. Call it before the process exits.
     pub fn close(&self) {
         self.inner.guards.lock().clear();
     }
 }
 
-/// Sets up logging for the process as `config` says.
+/// Initializes logging for the process.
 ///
 /// # Errors
 /// See [`TelemetryError`].
@@ -115,13 +114,13 @@ pub fn init(config: &LogConfig, node: &str) -> Result<LogHandle, TelemetryError>
     Ok(handle)
 }
 
-/// A panic ends the process at once, in every build: unwinding would run the destructors of engines, and raft-engine's sync a file whose
-/// sync has just failed (rule 5). Its text must be in the log first, and the log on disk.
+/// Makes a panic flush its message to the log and abort the process, in every build profile. Unwinding would run the destructors of the
+/// storage engines, and raft-engine would retry a failed sync (rule 5).
 fn log_panics(handle: LogHandle) {
     let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         default_hook(panic);
-        tracing::error!(panic = %panic, "a bug: the process ends");
+        tracing::error!(panic = %panic, "internal error, aborting the process");
         handle.close();
         std::process::abort();
     }));
@@ -168,7 +167,7 @@ fn layer_of(format: LogFormat, node: &NodeName, writer: NonBlocking) -> BoxedLay
     }
 }
 
-/// The writers' threads.
+/// The writer threads.
 #[derive(Default)]
 struct Outputs {
     dropped: Vec<ErrorCounter>,
@@ -176,7 +175,7 @@ struct Outputs {
 }
 
 impl Outputs {
-    /// `<directory>/<stem>.log`, or stderr without a directory.
+    /// Opens `<directory>/<stem>.log`, or stderr if no directory is configured.
     fn open(&mut self, config: &LogConfig, stem: &'static str) -> Result<NonBlocking, TelemetryError> {
         let builder = NonBlockingBuilder::default()
             .lossy(true)
@@ -227,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn every_line_names_the_node_and_requests_are_apart() {
+    fn every_line_names_the_member_and_the_access_log_is_separate() {
         let (log, access) = logged(LogFormat::Text, |handle| {
             tracing::info!(answer = 42, "started");
             tracing::info!(target: ACCESS_TARGET, status = 204, "PUT /a");
@@ -261,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn the_audit_has_a_file_of_its_own_in_json() {
+    fn the_audit_log_is_a_separate_json_file() {
         let directory = tempfile::tempdir().expect("tempdir");
         let config = LogConfig {
             level: "off".to_owned(),
@@ -294,6 +293,6 @@ mod tests {
             tracing::info!(target: ACCESS_TARGET, "GET /a");
         });
         assert!(log.lines().count() == 1 && log.contains("shown"), "{log}");
-        assert!(access.contains("GET /a"), "the filter does not touch the access log");
+        assert!(access.contains("GET /a"), "the filter does not apply to the access log");
     }
 }

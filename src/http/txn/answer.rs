@@ -1,16 +1,16 @@
-//! The answer to a transaction, as JSON.
+//! Encodes the result of a transaction as JSON.
 
 use super::super::json;
 use crate::api::{KeyValue, Txn, TxnOp, TxnOpBody, TxnResponse, TxnResult};
 
-/// What the operations asked their answers to look like: the results alone do not say it.
+/// The output options of each operation, which the results do not contain.
 pub(super) struct Shape {
     then: Vec<Wanted>,
     or_else: Vec<Wanted>,
 }
 
 enum Wanted {
-    /// `null` for what was not there, if it was asked for.
+    /// If set, `prev` is included even if the key did not exist.
     Prev(bool),
     KeysOnly(bool),
     Txn(Shape),
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_response_an_operation() {
+    fn one_response_per_operation() {
         let kv = KeyValue {
             key: "a".into(),
             value: "x".into(),

@@ -1,6 +1,6 @@
-//! An event stream whose member has no leader, or is not ready: its head is sent, and comments follow until the watch can begin.
+//! An event stream on a member that has no leader or is not ready. It sends comments until the watch can start.
 //!
-//! What would have been a refusal of the watch itself (`compacted`, `future_revision`) comes as its last message, `error`.
+//! The headers are already sent, so errors such as `compacted` and `future_revision` arrive as a final `error` message.
 
 use std::io;
 use std::time::Duration;
@@ -14,21 +14,20 @@ use super::{Feed, Format};
 use crate::api::{Late, NewWatch, Refusal, Stages};
 use crate::http::error::Problem;
 
-/// A comment at least so often: proxies cut off what is silent for a minute, some earlier.
+/// Maximum interval between comments. Proxies close idle connections after a minute or less.
 const COMMENT_EVERY: Duration = Duration::from_secs(5);
-/// Where a member refuses at once, it is asked no more often than this.
+/// Minimum interval between readiness checks.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 
-/// Where such a stream stands.
 enum Stage {
-    /// To be told why it does not begin yet.
+    /// The reason for the delay is sent next.
     Refused(NewWatch, Format, Refusal),
     Waiting(NewWatch, Format),
     Open(Feed),
     Ended,
 }
 
-/// The body of a watch that could not begin when it was asked for, for this reason.
+/// Returns the body of a watch that could not start because of `refusal`.
 pub(super) fn body(watch: NewWatch, refusal: Refusal, format: Format) -> Body {
     Body::from_stream(stream::unfold(Stage::Refused(watch, format, refusal), Stage::next_piece))
 }
@@ -49,7 +48,7 @@ impl Stage {
         };
         Some(match reason_to_wait(&refusal) {
             Some(reason) => (Ok(comment(&reason)), Stage::Waiting(watch, format)),
-            // The browser comes back by itself, and finds another member perhaps.
+            // The browser reconnects automatically, possibly to another member.
             None => (Ok(format.error(&Problem::Refused(refusal))), Stage::Ended),
         })
     }
@@ -77,7 +76,7 @@ async fn begin(watch: NewWatch, format: Format) -> Option<(Result<Bytes, io::Err
     }
 }
 
-/// What is missing, if it may come.
+/// Returns the comment text if the error is temporary.
 fn reason_to_wait(refusal: &Refusal) -> Option<String> {
     if let Refusal::NotReady(reason) = refusal {
         return Some(reason.clone());
@@ -88,7 +87,7 @@ fn reason_to_wait(refusal: &Refusal) -> Option<String> {
     matches!(refusal, Refusal::NoLeader | Refusal::Timeout(_)).then(|| "no leader yet".to_owned())
 }
 
-/// A line that clients skip.
+/// Encodes an SSE comment, which clients ignore.
 pub(in crate::http) fn comment(text: &str) -> Bytes {
     format!(": {}\n\n", text.replace(['\r', '\n'], " ")).into()
 }
@@ -98,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_is_waited_for_and_the_end_of_the_member_is_not() {
+    fn only_temporary_errors_are_waited_for() {
         for (refusal, expected) in [
             (Refusal::NoLeader, Some("no leader yet")),
             (Refusal::Timeout(Late::Read), Some("no leader yet")),

@@ -1,4 +1,4 @@
-//! [`Node`]: what the front ends hold. Proposals, read barriers and requests to the leader go in here; nothing else does.
+//! [`Node`], the API layer's handle to a running member. It accepts proposals, read barriers and leader requests.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -21,10 +21,10 @@ pub use crate::runtime::{
     ApplyTimes, BarrierError, Figures, Histogram, HistogramView, Phase, ProposeError, Shared, StageTimes, Stages, WalMetrics, WalShare,
 };
 
-/// One moment of the node, for `/status`, `/readyz`, `/members` and the metrics. Cheap to get: the loop publishes it.
+/// Member status for `/status`, `/readyz`, `/members` and metrics. Cheap to read because the replica task publishes it.
 #[derive(Debug, Clone, serde::Serialize)]
 pub struct NodeStatus {
-    /// Own id.
+    /// ID of this member.
     pub id: u64,
     /// Role.
     pub role: Role,
@@ -40,32 +40,32 @@ pub struct NodeStatus {
     pub wal_engine: &'static str,
     /// Bytes of the WAL on disk.
     pub wal_bytes: u64,
-    /// fdatasyncs of the WAL since the start.
+    /// Number of WAL fdatasync calls since startup.
     pub wal_syncs: u64,
     /// First index in the log.
     pub first_index: u64,
     /// Last index in the log.
     pub last_index: u64,
-    /// Proposals that wait for their result on this member.
+    /// Number of pending local proposals.
     pub proposals_pending: usize,
-    /// Has a leader and is at most [`CAUGHT_UP_ENTRIES`] behind the commit index it knows: `/readyz`.
+    /// Result of `/readyz`: the member has a leader and lags its commit index by at most [`CAUGHT_UP_ENTRIES`].
     pub ready: bool,
-    /// If not ready: why.
+    /// The reason why `ready` is false.
     pub not_ready_reason: Option<String>,
-    /// Set while this member refuses to serve because its state differs from a majority's, or takes no writes because no majority agrees.
+    /// Reason for a quarantine. A member whose state differs from the majority stops serving. If no majority agrees, writes are rejected.
     pub quarantined: Option<String>,
-    /// On the leader: what it knows of the others.
+    /// Replication progress of each member. Empty except on the leader.
     pub peers: Vec<PeerProgress>,
 }
 
-/// The handle. Cheap to clone.
+/// Handle to a running member. Cheap to clone.
 #[derive(Clone)]
 pub struct Node {
     shared: Arc<Shared>,
     transport: Transport,
 }
 
-/// Nobody waits any more, for whatever reason: what was not handed to raft never is.
+/// Cancels a command that is still queued when its caller stops waiting.
 struct GivenUp<'a>(&'a Gate);
 
 impl Drop for GivenUp<'_> {
@@ -75,27 +75,27 @@ impl Drop for GivenUp<'_> {
 }
 
 impl Node {
-    /// Over the shared parts of a running node.
+    /// Creates a handle from the shared state of a running member.
     pub fn new(shared: Arc<Shared>, transport: Transport) -> Node {
         Node { shared, transport }
     }
 
-    /// Own id.
+    /// Returns the ID of this member.
     pub fn id(&self) -> u64 {
         self.shared.id
     }
 
-    /// The state's reading side. Check [`ensure_serving`](Self::ensure_serving) before answering from it without a barrier.
+    /// Returns the state reader. Call [`ensure_serving`](Self::ensure_serving) before serving a read without a barrier.
     pub fn reader(&self) -> &StateReader {
         &self.shared.reader
     }
 
-    /// The shared parts.
+    /// Returns the state that the member's threads share.
     pub fn shared(&self) -> &Arc<Shared> {
         &self.shared
     }
 
-    /// Proposes a command and waits until it is committed and applied here, or `deadline`. Where the time goes is noted in `stages`.
+    /// Proposes a command and waits until it is applied locally or `deadline` passes. Records the latency breakdown in `stages`.
     pub async fn propose(
         &self,
         body: Body,
@@ -106,7 +106,7 @@ impl Node {
         self.propose_as(None, body, idempotency, deadline, stages).await
     }
 
-    /// The same for a user.
+    /// Like [`propose`](Self::propose), on behalf of `caller`.
     pub async fn propose_as(
         &self,
         caller: Option<CallerId>,
@@ -116,7 +116,7 @@ impl Node {
         stages: &Stages,
     ) -> Result<Outcome, ProposeError> {
         self.admit(&body, idempotency.as_ref(), caller, deadline).await?;
-        // Counted until raft's side lets go of it, too: a client that goes away does not make room for the next one before that.
+        // The proposal is counted until the consensus layer also drops it, so a disconnecting client does not free its queue slot early.
         let gate = Arc::new(Gate::counted(&self.shared.waiting.count));
         if self.shared.waiting.count.load(Ordering::Relaxed) > self.shared.waiting.max {
             return Err(ProposeError::Overloaded);
@@ -148,8 +148,8 @@ impl Node {
         }
     }
 
-    /// In a new cluster that waits until all members have said what their release has; a cluster that is being upgraded refuses at once what its
-    /// older members do not know, and the client may try again.
+    /// Builds a proposal and checks its feature level. In a new cluster, waits until all members have advertised their level. During an
+    /// upgrade, immediately rejects a command that older members do not support. The client can retry.
     async fn proposal(&self, command: &Command, gate: &Arc<Gate>, deadline: Instant) -> Result<Proposal, ProposeError> {
         let reader = &self.shared.reader;
         loop {
@@ -167,9 +167,9 @@ impl Node {
         }
     }
 
-    /// Where the time of a proposal went, as far as it came.
+    /// Records the duration of each stage that the proposal reached.
     fn note_stages(&self, stages: &Stages, queued: std::time::Instant, gate: &Gate, times: Option<ApplyTimes>) {
-        // The protocol's clock counts in milliseconds.
+        // The consensus clock has millisecond resolution.
         let handed = gate.handed_ms().map(|ms| self.shared.clock.moment_of(ms).max(queued));
         let now = std::time::Instant::now();
         stages.note(|noted| {
@@ -183,12 +183,12 @@ impl Node {
         });
     }
 
-    /// The queues to the other members, by id.
+    /// Returns the send queue metrics of each peer, ordered by ID.
     pub fn peer_queues(&self) -> Vec<PeerMetrics> {
         self.transport.metrics()
     }
 
-    /// Connections in plain text between members that else speak TLS.
+    /// Returns the number of plaintext peer connections in a cluster that otherwise uses TLS.
     pub fn plain_peer_connections(&self) -> usize {
         self.transport.plain_connections()
     }
@@ -201,7 +201,7 @@ impl Node {
         }
     }
 
-    /// What refuses a command before it is proposed.
+    /// Runs the admission checks for a command before it is proposed.
     async fn admit(
         &self,
         body: &Body,
@@ -213,7 +213,7 @@ impl Node {
             Ok(()) => {}
             Err(BarrierError::Quarantined(reason)) => return Err(ProposeError::Quarantined(reason)),
             Err(BarrierError::ShuttingDown) => return Err(ProposeError::ShuttingDown),
-            // A member that replays or installs takes commands in: they are applied in their turn, and answered then.
+            // Commands are accepted during log replay or snapshot installation. They are applied afterwards, in log order.
             Err(BarrierError::NotReady(_)) if self.shared.applied_index() > 0 => {}
             Err(BarrierError::NotReady(reason)) => return Err(ProposeError::NotReady(reason)),
             Err(BarrierError::NoLeader | BarrierError::Timeout) => {}
@@ -232,8 +232,8 @@ impl Node {
         let (Err(refusal), Some(idempotency)) = (&refused, idempotency) else {
             return refused;
         };
-        // A retry of what was done when there was room gets its answer, and needs none. Looked for in the state as it is now on the leader:
-        // this member may not have applied it yet.
+        // A retry of a completed write returns the stored result and needs no space. The read barrier is needed because this member may not
+        // have applied the original write yet.
         self.read_barrier(deadline).await.map_err(|error| match error {
             BarrierError::NoLeader => ProposeError::NoLeader,
             BarrierError::ShuttingDown => ProposeError::ShuttingDown,
@@ -246,13 +246,13 @@ impl Node {
         }
     }
 
-    /// Returns when a read of the local state is linearizable: joins the next ReadIndex round and waits for the apply (rule 16).
+    /// Waits until a local read is linearizable: joins the next ReadIndex round and waits for its index to be applied (rule 16).
     pub async fn read_barrier(&self, deadline: Instant) -> Result<(), BarrierError> {
         self.shared.read_barrier(deadline).await
     }
 
-    /// A view of everything at one moment, for a backup: after a [`read_barrier`](Self::read_barrier) it holds all that was answered
-    /// before.
+    /// Returns a consistent view of the state for a backup. After a [`read_barrier`](Self::read_barrier), the view contains all previously
+    /// acknowledged writes.
     pub async fn snapshot_view(&self, deadline: Instant) -> Result<SnapshotView, BarrierError> {
         self.shared.serving()?;
         let (reply, view) = oneshot::channel();
@@ -264,17 +264,17 @@ impl Node {
         }
     }
 
-    /// An error while this member must not answer at all: quarantined, installing a snapshot, not (or no longer) a member.
+    /// Fails if this member must not serve requests, because it is quarantined, installing a snapshot or not in the cluster.
     pub fn ensure_serving(&self) -> Result<(), BarrierError> {
         self.shared.serving()
     }
 
-    /// Has the leader carry out a request, here or relayed over the peer listener.
+    /// Executes a request on the leader, locally or through the peer transport.
     pub async fn call_leader(&self, request: LeaderRequest, deadline: Instant) -> Result<LeaderReply, LeaderError> {
         self.request(request, deadline, false).await
     }
 
-    /// Carries out a request that another member relays, if this one leads.
+    /// Executes a request that a peer relayed, if this member is the leader.
     pub async fn execute_relayed(&self, request: LeaderRequest, deadline: Instant) -> Result<LeaderReply, LeaderError> {
         self.request(request, deadline, true).await
     }
@@ -342,20 +342,20 @@ impl Node {
             .iter()
             .any(|member| member.id == self.shared.id && member.client_url.is_empty())
         {
-            return Some("the other members do not know this one's client URL yet".into());
+            return Some("this member's client URL has not been published to the cluster yet".into());
         }
         None
     }
 
-    /// Resolves when the node begins to shut down: waits and watches end with `shutting_down`.
+    /// Resolves when shutdown begins. Long polls and watches then fail with `shutting_down`.
     pub async fn shutting_down(&self) {
         let mut phases = self.shared.phases();
-        // An error means that the node is gone altogether.
+        // An error means that the member has already stopped.
         let _ = phases.wait_for(|phase| *phase != Phase::Running).await;
     }
 }
 
-/// Whether a transaction may put something, in whichever branch.
+/// Whether any branch of the transaction contains a put.
 fn has_put(txn: &Txn) -> bool {
     txn.then.iter().chain(&txn.or_else).any(|op| match &op.body {
         Some(TxnOpBody::Put(_)) => true,
@@ -364,7 +364,7 @@ fn has_put(txn: &Txn) -> bool {
     })
 }
 
-/// Whether a command may make the store larger: these are refused over the quota, the others make room.
+/// Whether a command can grow the store. Only these commands are rejected when the quota is exceeded.
 fn grows(body: &Body) -> bool {
     match body {
         Body::Put(_) | Body::LeaseGrant(_) => true,
@@ -378,7 +378,7 @@ fn grows(body: &Body) -> bool {
         | Body::Evict(_)
         | Body::MemberUpdate(_)
         | Body::HashReport(_)
-        // Small, and who shall make room must be able to sign in.
+        // Auth commands are small, and an operator must be able to log in to free space.
         | Body::Auth(_) => false,
     }
 }

@@ -1,4 +1,4 @@
-//! The apply thread: committed entries into the state machine, results to those who wait, and nothing else writes there.
+//! The apply thread, the only writer of the state machine. It applies committed entries and returns the results to waiting callers.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -19,25 +19,25 @@ use crate::snapshot::{self, files as snapshot_files};
 use crate::state::auth::AccountChange;
 use crate::state::{SnapshotView, StateError, run_length};
 
-/// Records that one step of garbage collection looks at: at most, and at least.
+/// Maximum and minimum number of records in one garbage collection step.
 const GARBAGE_STEP: usize = 512;
 const MIN_GARBAGE_STEP: usize = 16;
-/// About what a step takes: commands that come meanwhile wait for its end. How much is done in it differs from engine to engine.
+/// Target duration of a step, which blocks incoming commands. The step size adapts to the speed of the engine.
 const GARBAGE_TURN: Duration = Duration::from_millis(1);
-/// What a store that is made durable may write before it gives anything back: the deletions since the last time, and whatever came before them.
+/// Free disk space needed for a store sync, which flushes buffered writes and deletions before it reclaims space.
 const MIN_ROOM_TO_SYNC: u64 = 32 << 20;
 
-/// What it gets, done in order.
+/// Work items, executed in order.
 pub(super) enum ApplyWork {
-    /// From the replica, and when it was handed over.
+    /// A job from the replica and the time at which it was queued.
     Job(ApplyJob<PathBuf>, Instant),
-    /// Give a view of the state to whoever asked for a backup.
+    /// Requests a view of the state for a backup.
     Backup(oneshot::Sender<SnapshotView>),
-    /// End: close the store.
+    /// Closes the store and stops the thread.
     Close,
 }
 
-/// Why the apply thread gave up.
+/// An error that stops the apply thread.
 #[derive(Debug, thiserror::Error)]
 enum ApplyError {
     #[error(transparent)]
@@ -48,9 +48,9 @@ enum ApplyError {
     Snapshot(#[from] snapshot::SnapshotError),
     #[error("snapshot: {0}")]
     Io(#[from] std::io::Error),
-    #[error("raft refused a committed configuration change: {0}")]
+    #[error("Raft rejected a committed configuration change: {0}")]
     Raft(#[from] raft::Error),
-    #[error("the replica has ended")]
+    #[error("the replica has stopped")]
     Stopped,
 }
 
@@ -74,13 +74,13 @@ struct ApplyThread {
     applier: Applier,
     shared: Arc<Shared>,
     snapshot_dir: PathBuf,
-    /// There may be garbage to collect when nothing else is to do.
+    /// Whether to run garbage collection when idle.
     garbage: bool,
-    /// Records that the next step of that looks at.
+    /// Number of records in the next garbage collection step.
     garbage_step: usize,
 }
 
-/// How many records the next step looks at, after one of `step` records took so long.
+/// Returns the size of the next step, given the size and duration of the last step.
 fn next_garbage_step(step: usize, took: Duration) -> usize {
     if took > 2 * GARBAGE_TURN {
         (step / 2).max(MIN_GARBAGE_STEP)
@@ -92,11 +92,11 @@ fn next_garbage_step(step: usize, took: Duration) -> usize {
 }
 
 impl ApplyThread {
-    /// A local failure ends the process (house rule: two kinds of failure).
+    /// Runs the thread. A local failure terminates the process.
     fn run(mut self, work: &Receiver<ApplyWork>) {
         match self.work(work) {
             Ok(()) => {}
-            // The process is ending: what is left is applied at the next start, to a store that was closed.
+            // The process is exiting. Close the store cleanly and leave the remaining entries for the next start.
             Err(ApplyError::Stopped) => {
                 if let Err(error) = self.shared.store.close() {
                     self.shared.fail(Fatal::new(error));
@@ -114,7 +114,7 @@ impl ApplyThread {
             while let Some(work) = queue.pop_front() {
                 match work {
                     ApplyWork::Job(ApplyJob::Entries(more), at) => {
-                        // What is taken together has waited together: since the first of it came.
+                        // The wait time of a batch starts with its first job.
                         committed.get_or_insert(at);
                         entries.extend(more);
                     }
@@ -131,7 +131,7 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// Waits for work, collecting garbage meanwhile; takes everything that is queued. `false`: the replica is gone.
+    /// Collects garbage until work arrives, then moves all queued work to `queue`. Returns `false` if the replica has stopped.
     fn next_work(&mut self, work: &Receiver<ApplyWork>, queue: &mut VecDeque<ApplyWork>) -> Result<bool, ApplyError> {
         while self.garbage {
             match work.try_recv() {
@@ -162,7 +162,8 @@ impl ApplyThread {
         Ok(true)
     }
 
-    /// On a disk that is nearly full nothing else may come that makes RocksDB write down what was deleted, and so give its space back.
+    /// Syncs the store if the disk is nearly full. With writes rejected, RocksDB might otherwise never flush deletions and free their
+    /// space.
     fn give_back(&self) -> Result<(), ApplyError> {
         let store = &self.shared.store;
         if store.survives_crashes()
@@ -174,7 +175,7 @@ impl ApplyThread {
         Ok(())
     }
 
-    /// `true`: end.
+    /// Executes one work item without batching. Returns `true` if the thread must stop.
     fn special(&mut self, work: ApplyWork) -> Result<bool, ApplyError> {
         match work {
             ApplyWork::Job(ApplyJob::Entries(entries), committed) => self.apply(entries, Some(committed))?,
@@ -188,7 +189,7 @@ impl ApplyThread {
                 self.shared.set_installing(true);
                 let file = snapshot_files::adopt(&file, &self.snapshot_dir, start.index)?;
                 self.applier.state.begin_replacement();
-                // It was verified when it had arrived.
+                // The file was verified on receipt.
                 snapshot::fill(&file, self.shared.store.as_ref())?;
                 self.applier.state.reload()?;
                 self.shared.set_installing(false);
@@ -197,7 +198,7 @@ impl ApplyThread {
                 self.send(replica::Event::Installed(start));
             }
             ApplyWork::Backup(reply) => {
-                // Whoever asked may have given up.
+                // The caller may have timed out.
                 let _ = reply.send(self.applier.state.snapshot_view());
             }
             ApplyWork::Close => {
@@ -244,7 +245,7 @@ impl ApplyThread {
         self.send(replica::Event::Applied(report));
     }
 
-    /// Rule 1: the only place from which a write is answered.
+    /// Returns the results to the waiting callers. No other code acknowledges a write (rule 1).
     fn answer(&mut self, outcomes: Outcomes, times: ApplyTimes) {
         let Outcomes { leases, answers, accounts } = outcomes;
         accounts.iter().for_each(AccountChange::log);
@@ -254,13 +255,13 @@ impl ApplyThread {
         let mut replies = self.shared.waiting.replies.lock();
         for (seq, outcome) in answers {
             if let Some(reply) = replies.remove(&seq) {
-                // Nobody waits any more: the request's deadline has passed.
+                // The caller may have timed out.
                 let _ = reply.send(Applied { outcome, times });
             }
         }
     }
 
-    /// Rule 22: raft hears of a configuration change exactly when it is applied, and the state notes raft's answer with the same index.
+    /// Applies a configuration change to Raft and stores the resulting configuration at the entry's index (rule 22).
     fn apply_conf(&mut self, entry: &Entry) -> Result<(), ApplyError> {
         let Some(change) = self.applier.begin_conf(entry)? else {
             return Ok(());
@@ -278,7 +279,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_of_garbage_collection_is_as_large_as_the_engine_is_fast() {
+    fn garbage_collection_step_adapts_to_engine_speed() {
         let (fast, slow) = (Duration::from_micros(100), Duration::from_millis(20));
         let after = |step, times, took| (0..times).fold(step, |step, _| next_garbage_step(step, took));
         assert_eq!(after(MIN_GARBAGE_STEP, 2, fast), 4 * MIN_GARBAGE_STEP);

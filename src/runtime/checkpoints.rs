@@ -1,4 +1,4 @@
-//! The checkpoint thread: slow work beside log and state machine, one thing at a time.
+//! The checkpoint thread. It runs slow disk jobs sequentially, without blocking the log or the state machine.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use crate::replica::{self, Checkpoint, CheckpointJob, Fatal};
 use crate::snapshot::{self, files as snapshot_files};
 use crate::state::SnapshotView;
 
-/// What it gets.
+/// Work items, executed in order.
 pub(super) enum CheckpointWork {
     Job(CheckpointJob<PathBuf>),
-    /// End.
+    /// Stops the thread.
     Close,
 }
 
@@ -44,23 +44,23 @@ fn make(view: SnapshotView, shared: &Shared, dir: &Path) {
     let made = match result {
         Ok(bytes) => {
             shared.figures.snapshots_written.observe(begun.elapsed());
-            // Also beside a store that was synced: what was received and installed is durable in it now, and the log goes on after it.
+            // Also needed after a store sync: an installed snapshot is now durable in the store, so its file is obsolete.
             log_failure(dir, snapshot_files::remove_older(dir, index));
             Some(Checkpoint { index, bytes })
         }
-        // A store that cannot be synced is as lost as a log that cannot (rule 5); a snapshot file is tried again, the log keeps everything.
+        // A failed store sync is fatal, like a failed log sync (rule 5). A snapshot file can be retried because the log is retained.
         Err(error) if shared.store.survives_crashes() => return shared.fail(Fatal::new(error)),
         Err(error) => {
-            tracing::warn!(%error, "could not write a snapshot; the log is kept until one succeeds");
+            tracing::warn!(%error, "could not write a snapshot, log compaction is postponed");
             None
         }
     };
     shared.send(Event::Replica(replica::Event::Durable(made)));
 }
 
-/// What could not be removed costs space and is tried again with the next snapshot or start.
+/// Logs a failed removal. The file only wastes space, and removal is retried at the next snapshot or start.
 fn log_failure(path: &Path, result: std::io::Result<()>) {
     if let Err(error) = result {
-        tracing::warn!(path = %path.display(), %error, "could not remove a snapshot that is not needed any more");
+        tracing::warn!(path = %path.display(), %error, "could not remove an obsolete snapshot");
     }
 }

@@ -1,4 +1,4 @@
-//! The process's monotonic clock, and what of it counts for leases and cluster time.
+//! Monotonic time without jumps, for leases and cluster time.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -11,9 +11,9 @@ use crate::replica::SteadyClock;
 #[derive(Debug)]
 pub(crate) struct Clock {
     started: Instant,
-    /// Read together with the clock it follows.
+    /// The underlying clock is read while this lock is held.
     steady: Mutex<SteadyClock>,
-    /// By how much it is behind that one.
+    /// Total duration of the ignored jumps.
     leapt_ms: AtomicU64,
 }
 
@@ -26,7 +26,7 @@ impl Clock {
         }
     }
 
-    /// Milliseconds that have passed for certain.
+    /// Returns the elapsed milliseconds, excluding clock jumps and process pauses.
     pub(crate) fn now_ms(&self) -> u64 {
         let mut steady = self.steady.lock();
         let shown_ms = self.started.elapsed().as_millis() as u64;
@@ -37,13 +37,13 @@ impl Clock {
         if leapt_ms > before_ms {
             tracing::warn!(
                 ms = leapt_ms - before_ms,
-                "this member stood still, or its clock leapt: leases and idempotency records last so much longer if it leads"
+                "process was paused or its clock jumped, leases and idempotency records expire later if this member is the leader"
             );
         }
         passed_ms
     }
 
-    /// When [`Self::now_ms`] was this, for figures.
+    /// Converts a value of [`Self::now_ms`] to an `Instant`, for metrics.
     pub(crate) fn moment_of(&self, now_ms: u64) -> Instant {
         self.started + Duration::from_millis(now_ms.saturating_add(self.leapt_ms.load(Ordering::Relaxed)))
     }

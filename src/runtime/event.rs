@@ -1,4 +1,4 @@
-//! What reaches the replica's task.
+//! Events for the replica task.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,65 +15,65 @@ use crate::replica::admission::Peer;
 use crate::replica::{self, LeaderError, LeaderReply, LeaderRequest};
 use crate::state::SnapshotView;
 
-/// Where the result of a proposal goes.
+/// Channel for the result of a proposal.
 pub struct Reply(pub(crate) oneshot::Sender<Applied>);
 
-/// Everything that the replica's task reacts to besides the passing of time.
+/// An input of the replica task other than a timer.
 pub enum Event {
-    /// A command; its result goes to `reply`.
+    /// Proposes a command.
     Propose {
         /// The command.
         proposal: Proposal,
-        /// Where the result goes, if anybody waits.
+        /// Channel for the result, or `None` if no caller waits.
         reply: Option<Reply>,
     },
-    /// Somebody waits in [`ReadGate`](super::ReadGate).
+    /// A reader is waiting in [`ReadGate`](super::ReadGate).
     ReadWanted,
     /// Admitted messages of one peer, in order.
     Messages {
         /// The messages.
         messages: Vec<Message>,
-        /// Counts them as queued until it is dropped.
+        /// Counts the messages as queued until it is dropped.
         queued: Queued,
     },
-    /// Where the members are, as the cluster tells a joiner that has no state of its own yet.
+    /// Peer addresses from the cluster, for a joining member that has no state yet.
     PeersFound(Vec<Peer>),
-    /// The state machine is at this configuration entry and waits for the answer (rule 22).
+    /// The state machine has reached a configuration change and waits for Raft to apply it (rule 22).
     ConfChange {
         /// The change.
         change: ConfChangeV2,
-        /// Raft's configuration after it.
+        /// Channel for the resulting Raft configuration.
         reply: SyncSender<raft::Result<ConfState>>,
     },
-    /// A request that only the leader carries out.
+    /// A request that the leader must execute.
     Request {
         /// The request.
         request: LeaderRequest,
-        /// Until then.
+        /// Deadline of the request.
         deadline: Instant,
-        /// Another member relays it.
+        /// Whether a peer relayed the request.
         is_relayed: bool,
-        /// Where the answer goes.
+        /// Channel for the result.
         reply: oneshot::Sender<Result<LeaderReply, LeaderError>>,
     },
-    /// A view of the state for a backup.
+    /// Requests a view of the state for a backup.
     Backup(oneshot::Sender<SnapshotView>),
-    /// Anything else goes to the replica as it is.
+    /// An event that is passed to the replica unchanged.
     Replica(replica::Event<PathBuf>),
-    /// There is no quorum any more and this member stops: nobody waits for results from now on.
+    /// Fails all pending and future proposals, after a quorum loss during shutdown.
     GiveUp,
-    /// End all threads in order.
+    /// Stops all threads gracefully.
     Stop,
 }
 
-/// Messages on their way to the replica; counted until it has taken them.
+/// Guard that counts messages until the replica has dequeued them.
 pub struct Queued {
     count: usize,
     total: Arc<AtomicUsize>,
 }
 
 impl Queued {
-    /// Counts `count` more; `None` if more than `max` wait already.
+    /// Adds `count` messages to `total`. Returns `None` if more than `max` are already queued.
     pub fn count(total: &Arc<AtomicUsize>, count: usize, max: usize) -> Option<Queued> {
         let queued = Queued {
             count,

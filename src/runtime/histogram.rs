@@ -1,9 +1,9 @@
-//! Durations, counted by size: a few relaxed atomic additions for each, so that the hot paths can afford it.
+//! A latency histogram for hot paths. An observation costs two relaxed atomic additions.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Upper bounds of the buckets in microseconds; one more bucket takes the rest.
+/// Upper bounds of the buckets in microseconds. An additional bucket is unbounded.
 const BOUNDS_US: [u64; 16] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000, 2_500_000, 10_000_000,
 ];
@@ -15,19 +15,19 @@ pub struct Histogram {
     sum_us: AtomicU64,
 }
 
-/// What a [`Histogram`] held at one moment.
+/// A point-in-time copy of a [`Histogram`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct HistogramView {
-    /// Upper bound in seconds (infinite in the last) and number of durations between it and the bound before.
+    /// Upper bound in seconds and non-cumulative count of each bucket. The last bound is infinite.
     pub buckets: Vec<(f64, u64)>,
-    /// Number of durations.
+    /// Number of observations.
     pub count: u64,
-    /// Their sum in seconds.
+    /// Sum of all observations in seconds.
     pub sum_seconds: f64,
 }
 
 impl Histogram {
-    /// Counts one duration.
+    /// Records one duration.
     pub fn observe(&self, took: Duration) {
         let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let bucket = BOUNDS_US.partition_point(|&bound| bound < us);
@@ -37,7 +37,7 @@ impl Histogram {
         self.sum_us.fetch_add(us, Ordering::Relaxed);
     }
 
-    /// The counts so far.
+    /// Returns the current counts.
     pub fn view(&self) -> HistogramView {
         let bounds = BOUNDS_US.iter().map(|&us| us as f64 / 1e6).chain([f64::INFINITY]);
         let counts = self.buckets.iter().map(|counter| counter.load(Ordering::Relaxed));
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_is_counted_once_in_the_first_bucket_that_holds_it() {
+    fn duration_is_counted_only_in_the_first_matching_bucket() {
         let histogram = Histogram::default();
         for us in [50, 51, 20_000_000] {
             histogram.observe(Duration::from_micros(us));

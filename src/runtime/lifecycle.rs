@@ -1,4 +1,4 @@
-//! Where the process is in its life.
+//! Lifecycle of the process.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -6,26 +6,26 @@ use tokio::sync::watch;
 
 use crate::replica::Fatal;
 
-/// Where the process is in its life.
+/// A phase in the lifecycle of the process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Phase {
     /// Serving.
     Running,
-    /// Asked to stop: connections are closed in order, and what comes until then is carried out.
+    /// Graceful shutdown is in progress. Requests are executed until their connections close.
     Stopping,
-    /// The same, and what waits for a quorum is answered without one.
+    /// Shutdown is in progress, and requests that need a quorum fail immediately.
     GivenUp,
-    /// Stopped in order.
+    /// Stopped cleanly.
     Closed,
-    /// Cannot go on.
+    /// Stopped by a fatal error.
     Failed(Fatal),
 }
 
-/// The phase, for everybody to follow.
+/// Publishes the current phase.
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
     phase: watch::Sender<Phase>,
-    /// About to stop, and serving until then.
+    /// The member is about to shut down but still serves requests.
     draining: AtomicBool,
 }
 
@@ -47,12 +47,12 @@ impl Lifecycle {
         *self.phase.borrow() == Phase::Running
     }
 
-    /// What is proposed now may still be committed.
+    /// Whether a new proposal can still be committed.
     pub(crate) fn can_commit(&self) -> bool {
         matches!(*self.phase.borrow(), Phase::Running | Phase::Stopping)
     }
 
-    /// Nothing may be answered any more.
+    /// Whether the member has stopped and must not serve requests.
     pub(crate) fn is_over(&self) -> bool {
         matches!(*self.phase.borrow(), Phase::Closed | Phase::Failed(_))
     }
@@ -77,18 +77,18 @@ impl Lifecycle {
         self.advance(Phase::Closed, |phase| matches!(phase, Phase::Stopping | Phase::GivenUp));
     }
 
-    /// The first reason counts.
+    /// Records a fatal error. Only the first error is kept.
     pub(crate) fn fail(&self, fatal: Fatal) {
         let reason = fatal.reason.clone();
         if self.advance(Phase::Failed(fatal), |phase| !matches!(phase, Phase::Failed(_))) {
-            tracing::error!(%reason, "this member cannot go on");
+            tracing::error!(%reason, "fatal error, this member is stopping");
         }
     }
 
-    /// Resolves when nothing that waits for a quorum is waited for any more.
+    /// Resolves when requests must stop waiting for a quorum.
     pub(crate) async fn given_up(&self) {
         let is_over = |phase: &Phase| !matches!(phase, Phase::Running | Phase::Stopping);
-        // An error means that the node is gone altogether.
+        // An error means that the member has already stopped.
         let _ = self.follow().wait_for(is_over).await;
     }
 

@@ -1,5 +1,5 @@
-//! The log thread: whatever is queued goes into one sync (group commit). Entries for followers that are behind are read between two syncs, a message at a
-//! time: those who wait for a write do not wait for them.
+//! The log thread. All queued entries share one sync (group commit). Entries for lagging followers are read between syncs, one message at a
+//! time, so that catch-up does not stall writes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use crate::consensus::log::FetchWish;
 use crate::replica::{self, Fatal, LogJob};
 use crate::wal::{Wal, WalBatch, WalError};
 
-/// Bytes of entries that go into one sync at most; more waits for the next.
+/// Maximum size of the entries in one sync.
 const MAX_BATCH_BYTES: usize = 8 << 20;
 
-/// The log is asked so often whether what it writes behind its appends failed.
+/// Interval between checks for failed background writes of the WAL.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What it gets, done in order.
+/// Work items, executed in order.
 pub(super) enum LogWork {
     Job(LogJob),
-    /// End.
+    /// Closes the WAL and stops the thread.
     Close,
 }
 
@@ -47,12 +47,12 @@ struct WalThread {
     batch: WalBatch,
     bytes: usize,
     number: Option<u64>,
-    /// To be read.
+    /// Pending fetch requests.
     wishes: VecDeque<FetchWish>,
 }
 
 impl WalThread {
-    /// A failed write or sync ends the process: after a failed fsync nobody knows what is on the disk (rule 5).
+    /// Runs the thread. A failed write or sync terminates the process, because the disk contents are then unknown (rule 5).
     fn run(mut self, work: &Receiver<LogWork>) {
         if let Err(error) = self.work(work) {
             self.shared.fail(Fatal::new(error));
@@ -143,7 +143,7 @@ impl WalThread {
     fn fetch(&self, wish: FetchWish) -> Result<(), WalError> {
         let entries = match self.wal.entries(wish.low, wish.high, wish.max_bytes) {
             Ok(entries) => entries,
-            // Compacted meanwhile: raft asks again and then falls back to a snapshot.
+            // The entries were compacted after the request. Raft retries and falls back to a snapshot.
             Err(WalError::Compacted { .. }) => Vec::new(),
             Err(error) => return Err(error),
         };
@@ -156,7 +156,7 @@ fn persisted(number: u64) -> Event {
     Event::Replica(replica::Event::Persisted(number))
 }
 
-/// Appends `newer` to `entries`; a suffix that it overwrites goes first.
+/// Appends `newer` to `entries`, after removing the suffix that it overwrites.
 fn merge(entries: &mut Vec<Entry>, newer: Vec<Entry>, bytes: &mut usize) {
     let Some(first) = newer.first() else { return };
     while entries.last().is_some_and(|entry| entry.index >= first.index) {

@@ -1,4 +1,4 @@
-//! Figures of the WAL thread.
+//! Metrics of the WAL thread.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,29 +9,29 @@ use parking_lot::{Mutex, RwLock};
 use super::{Histogram, progress::ProgressCounter};
 use crate::wal::WalStats;
 
-/// A durable append that takes longer is worth a warning.
+/// Duration above which a durable append is logged as a warning.
 const SLOW_APPEND: Duration = Duration::from_millis(100);
-/// An append that takes longer is remembered for a while: it may be why a request is slow.
+/// Duration above which an append is retained to explain slow requests.
 const NOTABLE_APPEND: Duration = Duration::from_millis(10);
-/// So many of them.
+/// Maximum number of retained appends.
 const REMEMBERED_APPENDS: usize = 64;
 
-/// Figures of the WAL thread.
+/// Metrics of the WAL thread.
 #[derive(Debug, Default)]
 pub struct WalMetrics {
     stats: RwLock<WalStats>,
     /// Durations of durable appends: write and sync.
     pub appends: Histogram,
-    /// The syncs among it, with the write where that waits for the disk, too: raft-engine and RocksDB write and sync in one call, sled's journal
-    /// goes past the page cache.
+    /// Durations of syncs. Includes the write if it also waits for the disk: raft-engine and RocksDB write and sync in one call, and sled's
+    /// journal bypasses the page cache.
     pub syncs: Histogram,
     /// Entries appended.
     pub entries: AtomicU64,
-    /// Bytes of their content.
+    /// Payload bytes appended.
     pub entry_bytes: AtomicU64,
-    /// The last [`NOTABLE_APPEND`]s, oldest first.
+    /// Recent appends that exceeded [`NOTABLE_APPEND`], oldest first.
     notable: Mutex<VecDeque<Append>>,
-    /// What the thread is at.
+    /// Progress of the thread, for the watchdog.
     pub(crate) turns: ProgressCounter,
 }
 
@@ -43,17 +43,17 @@ struct Append {
     sync: Duration,
 }
 
-/// What the log's notable appends had to do with a span of time.
+/// Time spent in the slow appends that overlap an interval.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WalShare {
-    /// Time in them without their syncs.
+    /// Write time, excluding syncs.
     pub write: Duration,
-    /// Time in their syncs.
+    /// Sync time.
     pub sync: Duration,
 }
 
 impl WalMetrics {
-    /// Notes an append that has just ended. `stats` are the log's figures after it.
+    /// Records a completed append. `stats` are the WAL statistics after it.
     pub(crate) fn record(&self, took: Duration, entries: usize, bytes: usize, stats: WalStats) {
         let before = std::mem::replace(&mut *self.stats.write(), stats);
         let sync = stats.sync_time.saturating_sub(before.sync_time).min(took);
@@ -88,7 +88,7 @@ impl WalMetrics {
         notable.push_back(append);
     }
 
-    /// Time that notable appends (over 10 ms) which overlap this span took, as far as they are remembered.
+    /// Sums the retained appends (over 10 ms) that overlap the interval.
     pub fn share_of(&self, from: Instant, to: Instant) -> WalShare {
         let mut share = WalShare::default();
         for append in self.notable.lock().iter() {
@@ -105,7 +105,7 @@ impl WalMetrics {
         *self.stats.write() = stats;
     }
 
-    /// The log's own figures.
+    /// Returns the statistics of the WAL engine.
     pub fn stats(&self) -> WalStats {
         *self.stats.read()
     }
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sync_is_told_from_the_write_and_only_slow_appends_are_remembered() {
+    fn sync_and_write_are_timed_separately_and_only_slow_appends_are_retained() {
         let metrics = WalMetrics::default();
         let before = Instant::now();
         metrics.record(Duration::from_millis(2), 1, 10, stats(1));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_remembered_is_bounded() {
+    fn retained_appends_are_bounded() {
         let metrics = WalMetrics::default();
         let before = Instant::now();
         for _ in 0..REMEMBERED_APPENDS + 9 {
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(all.write, Duration::from_millis(11 * REMEMBERED_APPENDS as u64));
     }
 
-    /// What is logged, as JSON lines.
+    /// Captured log output, as JSON lines.
     #[derive(Clone, Default)]
     struct Captured(std::sync::Arc<Mutex<Vec<u8>>>);
 
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_append_is_warned_of_with_what_it_was_slow_at() {
+    fn slow_append_logs_a_warning_with_a_breakdown() {
         let captured = Captured::default();
         let writer = captured.clone();
         let subscriber = tracing_subscriber::fmt().json().with_writer(move || writer.clone()).finish();
@@ -174,7 +174,7 @@ mod tests {
         });
         let text = String::from_utf8(captured.0.lock().clone()).unwrap();
         let lines: Vec<serde_json::Value> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        assert_eq!(lines.len(), 1, "only of the one that took longer than 100 ms: {text}");
+        assert_eq!(lines.len(), 1, "only the append above 100 ms is logged: {text}");
         assert_eq!(lines[0]["level"], "WARN");
         let fields = lines[0]["fields"].as_object().unwrap();
         assert!(fields["message"].as_str().unwrap().starts_with("slow disk"), "{text}");

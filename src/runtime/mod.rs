@@ -1,5 +1,5 @@
-//! What carries the jobs of a [`Replica`] out: one task, on the thread of the peers, owns the replica; one thread owns the log, one the
-//! state machine, one makes checkpoints. This file is the first of them and the wiring of all four.
+//! Executes the jobs of a [`Replica`]. A task on the peer thread owns the replica. The log, the state machine and checkpoints each have a
+//! thread. This file contains the task and starts the threads.
 //!
 //! ```text
 //!  Node ──propose/read/request──▶ Replica ──Log─────▶ log thread ────Persisted──▶ Replica
@@ -7,9 +7,9 @@
 //!                                    └────Apply─────▶ apply thread ──Applied────▶ Replica, results ─▶ Node
 //! ```
 //!
-//! Queues: events to the replica are unbounded in themselves and bounded at their sources (`raft.proposal_queue` proposals, one gathered
-//! read, the transport's windows, one unit per thread below). Work for the log thread is bounded by raft: uncommitted bytes, in-flight
-//! appends. Work for the apply thread by the protocol: see [`crate::consensus::Options::max_unapplied_bytes`].
+//! The channels are unbounded, but their producers are limited. Events are limited by `raft.proposal_queue`, one read batch, the
+//! transport's windows and one unit of work per thread. Log jobs are limited by Raft's uncommitted bytes and in-flight appends. Apply jobs
+//! are limited by [`crate::consensus::Options::max_unapplied_bytes`].
 
 mod apply;
 mod checkpoints;
@@ -68,28 +68,29 @@ use crate::state::{SnapshotView, State};
 use crate::transport::{SnapshotSource, Transport};
 use crate::wal::Wal;
 
-/// Events taken in before jobs are carried out: bounds the latency of what is already in.
+/// Maximum number of events processed before jobs are executed. Bounds the latency of the first event.
 const MAX_EVENTS_PER_ROUND: usize = 4096;
-/// Ticks made up for after a pause (a stopped process, a suspended machine): more would only start needless elections.
+/// Maximum number of missed ticks replayed after a process pause. More ticks would start needless elections.
 const MAX_TICKS_MADE_UP: u32 = 3;
-/// Followers that do not wait for a commit hear of it with the next append, or after this time.
+/// Maximum delay before followers without forwarded commands are sent a new commit index.
 const ANNOUNCE_AFTER: Duration = Duration::from_millis(2);
-/// A member that sent nothing by itself for so long may be unable to: one that does not vote asks every second whether it still is a member.
+/// A peer that initiated no request in this interval may be unable to reach this member. A non-voter checks its membership every second.
 const REACHED_WITHIN: Duration = Duration::from_secs(3);
-/// For a member that is asked whether this one still belongs to it.
+/// Timeout per peer for a membership check.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the runtime needs besides the replica.
+/// Configuration of the runtime.
 pub struct Options {
     /// Length of a tick.
     pub tick: Duration,
     /// Election timeout.
     pub election_timeout: Duration,
-    /// The data directory, for notes.
+    /// Data directory, in which the advertised name and URLs are recorded.
     pub data_dir: PathBuf,
-    /// Where snapshot files live.
+    /// Directory of snapshot files.
     pub snapshot_dir: PathBuf,
-    /// A log or a state machine that is at one thing for so long hangs: the process ends, so that others lead and this one can be started again.
+    /// Time limit for one log or store operation. If it is exceeded, the process exits so that a peer can take over and this member can be
+    /// restarted.
     pub hang_timeout: Duration,
 }
 
@@ -100,15 +101,15 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Waits until all of them have ended.
+    /// Waits for the task and all threads to finish.
     pub async fn join(self) {
         if let Err(error) = self.replica.await {
-            tracing::error!(%error, "the replica's task ended abnormally");
+            tracing::error!(%error, "the replica task terminated abnormally");
         }
         let others = self.others;
         let joined = tokio::task::spawn_blocking(move || others.into_iter().all(|thread| thread.join().is_ok()));
         if !matches!(joined.await, Ok(true)) {
-            tracing::error!("a thread of the replica ended abnormally");
+            tracing::error!("a replica thread terminated abnormally");
         }
     }
 }
@@ -119,17 +120,17 @@ impl SnapshotSource for SnapshotWriter {
     }
 }
 
-/// A request to the leader that waits for its answer.
+/// A pending leader request.
 struct Request {
     reply: Option<oneshot::Sender<Result<LeaderReply, LeaderError>>>,
-    /// Another member is asked. What it holds is given back when it does not matter any more: a leader that hangs would keep it.
+    /// Task that relays the request. It is aborted when obsolete, because a hung leader would tie up its resources.
     relayed: Option<AbortHandle>,
 }
 
 impl Request {
     fn answer(mut self, result: Result<LeaderReply, LeaderError>) {
         if let Some(reply) = self.reply.take() {
-            // Whoever asked may have given up.
+            // The caller may have timed out.
             let _ = reply.send(result);
         }
     }
@@ -145,7 +146,7 @@ impl Drop for Request {
 
 struct Runtime {
     replica: Replica<PathBuf>,
-    /// Jobs of one round; kept for its memory.
+    /// Buffer for the jobs of one round, reused to avoid allocations.
     jobs: Vec<Job<PathBuf>>,
     shared: Arc<Shared>,
     transport: Transport,
@@ -154,28 +155,28 @@ struct Runtime {
     log_tx: Sender<LogWork>,
     apply_tx: Sender<ApplyWork>,
     checkpoint_tx: Sender<CheckpointWork>,
-    /// Where requests to other members, and notes, are carried out.
+    /// Runtime for peer requests and small file writes.
     side: Handle,
     ticks: u64,
     next_tick: Instant,
     log_watch: Watchdog,
     apply_watch: Watchdog,
-    /// When those who have not heard of the commit index are told.
+    /// Time at which the commit index is sent to followers that lack it.
     announce_at: Option<Instant>,
-    /// Since when a snapshot goes to which member, for the figures.
+    /// Start time of the snapshot transfer to each peer, for metrics.
     sending_since: HashMap<u64, Instant>,
     requests: HashMap<u64, Request>,
     last_ticket: u64,
     peers: Vec<Peer>,
-    /// The leader that was last published, for the log.
+    /// Last published leader, for logging.
     led_by: u64,
     given_up: bool,
 }
 
-/// Starts the replica's task on `runtime` and the threads around it. `events` is the receiving end of what `shared` sends to.
+/// Starts the replica task on `runtime` and spawns the worker threads. `events` receives the events sent through `shared`.
 #[expect(
     clippy::disallowed_methods,
-    reason = "these queues are bounded at their sources: see the beginning of this file"
+    reason = "the producers of these queues are bounded, see the module documentation"
 )]
 pub fn start(
     replica: Replica<PathBuf>,
@@ -249,7 +250,7 @@ impl Runtime {
         }
     }
 
-    /// Takes this event and whatever else is queued. `true`: stop.
+    /// Processes `first` and further queued events. Returns `true` if the task must stop.
     fn take_events(&mut self, first: Event) -> bool {
         self.replica.set_now(self.shared.clock.now_ms());
         self.replica.set_time_of_day(time_of_day::now_ms());
@@ -269,7 +270,7 @@ impl Runtime {
 
     fn handle(&mut self, event: Event) -> bool {
         match event {
-            // Neither proposed nor answered: the one who waits sees that it never will be.
+            // Dropping the reply channel signals to the caller that the command was not proposed.
             Event::Propose { .. } if self.given_up => {}
             Event::Propose { proposal, reply } => {
                 let seq = self.replica.propose(proposal);
@@ -285,16 +286,16 @@ impl Runtime {
                 }
             }
             Event::PeersFound(peers) => {
-                // Until its first snapshot a joiner does not know where to answer. Afterwards it knows better.
+                // A joining member needs these addresses only until its first snapshot provides the member list.
                 if self.peers.is_empty() {
                     self.transport.set_peers(peers);
                 }
             }
             Event::ConfChange { change, reply } => {
                 let result = self.replica.apply_conf_change(&change);
-                // Before anybody is told that it is done: the next request judges by it.
+                // Publish before reporting completion, because the next request is validated against the new configuration.
                 self.publish();
-                // If nobody waits, the process is ending.
+                // The send fails only if the process is exiting.
                 let _ = reply.send(result);
             }
             Event::Request {
@@ -366,13 +367,13 @@ impl Runtime {
     }
 }
 
-/// Until one answers as a leader, or refuses, which the transport reports.
+/// Queries the peers until one responds as leader or rejects this member. The transport reports a rejection.
 async fn ask_whether_member(transport: Transport, leader: u64) {
     let mut members = transport.peers();
     members.sort_by_key(|&member| member != leader);
     for member in members {
         match transport.call(member, &LeaderRequest::Progress, ASK_TIMEOUT).await {
-            // Not the leader, or not there: another one may know.
+            // The peer is unavailable or not the leader. Try the next peer.
             Err(LeaderError::NoLeader | LeaderError::Timeout) => {}
             _ => break,
         }
@@ -382,8 +383,8 @@ async fn ask_whether_member(transport: Transport, leader: u64) {
 // ---- jobs out
 
 impl Runtime {
-    /// Carries out everything that follows from the events so far. A read round that ends in it makes room for the next one at once: those
-    /// who wait for it have announced themselves already.
+    /// Executes all pending jobs. If a read round completes, the next round starts immediately, because its readers have already sent their
+    /// wake-up event.
     fn perform(&mut self) {
         self.perform_once();
         while self.replica.can_begin_read() && (self.shared.reads.is_wanted() || self.replica.wants_read()) {
@@ -452,7 +453,7 @@ impl Runtime {
                 let data_dir = self.options.data_dir.clone();
                 self.side.spawn_blocking(move || {
                     if let Err(error) = told.write(&data_dir) {
-                        tracing::warn!(%error, "cannot write down what this member told of itself: the next start may tell it again, or not tell a change");
+                        tracing::warn!(%error, "cannot record the advertised name and URLs, the next start may advertise them again or miss a change");
                     }
                 });
             }
@@ -474,7 +475,7 @@ impl Runtime {
         });
     }
 
-    /// One line when leadership changes, for whoever reads the log.
+    /// Publishes and logs a change of term or leader.
     fn publish_leadership(&mut self) {
         let (term, leader) = self.replica.consensus().leadership();
         if !self.shared.publish_leadership((term, leader)) {
@@ -484,9 +485,9 @@ impl Runtime {
         if leader == self.shared.id {
             tracing::info!(term, "became leader");
         } else if leader != raft::INVALID_ID {
-            tracing::info!(term, leader, "follows a leader");
+            tracing::info!(term, leader, "following a leader");
         } else if self.led_by != raft::INVALID_ID {
-            tracing::info!(term, last_leader = self.led_by, "lost its leader");
+            tracing::info!(term, last_leader = self.led_by, "lost the leader");
         }
         self.led_by = leader;
     }
@@ -500,9 +501,8 @@ impl Runtime {
         }
     }
 
-    /// A disk that neither answers nor fails. A leader would go on with its heartbeats and answer nobody: what is not durable on its own
-    /// disk it does not apply, and what is not applied it does not answer. sled 0.34.7 can hang by itself, too: all its writers wait for a
-    /// lock whose holder waits for one of them.
+    /// Stops the member if the log or the store hangs. A leader with a hung disk would keep sending heartbeats without completing requests,
+    /// because it applies only locally durable entries. The writers of sled 0.34.7 can also deadlock on a healthy disk.
     fn check_threads(&mut self) {
         let (shared, figures) = (&self.shared, &self.shared.figures);
         let threads = [
@@ -513,7 +513,8 @@ impl Runtime {
             let waited = watch.waited(turns.current(), self.ticks, self.options.tick);
             if waited >= self.options.hang_timeout {
                 shared.fail(Fatal::new(format!(
-                    "the {what} has not finished a write for {} s: its disk, or its engine ({engine}), hangs. Look at the disk, then start the member again; nothing acknowledged is lost",
+                    "the {what} has not finished a write for {} s: the disk or the engine ({engine}) is hung. Check the disk and \
+                     restart the member. No acknowledged write is lost",
                     waited.as_secs(),
                 )));
             }
@@ -532,7 +533,7 @@ impl Runtime {
         self.to_checkpoints(CheckpointWork::Close);
     }
 
-    // A thread that is gone has reported why; the process is ending.
+    // A send fails only if the thread has reported a fatal error and the process is exiting.
     fn to_log(&self, work: LogWork) {
         let _ = self.log_tx.send(work);
     }

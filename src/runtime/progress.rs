@@ -1,23 +1,23 @@
-//! What a thread is at, for whoever looks whether it still comes forward.
+//! Progress reporting from a worker thread to the watchdog.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counts what one thread begins with, and that it is done with everything: odd while it is at something.
+/// Counter that advances with each operation of a thread. It is odd while the thread is busy.
 #[derive(Debug, Default)]
 pub(crate) struct ProgressCounter(AtomicU64);
 
 impl ProgressCounter {
-    /// The thread begins with something. Only that thread calls this.
+    /// Marks the start of an operation. Called only by the worker thread.
     pub(crate) fn begin(&self) {
         self.0.store((self.0.load(Ordering::Relaxed) + 1) | 1, Ordering::Relaxed);
     }
 
-    /// The thread has nothing more to do. Only that thread calls this.
+    /// Marks the thread as idle. Called only by the worker thread.
     pub(crate) fn end(&self) {
         self.0.store((self.0.load(Ordering::Relaxed) | 1) + 1, Ordering::Relaxed);
     }
 
-    /// What the thread is at, as a number that is never the same for two things; `None` while it has nothing to do.
+    /// Returns a unique number for the current operation, or `None` if the thread is idle.
     pub(crate) fn current(&self) -> Option<u64> {
         let turns = self.0.load(Ordering::Relaxed);
         (turns % 2 == 1).then_some(turns)
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_beginning_has_a_number_of_its_own_and_an_end_has_none() {
+    fn each_operation_has_a_unique_number_and_idle_has_none() {
         let turns = ProgressCounter::default();
         let mut seen = Vec::new();
         for _ in 0..3 {

@@ -1,19 +1,19 @@
-//! Members that cannot send to this one, as they say in their answers.
+//! Tracks peers that report in their responses that they cannot reach this member.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// A report so long after another one does not go on from it: it may be from an earlier time as the leader.
+/// A longer gap between reports starts a new series, because the older report may be from an earlier term as leader.
 const SAME_SERIES_WITHIN: Duration = Duration::from_secs(5);
 
-/// What a member said last.
+/// The latest report of a peer.
 #[derive(Debug)]
 struct Report {
-    /// For how long its attempts have failed.
+    /// Duration for which the peer's requests have been failing.
     age: Duration,
-    /// Since when it has said so with every answer.
+    /// Start of the uninterrupted series of reports.
     since: Instant,
     told: Instant,
 }
@@ -23,7 +23,7 @@ struct Report {
 pub(crate) struct Unreached(Mutex<HashMap<u64, Report>>);
 
 impl Unreached {
-    /// This member has not been able to send to this one for so long; `None`: it is.
+    /// Records that `member` has been unable to reach this member for `age`. `None` clears the report.
     pub(crate) fn note(&self, member: u64, age: Option<Duration>) {
         let mut reports = self.0.lock();
         let Some(age) = age else {
@@ -36,8 +36,9 @@ impl Unreached {
         reports.insert(member, Report { age, since, told });
     }
 
-    /// The members that cannot send to this one for twice `timeout`, and have said so for `timeout`: whoever was stopped with its members
-    /// hears of it once, from before it went on. A report is repeated with every answer; one that is older than `timeout` says nothing any more.
+    /// Returns the peers that have been unable to reach this member for twice `timeout` and have reported it for `timeout`. The second
+    /// condition ignores a single stale report after a process pause. Peers repeat the report in every response, so a report expires after
+    /// `timeout`.
     pub(crate) fn lasting(&self, timeout: Duration) -> Vec<u64> {
         let mut reports = self.0.lock();
         reports.retain(|_, report| report.told.elapsed() <= timeout);

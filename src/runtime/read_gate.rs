@@ -1,4 +1,4 @@
-//! Readers gather here for the next ReadIndex round.
+//! Batching of readers for ReadIndex rounds.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -7,19 +7,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// One moment of the read rounds: who waits for an index.
+/// A ReadIndex round on which readers wait.
 #[derive(Debug, Default)]
 pub(super) struct Round {
-    /// 0 until it is confirmed (an index is never 0).
+    /// The read index, or 0 until the round is confirmed.
     pub(super) index: AtomicU64,
     pub(super) confirmed: Notify,
 }
 
-/// Gathers readers for the next ReadIndex round: however many wait, raft sees one read.
+/// Batches all readers that wait for the next ReadIndex round into one Raft read.
 #[derive(Debug, Default)]
 pub struct ReadGate {
     gathering: Mutex<Gathering>,
-    /// No round is confirmed any more.
+    /// No further round will be confirmed.
     closed: AtomicBool,
     sent: Mutex<HashMap<u64, Arc<Round>>>,
 }
@@ -32,19 +32,19 @@ struct Gathering {
 }
 
 impl ReadGate {
-    /// Joins the round that is being gathered. `true`: the first to do so, who tells the replica.
+    /// Joins the next round. Returns `true` to the first reader, which must wake the replica.
     pub(super) fn join(&self) -> (Arc<Round>, bool) {
         let mut gathering = self.gathering.lock();
         let first = !std::mem::replace(&mut gathering.wanted, true);
         (gathering.round.clone(), first)
     }
 
-    /// Whether anybody waits for the next round.
+    /// Whether any reader waits for the next round.
     pub(crate) fn is_wanted(&self) -> bool {
         self.gathering.lock().wanted
     }
 
-    /// The round begins now: whoever comes later joins the next one (rule 16).
+    /// Starts a round and returns its token. Later readers join the next round (rule 16).
     pub(crate) fn start_round(&self) -> Option<u64> {
         let mut gathering = self.gathering.lock();
         if !std::mem::take(&mut gathering.wanted) {
@@ -56,7 +56,7 @@ impl ReadGate {
         Some(gathering.next_token)
     }
 
-    /// Whoever waits is woken without an index, and nobody waits from now on.
+    /// Wakes all readers without an index and prevents further waiting.
     pub(super) fn close(&self) {
         self.closed.store(true, Ordering::Release);
         self.gathering.lock().round.confirmed.notify_waiters();
@@ -65,12 +65,12 @@ impl ReadGate {
         }
     }
 
-    /// To be asked after enlisting for the notification: [`close`](Self::close) sets this first.
+    /// Must be checked after registering for the notification, because [`close`](Self::close) sets the flag before it notifies.
     pub(super) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// A quorum confirmed: readers of this round may read at `index`.
+    /// Wakes the readers of a round that a quorum confirmed at `index`.
     pub(crate) fn confirm(&self, token: u64, index: u64) {
         if let Some(round) = self.sent.lock().remove(&token) {
             round.index.store(index, Ordering::Release);

@@ -1,4 +1,4 @@
-//! What the threads of a member share. Everything here is small, and no lock is held across work.
+//! State shared by the threads of a member. All of it is small, and locks are held only briefly.
 
 use std::collections::HashMap;
 use std::pin::pin;
@@ -26,43 +26,42 @@ use crate::state::StateReader;
 use crate::state::command::{Body, Command};
 use crate::store::KvStore;
 
-/// A proposal that nobody waits for is dropped after so many ticks.
+/// Timeout in ticks for a proposal without a waiting caller.
 const UNATTENDED_TICKS: u64 = 200;
 
-/// What the threads of a member share.
+/// State shared by the threads of a member.
 pub struct Shared {
-    /// Own id.
+    /// ID of this member.
     pub id: u64,
-    /// Own boot id.
+    /// Boot ID of this member.
     pub boot: u64,
     pub(crate) tick: Duration,
-    /// The reading side of the state.
+    /// Read access to the state machine.
     pub reader: StateReader,
-    /// The store, for syncs off the loop.
+    /// The store, for syncs on worker threads.
     pub store: Arc<dyn KvStore>,
-    /// Who may speak to this member.
+    /// Admission control for peers.
     pub(crate) admissions: Mutex<Admissions>,
-    /// To the replica's task.
+    /// Channel to the replica task.
     events: UnboundedSender<Event>,
     pub(crate) life: Lifecycle,
     pub(crate) clock: Clock,
     pub(crate) unreached: Unreached,
     pub(crate) waiting: Waiting,
     pub(crate) reads: ReadGate,
-    /// As of the last tick, or of a change of leadership or configuration.
+    /// Updated on each tick and on a change of leader or configuration.
     published: RwLock<Arc<Published>>,
-    /// (term, leader); leader 0 is none.
+    /// (term, leader ID), with ID 0 if no leader is known.
     leadership: watch::Sender<(u64, u64)>,
-    /// What keeps this member from serving, besides its life and its state.
     readiness: Readiness,
     pub(crate) quota: StorageQuota,
-    /// What the threads did.
+    /// Metrics of the threads.
     pub figures: Figures,
 }
 
-/// Those who wait for the outcome of a proposal.
+/// Callers that wait for the result of a proposal.
 pub(crate) struct Waiting {
-    /// By sequence.
+    /// Reply channels by sequence number.
     pub(crate) replies: Mutex<HashMap<u64, oneshot::Sender<Applied>>>,
     pub(crate) count: Arc<AtomicUsize>,
     /// `raft.proposal_queue`
@@ -71,78 +70,78 @@ pub(crate) struct Waiting {
 
 /// See [`Shared::serving`].
 struct Readiness {
-    /// Nothing is served below this applied index: what was committed before the last stop is replayed first (rule 19).
+    /// Requests are served only from this applied index, after the entries committed before the last stop are replayed (rule 19).
     serve_from_index: u64,
     installing: AtomicBool,
 }
 
-/// Whether there is room for what makes the store larger.
+/// Quota and disk space checks for commands that grow the store.
 pub(crate) struct StorageQuota {
     /// `limits.max_store_bytes`; 0 is no limit.
     pub(crate) max_store_bytes: u64,
-    /// Why the disk has none.
+    /// Error message while disk space is low.
     refusal: RwLock<Option<String>>,
 }
 
-/// What the threads did, and are at.
+/// Metrics and progress counters of the worker threads.
 pub struct Figures {
     /// `wal.engine`
     pub wal_engine: &'static str,
-    /// The log thread.
+    /// Metrics of the log thread.
     pub wal: WalMetrics,
-    /// What the apply thread is at; nothing while it installs a snapshot, which takes as long as the snapshot is large.
+    /// Progress of the apply thread. Reported as idle during a snapshot installation, whose duration depends on the snapshot size.
     pub(crate) apply_turns: ProgressCounter,
-    /// Batches of committed entries in the state machine and the store.
+    /// Time to apply a batch of committed entries and write it to the store.
     pub applies: Histogram,
-    /// Making the state durable outside the log: a snapshot file, or a sync of a store on disk.
+    /// Time for a checkpoint: writing a snapshot file or syncing an on-disk store.
     pub snapshots_written: Histogram,
-    /// Snapshots sent to other members, to their end.
+    /// Duration of successful snapshot transfers to peers.
     pub snapshots_sent: Histogram,
-    /// Snapshots of a leader put in place of the state.
+    /// Time to install a snapshot from the leader.
     pub snapshots_installed: Histogram,
-    /// How often another leader, or none, was known than before.
+    /// Number of observed leader changes, including the loss of the leader.
     pub leader_changes: AtomicU64,
 }
 
-/// The protocol as the replica last showed it.
+/// Consensus status that the replica last published.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Published {
     pub(crate) view: View,
-    /// The leader's knowledge of the members; empty elsewhere.
+    /// Replication progress of each member. Empty except on the leader.
     pub(crate) peers: Vec<PeerProgress>,
     pub(crate) proposals_pending: usize,
 }
 
-/// What [`Shared`] is made of.
+/// Arguments of [`Shared::new`].
 pub struct SharedParts {
-    /// Own id.
+    /// ID of this member.
     pub id: u64,
-    /// Own boot id.
+    /// Boot ID of this member.
     pub boot: u64,
-    /// Reading side of the state.
+    /// Read access to the state machine.
     pub reader: StateReader,
     /// The store.
     pub store: Arc<dyn KvStore>,
-    /// To the replica's task.
+    /// Channel to the replica task.
     pub events: UnboundedSender<Event>,
-    /// The protocol at the start.
+    /// Consensus status at startup.
     pub view: View,
     /// `raft.proposal_queue`.
     pub max_waiting: usize,
     /// `raft.tick`.
     pub tick: Duration,
-    /// Durable commit index at the start.
+    /// Durable commit index at startup.
     pub serve_from_index: u64,
     /// `limits.max_store_bytes`.
     pub max_store_bytes: u64,
     /// `wal.engine`.
     pub wal_engine: &'static str,
-    /// Who may speak to this member.
+    /// Admission control for peers.
     pub admissions: Admissions,
 }
 
 impl Shared {
-    /// Puts it together.
+    /// Creates the shared state.
     pub fn new(parts: SharedParts) -> Shared {
         let leadership = (parts.view.term, parts.view.leader.unwrap_or(0));
         let published = Published {
@@ -190,12 +189,12 @@ impl Shared {
         }
     }
 
-    /// Queues an event for the replica. If its task is gone the process is ending and the event has no meaning.
+    /// Queues an event for the replica. The event is dropped if the task has stopped, because the process is then exiting.
     pub fn send(&self, event: Event) {
         let _ = self.events.send(event);
     }
 
-    /// Proposes what nobody waits for.
+    /// Proposes a command without waiting for its result.
     pub fn propose_unattended(&self, body: Body) {
         let command = Command {
             seq: 0,
@@ -205,27 +204,27 @@ impl Shared {
         };
         match Proposal::new(&command, self.reader.feature_level(), Arc::new(Gate::default()), UNATTENDED_TICKS) {
             Ok(proposal) => self.send(Event::Propose { proposal, reply: None }),
-            Err(not_yet) => tracing::debug!(%not_yet, "this waits for the upgrade of the other members"),
+            Err(not_yet) => tracing::debug!(%not_yet, "command not proposed, peers must be upgraded first"),
         }
     }
 }
 
-// ---- its life
+// ---- lifecycle
 
 impl Shared {
-    /// Follows the process's life.
+    /// Subscribes to lifecycle changes.
     pub fn phases(&self) -> watch::Receiver<Phase> {
         self.life.follow()
     }
 
-    /// The member cannot go on: nothing more is answered, and the process ends with this reason.
+    /// Reports a fatal error. The member stops serving and the process exits with this error.
     pub fn fail(&self, fatal: Fatal) {
         self.life.fail(fatal);
-        // Nothing is applied here any more: who waits need not wait for the deadline to hear that the outcome is unknown.
+        // No further entry is applied, so report an unknown outcome to waiting callers before their deadline.
         self.waiting.replies.lock().clear();
     }
 
-    /// Ends this member if the cluster knows of a start of it, `known`, that this data directory does not. Returns whether it does.
+    /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that the cluster has seen.
     pub(crate) fn end_if_outdated(&self, known: u64) -> bool {
         let is_outdated = datadir::is_outdated(self.boot, known);
         if is_outdated {
@@ -234,7 +233,7 @@ impl Shared {
         is_outdated
     }
 
-    /// There is no quorum any more: whoever waits for one is answered with what is known. Only for a member that stops.
+    /// Fails all requests that wait for a quorum. Used only after a quorum loss during shutdown.
     pub fn give_up(&self) {
         self.life.give_up();
         self.reads.close();
@@ -242,7 +241,7 @@ impl Shared {
     }
 }
 
-// ---- what the replica shows
+// ---- published status
 
 impl Shared {
     pub(crate) fn publish(&self, published: Published) {
@@ -253,22 +252,22 @@ impl Shared {
         self.published.read().clone()
     }
 
-    /// The protocol as of the last tick.
+    /// Returns the consensus status as of the last tick.
     pub fn view(&self) -> View {
         self.published.read().view.clone()
     }
 
-    /// The leader's knowledge of the members as of the last tick; empty elsewhere.
+    /// Returns the replication progress as of the last tick. Empty except on the leader.
     pub fn peers(&self) -> Vec<PeerProgress> {
         self.published.read().peers.clone()
     }
 
-    /// Whether this member leads or heard its leader within the last election timeout, as of the last tick.
+    /// Whether this member is the leader or heard from the leader within one election timeout, as of the last tick.
     pub(crate) fn is_led(&self) -> bool {
         self.published.read().view.is_led
     }
 
-    /// Tells whether it is news.
+    /// Publishes the term and leader. Returns whether they changed.
     pub(crate) fn publish_leadership(&self, leadership: (u64, u64)) -> bool {
         self.leadership.send_if_modified(|now| {
             let changed = *now != leadership;
@@ -280,18 +279,18 @@ impl Shared {
         })
     }
 
-    /// Term and leader, 0 for none, as they change.
+    /// Subscribes to changes of (term, leader ID). The ID is 0 if no leader is known.
     pub fn leaderships(&self) -> watch::Receiver<(u64, u64)> {
         self.leadership.subscribe()
     }
 
-    /// Known leader, now.
+    /// Returns the current leader, if known.
     pub fn leader(&self) -> Option<u64> {
         let (_, leader) = *self.leadership.borrow();
         (leader != 0).then_some(leader)
     }
 
-    /// Current term, now.
+    /// Returns the current term.
     pub fn term(&self) -> u64 {
         self.leadership.borrow().0
     }
@@ -300,7 +299,7 @@ impl Shared {
 // ---- quota
 
 impl StorageQuota {
-    /// Why writes are refused because the disk is nearly full (507), or that they are not.
+    /// Sets or clears the error for writes on a nearly full disk (507).
     pub(crate) fn set_refusal(&self, reason: Option<String>) {
         *self.refusal.write() = reason;
     }
@@ -313,7 +312,7 @@ impl StorageQuota {
         self.refusal.read().is_some()
     }
 
-    /// Why a store of so many bytes may not grow.
+    /// Returns the reason why a store of size `bytes` must not grow, if any.
     pub(crate) fn refusal_of(&self, bytes: u64) -> Option<String> {
         if self.max_store_bytes > 0 && bytes >= self.max_store_bytes {
             return Some(format!(
@@ -324,7 +323,7 @@ impl StorageQuota {
         self.refusal()
     }
 
-    /// Whether a store of so many bytes may grow.
+    /// Fails if a store of size `bytes` must not grow.
     pub(crate) fn check(&self, bytes: u64) -> Result<(), ProposeError> {
         self.refusal_of(bytes).map_or(Ok(()), |reason| Err(ProposeError::Quota(reason)))
     }
@@ -338,17 +337,17 @@ impl Shared {
         self.reader.applied_index()
     }
 
-    /// While a snapshot replaces the state, nothing is read from it.
+    /// Blocks reads while a snapshot replaces the state.
     pub(crate) fn set_installing(&self, installing: bool) {
         self.readiness.installing.store(installing, Ordering::Release);
     }
 
-    /// Why this member does not serve, or why nobody takes writes: the members' states differ.
+    /// Returns the reason for a quarantine: this member has diverged, or no majority agrees on the state.
     pub(crate) fn quarantine(&self) -> Option<String> {
         self.reader.divergence(self.id).or_else(|| self.reader.disagreement())
     }
 
-    /// Why nothing may be answered from this member's state now, or that it may.
+    /// Fails if requests must not be served from the local state.
     pub(crate) fn serving(&self) -> Result<(), BarrierError> {
         if self.life.is_over() {
             return Err(BarrierError::ShuttingDown);
@@ -373,7 +372,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Returns when a read of the local state is linearizable: joins the next ReadIndex round and waits for the apply (rule 16).
+    /// Waits until a local read is linearizable: joins the next ReadIndex round and waits for its index to be applied (rule 16).
     pub async fn read_barrier(&self, deadline: Instant) -> Result<(), BarrierError> {
         match tokio::time::timeout_at(deadline, self.barrier()).await {
             Ok(done) => done,

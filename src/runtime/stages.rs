@@ -1,4 +1,4 @@
-//! Where a request's time went, for the warning about a slow one.
+//! Latency breakdown of a request, for the slow request warning.
 
 use std::time::{Duration, Instant};
 
@@ -6,56 +6,54 @@ use parking_lot::Mutex;
 
 use crate::state::outcome::Outcome;
 
-/// A command's result on its way from the apply thread to whoever waits.
+/// A command's result, sent from the apply thread to the caller.
 #[derive(Debug)]
 pub(crate) struct Applied {
-    /// The result.
     pub(crate) outcome: Outcome,
-    /// When, and how its last steps went.
     pub(crate) times: ApplyTimes,
 }
 
-/// The last steps of a command on this member.
+/// Timestamps of applying a command on this member.
 #[derive(Debug, Clone, Copy)]
 pub struct ApplyTimes {
-    /// Its entry was known to be committed and was handed to the apply thread.
+    /// The committed entry was queued for the apply thread.
     pub committed: Instant,
-    /// The apply thread began with its batch.
+    /// The apply thread started the batch.
     pub begun: Instant,
-    /// The batch was in the store.
+    /// The batch was written to the store.
     pub applied: Instant,
 }
 
-/// The stages of one request, filled in as it passes them: what it did not reach stays zero.
+/// Duration of each stage of a request. Stages that the request did not reach are zero.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StageTimes {
-    /// Reading the body, at the client's pace.
+    /// Receiving the request body from the client.
     pub receive: Duration,
-    /// Until a quorum had confirmed the leader, and this member had applied what was committed.
+    /// Waiting for quorum confirmation and for the read index to be applied.
     pub barrier: Duration,
-    /// In the queue, until the command was handed to raft.
+    /// Waiting in the proposal queue.
     pub queue: Duration,
-    /// From there until the entry was committed: the logs of a quorum and the network between.
+    /// From proposal to commit, including the network and the log syncs of a quorum.
     pub replicate: Duration,
-    /// Until the apply thread came to it.
+    /// Waiting for the apply thread.
     pub apply_wait: Duration,
-    /// Its batch in the state machine and the store.
+    /// Applying the batch and writing it to the store.
     pub apply: Duration,
-    /// It asked to wait for something to happen.
+    /// The request waited intentionally, as in a long poll.
     pub waited: bool,
 }
 
-/// See [`StageTimes`]. Shared along the request's way.
+/// [`StageTimes`] shared by the layers that handle a request.
 #[derive(Debug, Default)]
 pub struct Stages(Mutex<StageTimes>);
 
 impl Stages {
-    /// What was noted so far.
+    /// Returns the recorded durations.
     pub fn times(&self) -> StageTimes {
         *self.0.lock()
     }
 
-    /// Notes something.
+    /// Updates the recorded durations.
     pub fn note(&self, note: impl FnOnce(&mut StageTimes)) {
         note(&mut self.0.lock());
     }

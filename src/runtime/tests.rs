@@ -1,4 +1,4 @@
-//! A member without listeners: the real threads over a log whose disk can fail, and the directory of snapshots.
+//! Tests of a member without listeners. They use the real threads, a WAL with fault injection and a snapshot directory.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use crate::wal::{LogStart, Recovered, Wal, WalBatch, WalError, WalStats};
 
 const SNAPSHOT_ENTRIES: u64 = 5;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// For members that are to hang. Nothing that memory does takes so long, however busy the machine is.
+/// Watchdog timeout for the hang tests. Long enough for any in-memory operation on a busy machine.
 const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Nobody;
@@ -46,17 +46,17 @@ impl PeerEvents for Nobody {
     fn refused(&self, _peer: u64, _code: &str, _detail: String) {}
 }
 
-/// What was seen of the log's compactions: up to where, and the newest complete snapshot at that moment.
+/// For each log compaction, its index and the index of the newest complete snapshot at that time.
 type Compactions = Arc<Mutex<Vec<(u64, Option<u64>)>>>;
 
-/// A log that looks at the directory of snapshots before it forgets anything.
+/// A WAL that inspects the snapshot directory before each compaction.
 struct WatchedWal {
     wal: MemoryWal,
     snapshots: PathBuf,
     compactions: Compactions,
-    /// Held by a test: appends hang.
+    /// Appends block while a test holds this lock.
     gate: Arc<Mutex<()>>,
-    /// Set by a test: what is written behind the appends has failed.
+    /// Simulates a failed background write.
     is_broken_behind: Arc<AtomicBool>,
 }
 
@@ -76,7 +76,7 @@ impl Wal for WatchedWal {
         let complete = loop {
             let found = newest();
             let verified = found.as_ref().and_then(|(_, file)| snapshot::verify_file(file).ok());
-            // The next one may have taken its place meanwhile.
+            // A newer snapshot may have replaced the file concurrently.
             if verified.is_some() || found == newest() {
                 break verified;
             }
@@ -89,7 +89,7 @@ impl Wal for WatchedWal {
     }
     fn check_background(&self) -> Result<(), WalError> {
         match self.is_broken_behind.load(Ordering::Relaxed) {
-            true => Err(WalError::Engine("the fence cannot be written".to_owned())),
+            true => Err(WalError::Engine("the background write failed".to_owned())),
             false => self.wal.check_background(),
         }
     }
@@ -104,7 +104,7 @@ impl Wal for WatchedWal {
     }
 }
 
-/// A store whose writes a test can make hang.
+/// A store whose writes block while a test holds `gate`.
 struct GatedStore {
     store: MemoryStore,
     gate: Arc<Mutex<()>>,
@@ -141,15 +141,15 @@ impl KvStore for GatedStore {
     }
 }
 
-/// A member, the sole voter if it has no other founders.
+/// The member under test.
 struct Member {
     node: Node,
     disk: Disk,
-    /// Held by a test: appends to the log hang.
+    /// Log appends block while a test holds this lock.
     log_gate: Arc<Mutex<()>>,
-    /// Set by a test: what the log writes behind its appends has failed.
+    /// Simulates a failed background write of the log.
     is_log_broken_behind: Arc<AtomicBool>,
-    /// Held by a test: writes of the store hang.
+    /// Store writes block while a test holds this lock.
     store_gate: Arc<Mutex<()>>,
     compactions: Compactions,
     snapshots: tempfile::TempDir,
@@ -160,7 +160,7 @@ fn begin() -> Member {
     begin_among(&[1], TIMEOUT)
 }
 
-/// A state that these founded.
+/// Bootstraps a state with the given initial members.
 fn founded(store: Arc<dyn KvStore>, founders: &[u64]) -> State {
     let mut state = State::open(store).expect("opens");
     let founder = |&id: &u64| MemberRecord {
@@ -198,7 +198,7 @@ fn replica_options(tick: Duration) -> replica::Options {
     }
 }
 
-/// Member 1 of these founders, which ends when its log or its store hangs for so long.
+/// Starts member 1 of a cluster with the given initial members.
 fn begin_among(founders: &[u64], hang_timeout: Duration) -> Member {
     let disk = Disk::new();
     let snapshots = tempfile::tempdir().expect("a directory");
@@ -215,7 +215,7 @@ fn begin_among(founders: &[u64], hang_timeout: Duration) -> Member {
         id: 1,
         boot: 1,
         heartbeat_ticks: 1,
-        // A sole voter waits for nobody; what is under way for so long would be proposed again.
+        // A long timeout prevents repeated proposals. A sole voter is elected without waiting for it.
         election_ticks: 1_000,
         max_inflight: 64,
         max_message_bytes: 1 << 20,
@@ -224,7 +224,7 @@ fn begin_among(founders: &[u64], hang_timeout: Duration) -> Member {
         seed: 1,
     };
     let core = Consensus::start(options, image, applied, 0, &slog::Logger::root(slog::Discard, slog::o!())).expect("starts");
-    #[expect(clippy::disallowed_methods, reason = "as in the server: its senders are bounded one by one")]
+    #[expect(clippy::disallowed_methods, reason = "as in the server, each producer is bounded")]
     let (events_tx, events_rx) = unbounded_channel();
     let tick = Duration::from_millis(10);
     let shared = Arc::new(Shared::new(SharedParts {
@@ -296,7 +296,7 @@ fn begin_among(founders: &[u64], hang_timeout: Duration) -> Member {
     }
 }
 
-/// Keeps a gate shut until it is dropped.
+/// Holds a gate's lock until dropped.
 struct Held {
     open: Option<SyncSender<()>>,
     holder: Option<std::thread::JoinHandle<()>>,
@@ -321,7 +321,7 @@ impl Drop for Held {
     fn drop(&mut self) {
         self.open = None;
         if let Some(holder) = self.holder.take() {
-            holder.join().expect("the holder ends");
+            holder.join().expect("the lock thread exits");
         }
     }
 }
@@ -342,23 +342,23 @@ impl Member {
         put_value(self.node.clone(), "v".into()).await
     }
 
-    /// Returns when a put is answered and the member has told the cluster its name: what comes into the log then is the test's.
+    /// Waits until a put succeeds and the member has advertised its name. All later log entries come from the test.
     async fn settled(&self) {
         self.put().await.expect("a healthy disk");
         let deadline = Instant::now() + TIMEOUT;
         while self.node.reader().members().iter().all(|member| member.name.is_empty()) {
-            assert!(Instant::now() < deadline, "it never tells its name");
+            assert!(Instant::now() < deadline, "the member did not advertise its name");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// A put that is answered later; it is in the log, as an entry of its own, when this returns.
+    /// Starts a put and returns once it is in the log as a separate entry.
     async fn begin_put(&self, value: Bytes) -> JoinHandle<Result<(), ProposeError>> {
         let last_index = self.node.status().last_index;
         let put = tokio::spawn(put_value(self.node.clone(), value));
         let deadline = Instant::now() + TIMEOUT;
         while self.node.status().last_index == last_index {
-            assert!(Instant::now() < deadline, "it is never handed to the log");
+            assert!(Instant::now() < deadline, "the put was not appended to the log");
             tokio::task::yield_now().await;
         }
         assert_eq!(self.node.status().last_index, last_index + 1);
@@ -368,12 +368,12 @@ impl Member {
     fn has_failed_with(&self, reason: &str) {
         let phase = self.node.shared().phases().borrow().clone();
         let Phase::Failed(fatal) = phase else {
-            panic!("the member goes on: {phase:?}");
+            panic!("the member did not fail: {phase:?}");
         };
         assert!(fatal.reason.contains(reason), "{}", fatal.reason);
     }
 
-    /// Writes until the log was compacted so many times.
+    /// Writes until the log has been compacted `times` times.
     async fn compacted(&self, times: usize) {
         let deadline = Instant::now() + TIMEOUT;
         while self.compactions.lock().len() < times {
@@ -389,7 +389,7 @@ impl Member {
 }
 
 #[tokio::test]
-async fn rule_11_the_log_is_compacted_only_behind_a_complete_snapshot() {
+async fn rule_11_log_is_compacted_only_up_to_a_complete_snapshot() {
     let member = begin();
     member.compacted(5).await;
     for (to, snapshot) in member.compactions.lock().iter() {
@@ -398,14 +398,14 @@ async fn rule_11_the_log_is_compacted_only_behind_a_complete_snapshot() {
             "compacted up to {to}, the newest snapshot is {snapshot:?}"
         );
     }
-    // No snapshot can be written any more: the log keeps everything, however long it grows.
+    // If snapshots cannot be written, the log must retain all entries.
     let begun = Instant::now();
     while let Err(error) = std::fs::remove_dir_all(member.snapshots.path()) {
-        // One is just being written.
+        // A snapshot is being written concurrently.
         let is_filled = error.kind() == std::io::ErrorKind::DirectoryNotEmpty;
         assert!(is_filled && begun.elapsed() < TIMEOUT, "not removed: {error}");
     }
-    // One may have been complete before, and the log be compacted behind it only now.
+    // Compaction for a previously completed snapshot can still be pending.
     let last_index = member.node.status().last_index;
     for _ in 0..10 * SNAPSHOT_ENTRIES {
         member.put().await.expect("a healthy disk");
@@ -413,14 +413,14 @@ async fn rule_11_the_log_is_compacted_only_behind_a_complete_snapshot() {
     for (to, _) in member.compactions.lock().iter() {
         assert!(
             *to <= last_index,
-            "compacted up to {to}, the last snapshot was of {last_index} at most"
+            "compacted up to {to}, but the last snapshot index is at most {last_index}"
         );
     }
     member.end().await;
 }
 
 #[tokio::test]
-async fn an_installed_snapshot_takes_the_place_of_the_older_file() {
+async fn installed_snapshot_replaces_the_older_file() {
     let founders = [1, 2];
     let member = begin_among(&founders, TIMEOUT);
     let dir = member.snapshots.path();
@@ -449,7 +449,7 @@ async fn an_installed_snapshot_takes_the_place_of_the_older_file() {
 
     let deadline = Instant::now() + TIMEOUT;
     while older.exists() {
-        assert!(Instant::now() < deadline, "the snapshot that was replaced stays");
+        assert!(Instant::now() < deadline, "the older snapshot was not removed");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let newer = snapshot_files::path_of(dir, 2);
@@ -459,11 +459,11 @@ async fn an_installed_snapshot_takes_the_place_of_the_older_file() {
 }
 
 #[tokio::test]
-async fn a_member_that_stops_takes_changes_in_until_it_gives_up() {
+async fn stopping_member_accepts_writes_until_it_gives_up() {
     let member = begin();
     member.settled().await;
     member.node.shared().life.begin_stop();
-    member.put().await.expect("its clients may not have heard of it");
+    member.put().await.expect("writes succeed during graceful shutdown");
     member.node.shared().give_up();
     assert_eq!(member.put().await, Err(ProposeError::ShuttingDown));
     member.end().await;
@@ -476,10 +476,10 @@ async fn ends_at(fault: FaultAt, named: &str) {
     assert_eq!(
         member.put().await,
         Err(ProposeError::Timeout),
-        "handed to raft: nobody knows what became of it"
+        "the outcome of a proposed command is unknown"
     );
     member.has_failed_with(named);
-    // Nothing is tried again, and nothing is answered: whatever a second fdatasync said, it would prove nothing.
+    // The sync is not retried and requests fail: a successful second fdatasync would not prove durability.
     let syncs = member.disk.syncs();
     assert_eq!(member.put().await, Err(ProposeError::ShuttingDown));
     let (disk, shared) = (member.disk.clone(), member.node.shared().clone());
@@ -489,29 +489,29 @@ async fn ends_at(fault: FaultAt, named: &str) {
 }
 
 #[tokio::test]
-async fn rule_5_a_failed_sync_ends_the_member_and_is_not_tried_again() {
+async fn rule_5_failed_sync_is_fatal_and_not_retried() {
     ends_at(FaultAt::Sync, "fdatasync").await;
 }
 
 #[tokio::test]
-async fn rule_5_a_failed_write_ends_the_member() {
+async fn rule_5_failed_write_is_fatal() {
     ends_at(FaultAt::Write, "write").await;
 }
 
 #[tokio::test]
-async fn rule_5_a_sync_that_failed_behind_the_appends_ends_a_member_that_appends_nothing() {
+async fn rule_5_failed_background_sync_is_fatal_on_an_idle_member() {
     let member = begin();
     member.put().await.expect("a healthy disk");
     member.is_log_broken_behind.store(true, Ordering::Relaxed);
     let mut phases = member.node.shared().phases();
     let failed = phases.wait_for(|phase| matches!(phase, Phase::Failed(_)));
     let ended = tokio::time::timeout(TIMEOUT, failed).await;
-    assert!(ended.is_ok_and(|phase| phase.is_ok()), "it goes on");
-    member.has_failed_with("the fence cannot be written");
+    assert!(ended.is_ok_and(|phase| phase.is_ok()), "the member did not fail");
+    member.has_failed_with("the background write failed");
     member.end().await;
 }
 
-/// Whoever hangs is named, and nobody is told that the command was not applied.
+/// Checks that the error names the hung component and that the command is not reported as `not_applied`.
 async fn ends_when_hung(gate: impl Fn(&Member) -> Arc<Mutex<()>>, named: &str) {
     let member = begin_among(&[1], HANG_TIMEOUT);
     member.settled().await;
@@ -519,7 +519,7 @@ async fn ends_when_hung(gate: impl Fn(&Member) -> Arc<Mutex<()>>, named: &str) {
     assert_eq!(
         member.put().await,
         Err(ProposeError::Timeout),
-        "handed to raft: nobody knows what became of it"
+        "the outcome of a proposed command is unknown"
     );
     member.has_failed_with(named);
     drop(held);
@@ -527,22 +527,22 @@ async fn ends_when_hung(gate: impl Fn(&Member) -> Arc<Mutex<()>>, named: &str) {
 }
 
 #[tokio::test]
-async fn a_log_that_hangs_ends_the_member() {
+async fn hung_log_is_fatal() {
     ends_when_hung(|member| member.log_gate.clone(), "the log has not finished a write").await;
 }
 
 #[tokio::test]
-async fn a_store_that_hangs_ends_the_member() {
+async fn hung_store_is_fatal() {
     ends_when_hung(|member| member.store_gate.clone(), "the store has not finished a write").await;
 }
 
-/// Long enough for a put of it to be proposed at once: shorter ones wait for each other while one is under way.
+/// Value size at which a put is proposed immediately. Smaller puts are batched while an entry is in flight.
 const LONG_VALUE_BYTES: usize = 256 << 10;
-/// Together less than what goes into one sync at most.
+/// The total size stays below the limit for one sync.
 const PUTS_AT_ONCE: usize = 20;
 
 #[tokio::test]
-async fn what_comes_while_the_log_is_busy_shares_one_sync() {
+async fn entries_queued_during_a_sync_share_the_next_sync() {
     let member = begin();
     member.settled().await;
     let held = hold(member.log_gate.clone());
@@ -553,17 +553,17 @@ async fn what_comes_while_the_log_is_busy_shares_one_sync() {
     let syncs = member.disk.syncs();
     drop(held);
     for put in puts {
-        put.await.expect("it ends").expect("a healthy disk");
+        put.await.expect("the task completes").expect("a healthy disk");
     }
     let syncs = member.disk.syncs() - syncs;
-    // The entry that the log was busy with, unless its thread came too late for that, all the others, and perhaps a compaction.
+    // At most one sync each for the blocked entry, the remaining entries and a compaction.
     assert!((1..=3).contains(&syncs), "{syncs} syncs for {PUTS_AT_ONCE} entries");
     member.end().await;
 }
 
-/// On more than one thread: a loop that waits is found out, instead of stopping the test.
+/// Uses two threads so that a blocked event loop fails the test instead of hanging it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_loop_goes_on_while_the_log_is_busy() {
+async fn event_loop_runs_while_the_log_is_blocked() {
     let member = begin();
     member.settled().await;
     let held = hold(member.log_gate.clone());
@@ -573,9 +573,9 @@ async fn the_loop_goes_on_while_the_log_is_busy() {
         let read = member.node.read_barrier(Instant::now() + TIMEOUT).await;
         assert_eq!(read, Ok(()), "reads need no disk");
     }
-    assert!(!put.is_finished(), "nothing is answered that is not durable");
+    assert!(!put.is_finished(), "a put is acknowledged only when it is durable");
     assert_eq!(member.disk.syncs(), syncs);
     drop(held);
-    assert_eq!(put.await.expect("it ends"), Ok(()));
+    assert_eq!(put.await.expect("the task completes"), Ok(()));
     member.end().await;
 }

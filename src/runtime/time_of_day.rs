@@ -1,8 +1,8 @@
-//! The time of day that people are told of a change. Nothing decides by it.
+//! Wall-clock time for the informational timestamps of changes. No decision depends on it.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Milliseconds since 1970.
+/// Returns the milliseconds since the Unix epoch.
 pub(super) fn now_ms() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)

@@ -1,19 +1,19 @@
-//! Notices a thread that is at one thing for too long.
+//! Detection of hung worker threads.
 
 use std::time::Duration;
 
-/// Looks at one thread, tick by tick.
+/// Checks one thread on every tick.
 ///
-/// Counted in ticks, not by a clock: a process that was stopped for a while has not waited for its disk.
+/// Time is measured in ticks, so that a process pause does not count as a hung disk.
 #[derive(Debug, Default)]
 pub struct Watchdog {
-    /// What the thread is at, and the tick at which it was first seen at it.
+    /// The thread's current operation and the tick at which it was first observed.
     turn: Option<u64>,
     since: u64,
 }
 
 impl Watchdog {
-    /// How long the thread has been at `turn`, what it is at in this tick (`None`: nothing).
+    /// Returns the duration of the current operation `turn`, which is `None` if the thread is idle.
     pub fn waited(&mut self, turn: Option<u64>, now: u64, tick: Duration) -> Duration {
         if turn.is_none() || turn != self.turn {
             (self.turn, self.since) = (turn, now);
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_one_thing_that_lasts_is_waited_for() {
+    fn only_the_current_operation_is_timed() {
         let mut dog = Watchdog::default();
         let tick = Duration::from_secs(1);
         let waits: Vec<u64> = [None, None, Some(1), Some(1), Some(1), Some(3), None, Some(5), Some(5)]

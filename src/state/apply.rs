@@ -1,6 +1,6 @@
-//! Executing commands: the state before, the entry, and nothing else decide.
+//! Command execution. The result depends only on the previous state and the entry.
 //!
-//! The changes of one [`State::apply`](super::State::apply) gather in a [`Batch`], which shows the earlier ones to the later ones.
+//! A [`Batch`] collects the changes of one [`State::apply`](super::State::apply). Later commands see the changes of earlier ones.
 
 mod txn;
 
@@ -32,7 +32,7 @@ use super::txn::answer_size;
 use super::{ProposalId, StateError};
 use crate::store::{KvStore, Table, WriteBatch};
 
-/// All of the state that is not in the two revision tables: in memory as a whole, and in the store.
+/// The state except for the two revision tables. Held completely in memory and mirrored in the store.
 #[derive(Clone)]
 pub(super) struct Core {
     pub(super) meta: MetaRecord,
@@ -45,9 +45,9 @@ pub(super) struct Core {
     pub(super) reports: Reports,
     /// The highest feature level that this build understands.
     pub(super) own_level: u32,
-    /// The member whose state this is; 0: nobody has said.
+    /// The ID of the local member, or 0 if not set.
     pub(super) own_id: u64,
-    /// The feature level whose tables the store has, see [`super::migrate`].
+    /// The feature level of the table formats, see [`super::migrate`].
     pub(super) tables: u32,
 }
 
@@ -69,7 +69,7 @@ impl Core {
         })
     }
 
-    /// Moves cluster time to an entry's stamp.
+    /// Advances cluster time to an entry's stamp.
     pub(super) fn advance_time(&mut self, entry: &Entry) {
         if let Some(Stamp(stamp_ms)) = Stamp::decode(&entry.context) {
             self.meta.cluster_time_ms = self.meta.cluster_time_ms.max(stamp_ms);
@@ -77,7 +77,7 @@ impl Core {
         }
     }
 
-    /// Raises the cluster's feature level to what all members have. It never falls.
+    /// Raises the cluster's feature level to the lowest level that a member advertises. The level never decreases.
     pub(super) fn raise_feature_level(&mut self) {
         let level = self.members.common_feature_level();
         if level > self.meta.feature_level {
@@ -106,8 +106,8 @@ impl Core {
         changed
     }
 
-    /// A member that said what it has, and was taken back to an older release before the others heard of that, ends here: what follows is not
-    /// for it. One that was removed, whereupon the others had a higher level, goes on for as long as they need it.
+    /// Fails if the cluster's level exceeds this build's. That happens if a member advertised a level and was rolled back before the entry
+    /// was applied. A removed member is exempt: its removal may raise the level while its peers still need it.
     fn check_own_level(&self) -> Result<(), StateError> {
         let (level, own) = (self.meta.feature_level, self.own_level);
         if level > own && !self.members.removed.contains(&self.own_id) {
@@ -116,7 +116,7 @@ impl Core {
         Ok(())
     }
 
-    /// An error if an entry's content, read from `bytes`, is of a later level than this build's, or says more than was read.
+    /// Fails if the content decoded from `bytes` needs a higher feature level or has unknown fields.
     pub(super) fn check_known(&self, index: u64, level: u32, content: &impl Message, bytes: &[u8]) -> Result<(), StateError> {
         let own = self.own_level;
         if level > own {
@@ -129,19 +129,19 @@ impl Core {
     }
 }
 
-/// A change of a key as readers are told of it: revision and row.
+/// A key change for watchers: revision and encoded row.
 pub(super) type RowEvent = (u64, Arc<[u8]>);
 
-/// What a finished [`Batch`] asks for.
+/// The output of a finished [`Batch`].
 #[derive(Default)]
 pub(super) struct Gathered {
-    /// To be written.
+    /// Changes for the store.
     pub(super) write: WriteBatch,
-    /// To be published.
+    /// Events for watchers.
     pub(super) events: Vec<RowEvent>,
-    /// To be counted.
+    /// Key creations and deletions for the key counts.
     pub(super) lives: Vec<Life>,
-    /// To be remembered.
+    /// Changes for the audit log.
     pub(super) accounts: Vec<AccountChange>,
 }
 
@@ -152,19 +152,19 @@ pub(super) struct Batch<'a> {
     pub(super) core: &'a mut Core,
     write: WriteBatch,
     changed: Changed,
-    /// The changes of keys, in order.
+    /// Key changes, in order.
     events: Vec<RowEvent>,
-    /// Which keys came and went, in order.
+    /// Key creations and deletions, in order.
     lives: Vec<Life>,
-    /// Those of users, roles and tokens.
+    /// Changes of users, roles and tokens.
     accounts: Vec<AccountChange>,
-    /// Changes of the command at hand: their revision is the next one, taken when the command is done.
+    /// Number of key changes by the current command. If not 0, the revision is incremented after the command.
     position: u32,
-    /// Term of the entry at hand.
+    /// Term of the current entry.
     term: u64,
-    /// The user who asked for the command at hand; 0: nobody that is known.
+    /// User ID of the current command's caller, or 0.
     user: u64,
-    /// When the leader took it in, by its time of day.
+    /// The leader's wall-clock time when it appended the current entry.
     time_ms: Option<u64>,
     escaped: Vec<u8>,
     scratch: Vec<u8>,
@@ -193,7 +193,6 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// What is to be written and published.
     pub(super) fn finish(self) -> Gathered {
         Gathered {
             write: self.write,
@@ -203,7 +202,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Applies one normal entry; the results go to `results`.
+    /// Applies one normal entry and appends its results to `results`.
     pub(super) fn apply_entry(&mut self, entry: &Entry, results: &mut Vec<(ProposalId, Outcome)>) -> Result<(), StateError> {
         self.core.advance_time(entry);
         self.term = entry.term;
@@ -215,7 +214,7 @@ impl<'a> Batch<'a> {
             .map_err(|error| StateError::Corrupt(format!("entry {} cannot be decoded: {error}", entry.index)))?;
         self.core.check_known(entry.index, payload.feature_level, &payload, &entry.data)?;
         let (member, boot) = (payload.member, payload.boot);
-        // A removed member's session is forgotten, so its late proposals could be applied twice: they are void instead.
+        // The session of a removed member is deleted, so its late proposals cannot be deduplicated. They are discarded.
         if self.core.members.removed.contains(&member) || !self.core.sessions.enter(member, boot, payload.low_water) {
             return Ok(());
         }
@@ -246,7 +245,7 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
-    /// The outcome of a command that was applied before: the session's, or if that does not know it, its idempotency record's.
+    /// Returns the result of a duplicate command from the session, or else from its idempotency record.
     fn again(&self, command: &Command, known: Outcome) -> Result<Outcome, StateError> {
         match &command.idempotency {
             Some(wanted) if known.result == Err(Refusal::AlreadyApplied) => {
@@ -259,7 +258,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Whose idempotency key it is, if there are users.
+    /// Returns the owner of the command's idempotency key if authentication is enabled.
     fn owner_of(&self, command: &Command) -> Option<CallerId> {
         self.core.auth.meta.enabled.then(|| command.caller.unwrap_or_default())
     }
@@ -267,7 +266,7 @@ impl<'a> Batch<'a> {
     fn execute_once(&mut self, command: &Command, entry_index: u64) -> Result<Outcome, StateError> {
         let Some(body) = &command.body else {
             return Err(StateError::Corrupt(format!(
-                "entry {entry_index} holds a command this build does not know"
+                "entry {entry_index} contains a command that this build does not support"
             )));
         };
         if let Err(refusal) = self.admit(command.caller.as_ref(), body) {
@@ -308,15 +307,15 @@ impl<'a> Batch<'a> {
         Ok(outcome)
     }
 
-    /// Whether the command is permitted, in the state as it is now. A retry is asked, too, before it hears what came of the first one.
+    /// Checks permissions against the current state. A retry is also checked before its stored result is returned.
     fn admit(&mut self, caller: Option<&CallerId>, body: &Body) -> Result<(), Refusal> {
         let core = &*self.core;
         self.user = core.auth.judge(caller, body, &core.leases, core.meta.cluster_time_ms)?;
         Ok(())
     }
 
-    /// The first lease that a command names and that is not there. While users are on it is refused before anything else is looked at, as a lease
-    /// of others is: a condition that fails would tell the one from the other.
+    /// Returns the first lease in a command that does not exist, if authentication is enabled. It must be rejected as early as an
+    /// inaccessible lease, or a failing condition would reveal the difference.
     fn missing_for_users(&self, body: &Body) -> Option<u64> {
         if !self.core.auth.meta.enabled {
             return None;
@@ -374,7 +373,7 @@ impl<'a> Batch<'a> {
         })
     }
 
-    // ---- reading what the batch has left so far
+    // ---- reads that include the pending changes
 
     fn keys(&self) -> Keyspace<'_> {
         Keyspace {
@@ -404,7 +403,6 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// The key-values of these keys, if they are wanted.
     fn load_all_if(&self, is_wanted: bool, keys: &[(Bytes, Current)]) -> Result<Vec<KeyValue>, StateError> {
         let wanted = if is_wanted { keys } else { &[] };
         wanted.iter().map(|(_, current)| self.keys().load(current)).collect()
@@ -515,13 +513,13 @@ impl<'a> Batch<'a> {
         }))
     }
 
-    /// The lease that a put wants to attach and cannot.
+    /// Returns the lease that a put requests if it cannot be attached.
     fn missing_lease(&self, put: &Put) -> Option<u64> {
         let is_missing = put.ttl_ms == 0 && put.lease != 0 && !self.core.leases.is_attachable(put.lease);
         is_missing.then_some(put.lease)
     }
 
-    /// The put itself, after all checks. Returns the attached lease.
+    /// Writes the key after all checks. Returns the attached lease.
     fn put_key(&mut self, put: &Put, current: Option<&Current>) -> Result<u64, StateError> {
         let old = current.map(|current| &current.version);
         let lease = if put.keep_lease {
@@ -581,7 +579,7 @@ impl<'a> Batch<'a> {
 
     fn new_lease(&mut self, ttl_ms: u64, is_owned: bool) -> u64 {
         let meta = &mut self.core.meta;
-        // The counter alone makes ids unique; only an id that a user chose can be in its way.
+        // Skip IDs that clients have chosen.
         loop {
             meta.last_lease_id += 1;
             if self.core.leases.get(meta.last_lease_id).is_none() {
@@ -605,7 +603,7 @@ impl<'a> Batch<'a> {
         Ok(Success::LeaseGrant { id, ttl_ms: grant.ttl_ms })
     }
 
-    /// Revoked or expired: the lease and its keys go in one revision.
+    /// Deletes a revoked or expired lease and its keys in one revision.
     fn lease_end(&mut self, id: u64) -> Result<Result<Success, Refusal>, StateError> {
         if self.core.leases.get(id).is_none() {
             return Ok(Err(Refusal::LeaseNotFound { id }));
@@ -613,7 +611,7 @@ impl<'a> Batch<'a> {
         let keys = self.core.leases.keys(id);
         for key in &keys {
             let current = self.current(key)?.filter(|current| current.version.lease == id);
-            let current = current.ok_or_else(|| StateError::Corrupt(format!("lease {id} has a key that does not know it")))?;
+            let current = current.ok_or_else(|| StateError::Corrupt(format!("lease {id} lists a key that is not attached to it")))?;
             self.delete_key(key, &current.version);
         }
         self.core.leases.remove(id);
@@ -651,13 +649,13 @@ impl<'a> Batch<'a> {
         meta.revision = revision;
         let forgotten_bytes = meta.forgotten_bytes;
         let compacted = self.compact(revision)?;
-        // If nothing was changed since the last compaction, the row that noted what was dead may be gone.
+        // Without a write since the last compaction, the row that recorded the dead bytes may be deleted already.
         let meta = &mut self.core.meta;
         meta.forgotten_bytes = meta.forgotten_bytes.max(forgotten_bytes);
         Ok(compacted)
     }
 
-    /// Logical bytes that a compaction at `revision`, which is not compacted yet, makes forgettable: noted in that revision's last row.
+    /// Returns the logical bytes that are dead at the uncompacted `revision`, as recorded in its last row.
     fn dead_bytes_at(&self, revision: u64) -> Result<u64, StateError> {
         if let Some((revision, row)) = self.events.iter().rev().find(|(made, _)| *made <= revision) {
             return Ok(super::row::Row::checked(*revision, row)?.dead_bytes);
@@ -666,7 +664,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// The same from what is written: noted in the last row at or before `revision`.
+/// Returns the dead bytes recorded in the last stored row at or before `revision`.
 pub(super) fn dead_bytes_until(store: &dyn KvStore, revision: u64) -> Result<u64, StateError> {
     let mut found = Ok(0);
     let end = row_key(revision, u32::MAX);
@@ -690,7 +688,7 @@ pub(super) fn missing_row(version: &Version) -> StateError {
     ))
 }
 
-/// The conditions of a PUT or DELETE against the key as it is.
+/// Checks the conditions of a PUT or DELETE against the current key.
 fn check_conditions(conditions: &Conditions, current: Option<&Current>) -> Result<(), Refusal> {
     let current = current.map(|current| current.version.revision);
     if hold_at(conditions, current) || mutant!(IgnoreConditions) {
@@ -700,7 +698,7 @@ fn check_conditions(conditions: &Conditions, current: Option<&Current>) -> Resul
     }
 }
 
-/// Whether conditions hold of something that was changed last at this revision, or is not there.
+/// Evaluates conditions against the revision of the last change, which is `None` if the resource does not exist.
 pub(super) fn hold_at(conditions: &Conditions, mod_revision: Option<u64>) -> bool {
     let is_one_of = |revisions: &[u64]| mod_revision.is_some_and(|revision| revisions.contains(&revision));
     let match_fails = conditions.if_match_never

@@ -1,13 +1,13 @@
-//! Users, roles and tokens: who may do what. The model is etcd's: rights are the union of what the roles of a user permit, and nothing denies.
+//! Users, roles and tokens. As in etcd, a user has the union of the permissions of its roles, and there are no deny rules.
 //!
-//! In reading order: [`command`] (what changes them), [`needs`] (what a command needs), `rights` (which keys somebody may read and write),
-//! `judge` (whether the one is in the other), `change` (what the commands do).
+//! Reading order: [`command`] (log format), [`needs`] (required permissions), `rights` (granted permissions), `judge` (authentication and
+//! authorization), `change` (execution).
 //!
 //! *Invariants*
-//! - While users are on, a command is judged by the state at its index, and a refusal is a result like any other: equal on every member.
-//! - Ids of users and tokens are never used again, so that nobody inherits what was said of a name.
-//! - Of a token only the hash of its secret is kept, and of a password its slow one, which is made before it is proposed.
-//! - The records are in their own table, and their digest is part of what members compare ([`AuthMeta`]).
+//! - A command is authorized by the state at its index. A rejection is an ordinary result, equal on all members.
+//! - User and token IDs are never reused, so a recreated user inherits nothing.
+//! - Tokens and passwords are stored as hashes. The slow password hash is computed before the proposal.
+//! - The records have their own table. Members compare its digest ([`AuthMeta`]).
 
 mod change;
 pub mod command;
@@ -37,14 +37,14 @@ use super::StateError;
 use super::level::decode_whole;
 use crate::store::{KvStore, Table, WriteBatch};
 
-/// The user whose roles hold for requests without credentials.
+/// The user whose roles apply to requests without credentials.
 pub const ANONYMOUS: &str = "anonymous";
 
 const USER: u8 = b'u';
 const ROLE: u8 = b'r';
 const TOKEN: u8 = b't';
 
-/// What is there once: part of the record that members compare.
+/// The authentication fields of the meta record, which members compare.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub(super) struct AuthMeta {
     #[prost(bool, tag = "1")]
@@ -52,7 +52,7 @@ pub(super) struct AuthMeta {
     /// Changes so far; see [`revision`](Self::revision).
     #[prost(uint64, tag = "2")]
     changes: u64,
-    /// Ids given so far.
+    /// The last assigned IDs.
     #[prost(uint64, tag = "3")]
     last_user: u64,
     #[prost(uint64, tag = "4")]
@@ -70,7 +70,7 @@ impl AuthMeta {
         self.changes + 1
     }
 
-    /// Another one as soon as any record is another, or users are turned on or off.
+    /// Returns a value that changes with any record and with `enabled`.
     pub(super) fn stamp(&self) -> u64 {
         self.digest_low.wrapping_add(u64::from(self.enabled))
     }
@@ -80,18 +80,18 @@ impl AuthMeta {
 struct UserRecord {
     #[prost(uint64, tag = "1")]
     id: u64,
-    /// Ascending.
+    /// Sorted.
     #[prost(string, repeated, tag = "2")]
     roles: Vec<String>,
     #[prost(bool, tag = "3")]
     certificate: bool,
-    /// The auth revision that changed it last.
+    /// The auth revision of the last change.
     #[prost(uint64, tag = "4")]
     revision: u64,
-    /// The hash of the password, as PHC strings are; empty: there is none.
+    /// The password hash as a PHC string. Empty if the user has no password.
     #[prost(string, tag = "5")]
     password: String,
-    /// What commands call the password. Taken from the ids of tokens, so that none is ever used again; 0: there is none.
+    /// Identifies the password in commands, or 0. Allocated from the token IDs, so it is never reused.
     #[prost(uint64, tag = "6")]
     password_id: u64,
 }
@@ -114,13 +114,13 @@ struct TokenRecord {
     label: String,
     #[prost(uint64, tag = "4")]
     ttl_ms: u64,
-    /// Cluster time (ms) at which its time is over; 0: never.
+    /// Expiry in milliseconds of cluster time, or 0 for none.
     #[prost(uint64, tag = "5")]
     ends_ms: u64,
-    /// Made for a password: a new one ends it.
+    /// A login token. A password change revokes it.
     #[prost(bool, tag = "6")]
     is_login: bool,
-    /// Its time begins again when it is used.
+    /// Use renews the TTL.
     #[prost(bool, tag = "7")]
     is_renewed: bool,
 }
@@ -130,13 +130,13 @@ impl TokenRecord {
         self.ends_ms != 0 && self.ends_ms <= now_ms
     }
 
-    /// When its time began, the last time.
+    /// Returns the time of creation or of the last renewal.
     fn begun_ms(&self) -> u64 {
         self.ends_ms.saturating_sub(self.ttl_ms)
     }
 }
 
-/// A user with what the roles add up to.
+/// A user with the merged permissions of its roles.
 #[derive(Debug, PartialEq)]
 struct User {
     record: UserRecord,
@@ -150,11 +150,11 @@ impl User {
     }
 }
 
-/// Everything. Clones share their memory.
+/// The authentication state. Clones share memory.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Auth {
     pub(super) meta: AuthMeta,
-    /// As in the table.
+    /// The encoded records of the table.
     records: OrdMap<Vec<u8>, Arc<[u8]>>,
     users: OrdMap<String, Arc<User>>,
     names: OrdMap<u64, String>,
@@ -165,7 +165,7 @@ pub(super) struct Auth {
     /// (cluster time in ms, token)
     ends: OrdSet<(u64, u64)>,
     dirty: BTreeSet<Vec<u8>>,
-    /// Keys of the records that the command at hand changed; an empty one: users were turned on or off.
+    /// Keys of the records that the current command changed. An empty key means that `enabled` changed.
     touched: Vec<Vec<u8>>,
 }
 
@@ -196,7 +196,7 @@ impl Auth {
         Ok(auth)
     }
 
-    /// Writes what changed since the last call. Returns whether anything did.
+    /// Writes the changes since the last call. Returns whether there were any.
     pub(super) fn store(&mut self, batch: &mut WriteBatch) -> bool {
         let was_dirty = !self.dirty.is_empty();
         while let Some(key) = self.dirty.pop_first() {
@@ -214,7 +214,7 @@ impl Auth {
         self.records.range(from..).next().map(|(key, record)| (key.clone(), record.clone()))
     }
 
-    /// Keeps a record, or removes it, and the digest of all with it.
+    /// Stores or deletes a record and updates the digest.
     fn keep(&mut self, key: Vec<u8>, record: Option<Vec<u8>>) {
         let mut digest = u128::from(self.meta.digest_high) << 64 | u128::from(self.meta.digest_low);
         let old = match &record {
@@ -254,7 +254,7 @@ impl Auth {
         owned.filter_map(|(_, id)| Some((*id, self.tokens.get(id)?)))
     }
 
-    /// The name of a user, as long as it is there.
+    /// Returns the name of a user that exists.
     pub(super) fn name(&self, id: u64) -> Option<&str> {
         self.names.get(&id).map(String::as_str)
     }

@@ -1,7 +1,7 @@
-//! What travels in the log: one [`EntryPayload`] per raft entry, many [`Command`]s in it.
+//! The log format: each Raft entry has one [`EntryPayload`] with many [`Command`]s.
 //!
-//! Protobuf, so that fields can be added; the payload's feature level guards those that change a result (see [`super::level`]): a member that
-//! meets a level above its own stops instead of skipping what it does not know.
+//! The encoding is Protobuf, so fields can be added. The payload's feature level guards fields that affect results (see [`super::level`]):
+//! a member stops at an entry above its own level instead of ignoring unknown fields.
 
 use bytes::Bytes;
 
@@ -18,13 +18,13 @@ pub struct EntryPayload {
     /// The lowest feature level at which all its commands are understood, see [`super::level::of_command`].
     #[prost(uint32, tag = "1")]
     pub feature_level: u32,
-    /// The member that proposes.
+    /// The proposing member.
     #[prost(uint64, tag = "2")]
     pub member: u64,
-    /// Its boot id: grows with every start of that member. A newer one supersedes the older one's entries.
+    /// The member's boot ID, which increases with each start. A newer boot supersedes the entries of older boots.
     #[prost(uint64, tag = "3")]
     pub boot: u64,
-    /// The lowest sequence that member still waits for (Raft thesis §6.3). Anything below is never applied (again).
+    /// The lowest sequence number that the member still waits for (Raft thesis §6.3). Lower numbers are discarded.
     #[prost(uint64, tag = "4")]
     pub low_water: u64,
     /// The commands.
@@ -32,19 +32,19 @@ pub struct EntryPayload {
     pub commands: Vec<Command>,
 }
 
-/// The leader's stamp in `Entry.context`: its cluster time in milliseconds when it appended the entry, 8 bytes big endian. From feature level 2
-/// on its time of day follows in the same form, milliseconds since 1970: people are told it, and nothing is decided by it.
-/// The proposing member leaves the context empty; the leader fills it in, also in proposals forwarded to it.
+/// The cluster time in milliseconds at which the leader appended an entry, stored in `Entry.context` as 8 bytes big endian. From feature
+/// level 2, the leader's Unix time in milliseconds follows in the same encoding, for display only. The proposer leaves the context empty,
+/// and the leader fills it in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// As the context of an entry.
+    /// Encodes the stamp as an entry context.
     pub fn encode(self) -> Bytes {
         Bytes::copy_from_slice(&self.0.to_be_bytes())
     }
 
-    /// The same with the time of day.
+    /// Encodes the stamp with an optional wall-clock time.
     pub fn encode_with(self, day_ms: Option<u64>) -> Bytes {
         match day_ms {
             Some(day_ms) => [self.0.to_be_bytes(), day_ms.to_be_bytes()].concat().into(),
@@ -52,13 +52,13 @@ impl Stamp {
         }
     }
 
-    /// From the context of an entry; an absent or odd one is no stamp.
+    /// Decodes an entry context. Returns `None` if it is empty or malformed.
     pub fn decode(context: &[u8]) -> Option<Stamp> {
         let (stamp, rest) = context.split_first_chunk()?;
         matches!(rest.len(), 0 | 8).then(|| Stamp(u64::from_be_bytes(*stamp)))
     }
 
-    /// The time of day in the context of an entry.
+    /// Returns the wall-clock time in an entry context.
     pub fn time_of_day(context: &[u8]) -> Option<u64> {
         let (_, rest) = context.split_first_chunk::<8>()?;
         rest.try_into().ok().map(u64::from_be_bytes)
@@ -74,10 +74,10 @@ pub struct Command {
     /// The user's `Idempotency-Key`, if the request had one.
     #[prost(message, optional, tag = "2")]
     pub idempotency: Option<Idempotency>,
-    /// Who asked for it; absent: a member did, or somebody while there were no users.
+    /// The caller. Absent for internal commands and while authentication is disabled.
     #[prost(message, optional, tag = "3")]
     pub caller: Option<CallerId>,
-    /// What to do.
+    /// The operation.
     #[prost(oneof = "Body", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22")]
     pub body: Option<Body>,
 }
@@ -88,13 +88,13 @@ pub struct Idempotency {
     /// 1 to 64 printable ASCII characters.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// Digest of method, decoded key, conditions, parameters but `timeout`, and the body.
+    /// Digest of the method, decoded key, conditions, body and all parameters except `timeout`.
     #[prost(bytes = "bytes", tag = "2")]
     pub fingerprint: Bytes,
-    /// The configured `idempotency.max_entries` of the member that proposed; applied as the bound.
+    /// Limit on the number of records: `idempotency.max_entries` of the proposing member.
     #[prost(uint64, tag = "3")]
     pub max_entries: u64,
-    /// While the records take as many bytes, a new one is refused as at `max_entries`; 0: no bound.
+    /// Limit on the size of all records, or 0 for none.
     #[prost(uint64, tag = "4")]
     pub max_bytes: u64,
 }
@@ -111,19 +111,19 @@ pub enum Body {
     /// Deletes a range.
     #[prost(message, tag = "12")]
     DeleteRange(DeleteRange),
-    /// Compares, then one of two branches.
+    /// Runs a transaction.
     #[prost(message, tag = "13")]
     Txn(Txn),
     /// Grants a lease.
     #[prost(message, tag = "14")]
     LeaseGrant(LeaseGrant),
-    /// Revokes a lease: its keys go in one revision.
+    /// Revokes a lease and deletes its keys in one revision.
     #[prost(message, tag = "15")]
     LeaseRevoke(LeaseRevoke),
-    /// The leader found a lease expired. Void unless the entry's term is `term`.
+    /// Expires a lease. Proposed by the leader, and void unless the entry's term is `term`.
     #[prost(message, tag = "16")]
     LeaseExpire(LeaseExpire),
-    /// Forgets history.
+    /// Compacts history.
     #[prost(message, tag = "17")]
     Compact(Compact),
     /// The leader evicts idempotency records. Void unless the entry's term is `term`.
@@ -138,12 +138,12 @@ pub enum Body {
     /// Changes users, roles or tokens.
     #[prost(message, tag = "21")]
     Auth(AuthCommand),
-    /// Goes on at a later revision.
+    /// Jumps to a later revision.
     #[prost(message, tag = "22")]
     Leap(Leap),
 }
 
-/// Conditions of a PUT or DELETE, decided at apply. Absent parts hold.
+/// Conditions of a PUT or DELETE, evaluated at apply. Absent conditions are true.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Conditions {
     /// `If-Match: *`: the key exists.
@@ -158,7 +158,7 @@ pub struct Conditions {
     /// `If-None-Match: "7"`: the key's mod_revision is none of these.
     #[prost(uint64, repeated, tag = "4")]
     pub if_none_match: Vec<u64>,
-    /// An `If-Match` was given, though no tag in it can match (weak or foreign tags): fails.
+    /// `If-Match` contains only weak or foreign tags, so it always fails.
     #[prost(bool, tag = "5")]
     pub if_match_never: bool,
 }
@@ -169,25 +169,25 @@ pub struct Put {
     /// Key bytes.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// Value bytes. A slice of the entry: copy what is kept.
+    /// Value bytes. A slice of the entry, so copy it before storing it.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
     /// Conditions.
     #[prost(message, optional, tag = "3")]
     pub conditions: Option<Conditions>,
-    /// Attach this existing lease (0 = none). Refused with `LeaseNotFound` if it is gone.
+    /// Attach this lease (0 = none). Fails with `LeaseNotFound` if it does not exist.
     #[prost(uint64, tag = "4")]
     pub lease: u64,
-    /// Attach a lease of this many milliseconds that belongs to the key alone (0 = none).
+    /// Attach a new lease with this TTL that belongs only to this key (0 = none).
     #[prost(uint64, tag = "5")]
     pub ttl_ms: u64,
-    /// Answer with the previous key-value.
+    /// Return the previous key-value.
     #[prost(bool, tag = "6")]
     pub want_prev: bool,
-    /// Keep the value that the key has; refused with `NotFound` if there is none. `value` is empty.
+    /// Keep the current value. Fails with `NotFound` if the key does not exist. `value` must be empty.
     #[prost(bool, tag = "7")]
     pub keep_value: bool,
-    /// Keep the lease that the key is attached to, if any; refused with `NotFound` if there is no key. `lease` and `ttl_ms` are 0.
+    /// Keep the current lease. Fails with `NotFound` if the key does not exist. `lease` and `ttl_ms` must be 0.
     #[prost(bool, tag = "8")]
     pub keep_lease: bool,
 }
@@ -201,18 +201,18 @@ pub struct Delete {
     /// Conditions.
     #[prost(message, optional, tag = "3")]
     pub conditions: Option<Conditions>,
-    /// Answer with the previous key-value.
+    /// Return the previous key-value.
     #[prost(bool, tag = "6")]
     pub want_prev: bool,
 }
 
-/// Keys `start..end` in byte order; an absent `end` means to the last key, an empty `start` from the first.
+/// The key range `start..end` in byte order. An empty `start` or an absent `end` is unbounded.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
 pub struct KeySpan {
     /// First key.
     #[prost(bytes = "bytes", tag = "1")]
     pub start: Bytes,
-    /// The key after the last one.
+    /// The exclusive end.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub end: Option<Bytes>,
 }
@@ -229,12 +229,12 @@ impl KeySpan {
         }
     }
 
-    /// Whether it has room for one key only.
+    /// Returns whether the range is a single key.
     pub fn is_single(&self) -> bool {
         self.end.as_ref().is_some_and(|end| end.strip_suffix(&[0]) == Some(&self.start[..]))
     }
 
-    /// All keys that begin with `prefix`; the empty prefix is everything.
+    /// All keys with `prefix`. The empty prefix matches all keys.
     pub fn prefix(prefix: &[u8]) -> KeySpan {
         let mut end = prefix.to_vec();
         while let Some(last) = end.pop() {
@@ -252,7 +252,7 @@ impl KeySpan {
         }
     }
 
-    /// Whether `key` lies within.
+    /// Returns whether the range contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
@@ -261,43 +261,42 @@ impl KeySpan {
 /// `DELETE /v1/kv?prefix=`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteRange {
-    /// Which keys.
+    /// The key range.
     #[prost(message, required, tag = "1")]
     pub span: KeySpan,
-    /// More keys than this: refused with `RangeTooLarge`, nothing changed.
+    /// If the range has more keys, the command fails with `RangeTooLarge`.
     #[prost(uint64, tag = "2")]
     pub max_keys: u64,
-    /// Answer with the key-values that were deleted.
+    /// Return the deleted key-values.
     #[prost(bool, tag = "3")]
     pub want_prev: bool,
-    /// If these are larger, it is refused with `AnswerTooLarge`, nothing changed; 0: no bound. Within a txn its own bound holds.
+    /// Size limit of the returned key-values (`AnswerTooLarge`), or 0 for none. In a transaction, the transaction's limit applies.
     #[prost(uint64, tag = "4")]
     pub max_answer_bytes: u64,
 }
 
-/// `POST /v1/txn`, and a txn within one. The compares of all of them are decided on the state before anything is done.
+/// `POST /v1/txn`, or a nested transaction. All comparisons, including nested ones, see the state before the transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Txn {
-    /// All must hold for `then`.
+    /// The comparisons.
     #[prost(message, repeated, tag = "1")]
     pub compare: Vec<Compare>,
-    /// Run if they do.
+    /// Runs if all comparisons are true.
     #[prost(message, repeated, tag = "2")]
     pub then: Vec<TxnOp>,
-    /// Run if they do not.
+    /// Runs otherwise.
     #[prost(message, repeated, tag = "3")]
     pub or_else: Vec<TxnOp>,
-    /// Its gets may answer so many bytes, else it is refused with `AnswerTooLarge` before anything is done; 0: no bound. The answer is
-    /// made by every member, and kept by every member under an `Idempotency-Key`. The bounds of a txn within another say nothing.
+    /// Size limit of the get results (`AnswerTooLarge`, checked before any write), or 0 for none. Every member builds the result and may
+    /// store it for an `Idempotency-Key`. The limits of nested transactions are ignored.
     #[prost(uint64, tag = "4")]
     pub max_answer_bytes: u64,
-    /// Its gets and deletes may look at so many keys, else it is refused with `TooManyKeys`; 0: no bound. While it looks, nothing else
-    /// is applied.
+    /// Limit on the keys that gets and deletes visit (`TooManyKeys`), or 0 for none. Bounds the time for which apply is blocked.
     #[prost(uint64, tag = "5")]
     pub max_keys: u64,
 }
 
-/// What a compare looks at.
+/// The attribute that a comparison reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum CompareTarget {
@@ -313,7 +312,7 @@ pub enum CompareTarget {
     Lease = 4,
 }
 
-/// How it is compared.
+/// The operator of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum CompareOp {
@@ -321,13 +320,13 @@ pub enum CompareOp {
     Equal = 0,
     /// Not equal.
     NotEqual = 1,
-    /// The key's side is less than the given one.
+    /// The attribute is less than the operand.
     Less = 2,
-    /// The key's side is greater than the given one.
+    /// The attribute is greater than the operand.
     Greater = 3,
 }
 
-/// One compare. A value compare on an absent key fails, whatever the operator (as in etcd).
+/// One comparison. As in etcd, a value comparison on a missing key is false for every operator.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Compare {
     /// Key bytes.
@@ -345,10 +344,10 @@ pub struct Compare {
     /// Right side for values.
     #[prost(bytes = "bytes", tag = "5")]
     pub value: Bytes,
-    /// Compare every key of this range instead of `key`: all must hold. A range without keys is like a key that is absent.
+    /// Compare every key of this range instead of `key`. All must match. An empty range is treated as a missing key.
     #[prost(message, optional, tag = "6")]
     pub span: Option<KeySpan>,
-    /// The right side is a negative number, whichever: less than that of every key.
+    /// The right side is negative, and therefore less than the attribute of any key.
     #[prost(bool, tag = "7")]
     pub is_negative: bool,
 }
@@ -356,29 +355,29 @@ pub struct Compare {
 /// One operation of a txn's branch.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnOp {
-    /// Which.
+    /// The operation.
     #[prost(oneof = "TxnOpBody", tags = "1, 2, 3, 4")]
     pub body: Option<TxnOpBody>,
 }
 
-/// The operations a txn can hold.
+/// The operations of a transaction.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum TxnOpBody {
-    /// A put (without conditions of its own).
+    /// A put without conditions.
     #[prost(message, tag = "1")]
     Put(Put),
-    /// A read of the state as this transaction has left it so far.
+    /// A read that sees the earlier writes of the transaction.
     #[prost(message, tag = "2")]
     Get(TxnGet),
     /// Deletes a key or a range.
     #[prost(message, tag = "3")]
     Delete(DeleteRange),
-    /// A txn in its turn.
+    /// A nested transaction.
     #[prost(message, tag = "4")]
     Txn(Txn),
 }
 
-/// What the key-values of an answer are ordered by. Those that are equal in it are in the order of their keys.
+/// The sort target of a range. Ties are ordered by key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum SortBy {
@@ -394,7 +393,7 @@ pub enum SortBy {
     Value = 4,
 }
 
-/// Which key-values an answer has, by their revisions. What is absent bounds nothing.
+/// Filters key-values by revision. Absent bounds do not apply.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct RevisionFilter {
     /// Changed at this revision or later.
@@ -411,13 +410,13 @@ pub struct RevisionFilter {
     pub max_create: Option<u64>,
 }
 
-/// A get within a txn.
+/// A get in a transaction.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct TxnGet {
-    /// Which keys.
+    /// The key range.
     #[prost(message, required, tag = "1")]
     pub span: KeySpan,
-    /// At most this many (0 = the server's default limit of a list, unless `is_unlimited`).
+    /// Maximum number of keys. 0 is the default limit of a list, unless `is_unlimited` is set.
     #[prost(uint64, tag = "2")]
     pub limit: u64,
     /// Descending order.
@@ -429,19 +428,19 @@ pub struct TxnGet {
     /// Only the number of keys.
     #[prost(bool, tag = "5")]
     pub count_only: bool,
-    /// A single key was asked for, not a range: shapes the answer only.
+    /// The request named a single key. Affects only the response format.
     #[prost(bool, tag = "6")]
     pub single: bool,
-    /// All of them: `limit` says nothing.
+    /// Ignore `limit` and return all keys.
     #[prost(bool, tag = "7")]
     pub is_unlimited: bool,
-    /// Their order.
+    /// The sort target.
     #[prost(enumeration = "SortBy", tag = "8")]
     pub sort_by: i32,
-    /// Only these. They are picked and ordered before the limit cuts.
+    /// Filtering and sorting precede the limit.
     #[prost(message, optional, tag = "9")]
     pub filter: Option<RevisionFilter>,
-    /// As it was at this revision, which the txn itself cannot change.
+    /// Read at this revision, without the writes of the transaction.
     #[prost(uint64, optional, tag = "10")]
     pub revision: Option<u64>,
 }
@@ -452,7 +451,7 @@ pub struct LeaseGrant {
     /// Time to live in milliseconds.
     #[prost(uint64, tag = "1")]
     pub ttl_ms: u64,
-    /// Wanted id, 0 = assigned at apply.
+    /// The requested ID, or 0 to assign one at apply.
     #[prost(uint64, tag = "2")]
     pub id: u64,
 }
@@ -465,27 +464,27 @@ pub struct LeaseRevoke {
     pub id: u64,
 }
 
-/// A lease's time is over, says the leader of `term`.
+/// Expiry of a lease, decided by the leader of `term`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct LeaseExpire {
     /// Lease id.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// The term of the leader that decided. In an entry of another term the command is void: keepalives answered since would be broken otherwise.
+    /// The term of the deciding leader. The command is void in an entry of another term, because a new leader may have renewed the lease.
     #[prost(uint64, tag = "2")]
     pub term: u64,
 }
 
-/// `POST /v1/compact`, and the leader's own by `[history]`.
+/// `POST /v1/compact`, or automatic compaction according to `[history]`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Compact {
-    /// History below this revision is forgotten (reads *at* it still work).
+    /// History before this revision is deleted. Reads *at* this revision still work.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
 }
 
-/// The store is at this revision now, and all before counts as compacted: whoever holds a revision of another store, whose content this one took
-/// over, is told so instead of being given something else under a number that it knows. Nothing to do if it is there already.
+/// Jumps to a revision and compacts all earlier history. After a migration, clients with revisions of the old store then get a compaction
+/// error instead of unrelated data. Has no effect if the store has reached the revision.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Leap {
     /// The revision.
@@ -496,7 +495,7 @@ pub struct Leap {
 /// Evicts idempotency records whose stamp is at most `up_to_stamp`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Evict {
-    /// Records made at this cluster time (ms) or before go.
+    /// Records created at or before this cluster time (ms) are deleted.
     #[prost(uint64, tag = "1")]
     pub up_to_stamp: u64,
     /// See [`LeaseExpire::term`].
@@ -504,7 +503,7 @@ pub struct Evict {
     pub term: u64,
 }
 
-/// Changes what is known of a member; absent fields stay.
+/// Updates a member record. Absent fields are unchanged.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MemberUpdate {
     /// Member id.
@@ -519,7 +518,7 @@ pub struct MemberUpdate {
     /// New peer URL.
     #[prost(string, optional, tag = "4")]
     pub peer_url: Option<String>,
-    /// Binds the member's data directory at first contact; refused if another one is bound.
+    /// Binds the member to a data directory at first contact. Fails if another directory is bound.
     #[prost(uint64, optional, tag = "5")]
     pub incarnation: Option<u64>,
     /// Feature level the member advertises.
@@ -533,10 +532,10 @@ pub struct MemberUpdate {
 /// A member's state hash at an applied index.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct HashReport {
-    /// Who reports.
+    /// The reporting member.
     #[prost(uint64, tag = "1")]
     pub member: u64,
-    /// At which applied index.
+    /// The applied index.
     #[prost(uint64, tag = "2")]
     pub index: u64,
     /// The digest, 16 bytes.
@@ -554,19 +553,19 @@ pub enum MemberRole {
     Learner = 1,
 }
 
-/// The `context` of a raft configuration change: what it means to the member table. The raft part (`ConfChangeV2`) must agree with it.
+/// The `context` of a Raft configuration change: its effect on the member table. Must be consistent with the `ConfChangeV2`.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct MembershipChange {
-    /// (member, boot, seq) of the proposer, so that the one that waits is answered once.
+    /// The proposing member. With `boot` and `seq`, identifies the waiting request.
     #[prost(uint64, tag = "1")]
     pub proposer: u64,
     /// See [`EntryPayload::boot`].
     #[prost(uint64, tag = "2")]
     pub boot: u64,
-    /// See [`Command::seq`]; a number space of its own.
+    /// Like [`Command::seq`], but a separate sequence.
     #[prost(uint64, tag = "3")]
     pub seq: u64,
-    /// Members that enter, as learners (or already known ones that become voters: id only).
+    /// New members, added as learners. For an existing member that becomes a voter, only the ID is set.
     #[prost(message, repeated, tag = "4")]
     pub add: Vec<MemberRecord>,
     /// Ids to promote to voter.
@@ -575,33 +574,33 @@ pub struct MembershipChange {
     /// Ids to remove.
     #[prost(uint64, repeated, tag = "6")]
     pub remove: Vec<u64>,
-    /// `POST /members/replace`: the pair is remembered with the new learner until it is done.
+    /// The member that the new learner replaces (`POST /members/replace`). Stored with the learner until the replacement is complete.
     #[prost(uint64, tag = "7")]
     pub replaces: u64,
-    /// As [`EntryPayload::feature_level`]; 0 for the first level, whose builds know no such field.
+    /// Like [`EntryPayload::feature_level`]. 0 for level 1, whose builds lack this field.
     #[prost(uint32, tag = "8")]
     pub feature_level: u32,
 }
 
-/// What replicated state knows of a member.
+/// The replicated record of a member.
 #[derive(Clone, PartialEq, Eq, prost::Message, serde::Serialize, serde::Deserialize)]
 pub struct MemberRecord {
-    /// Id, never used again once removed.
+    /// The member ID. Never reused after removal.
     #[prost(uint64, tag = "1")]
     pub id: u64,
     /// Name; may be empty until the member publishes it.
     #[prost(string, tag = "2")]
     pub name: String,
-    /// Where its peers reach it.
+    /// The URL for peers.
     #[prost(string, tag = "3")]
     pub peer_url: String,
-    /// Where clients reach it; empty until published.
+    /// The URL for clients. Empty until published.
     #[prost(string, tag = "4")]
     pub client_url: String,
     /// Data directory it is bound to, 0 before first contact.
     #[prost(uint64, tag = "5")]
     pub incarnation: u64,
-    /// The role it shall have; a learner that is wanted as a voter is promoted once caught up.
+    /// The target role. A learner with the target role voter is promoted when it has caught up.
     #[prost(enumeration = "MemberRole", tag = "6")]
     pub wanted_role: i32,
     /// Member that this one replaces once caught up, 0 = none.
@@ -610,7 +609,7 @@ pub struct MemberRecord {
     /// Feature level it advertises.
     #[prost(uint32, tag = "8")]
     pub feature_level: u32,
-    /// Added by hand, before its data directory was known: the first one that comes from `peer_url` is it, and no other.
+    /// The member was added manually, before its data directory was known. The first directory that connects from `peer_url` is bound.
     #[prost(bool, tag = "9")]
     #[serde(default)]
     pub bound_by_url: bool,

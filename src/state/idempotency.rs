@@ -1,4 +1,4 @@
-//! Idempotency-Key records: the first result of a request, kept for its retries (rule 14).
+//! Idempotency records: the first result of a request, stored for its retries (rule 14).
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -26,14 +26,14 @@ struct IdempotencyRecord {
     outcome: OutcomeRecord,
 }
 
-/// What there is, without the answers.
+/// Statistics of the table.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Figures {
     /// Stamp of the oldest record.
     pub(super) oldest_ms: Option<u64>,
-    /// How many there are.
+    /// Number of records.
     pub(super) records: usize,
-    /// Of them, those that were made while there were users.
+    /// Number of records created while authentication was enabled.
     pub(super) of_users: usize,
 }
 
@@ -42,9 +42,9 @@ pub(super) struct Figures {
 pub(super) struct IdempotencyTable {
     by_key: OrdMap<String, Arc<[u8]>>,
     by_stamp: OrdSet<(u64, String)>,
-    /// Those that were made while there were users.
+    /// Number of records created while authentication was enabled.
     of_users: usize,
-    /// Of all keys and records.
+    /// Size of all keys and records.
     bytes: u64,
     dirty: BTreeSet<String>,
 }
@@ -64,7 +64,7 @@ impl IdempotencyTable {
         Ok(table)
     }
 
-    /// The answer that needs no execution: the first one again, or a refusal. `None`: execute.
+    /// Returns the stored result or an error. `None` means that the command must be executed.
     pub(super) fn answer(&self, wanted: &Idempotency, owner: Option<CallerId>, revision: u64) -> Result<Option<Outcome>, StateError> {
         let refuse = |refusal| {
             Ok(Some(Outcome {
@@ -92,7 +92,7 @@ impl IdempotencyTable {
         Ok(Some(Outcome { replayed: true, ..outcome }))
     }
 
-    /// Keeps an executed command's outcome, if it is of those that are replayed (2xx, 404, 412).
+    /// Stores the result of a command if it is replayable (2xx, 404, 412).
     pub(super) fn record(&mut self, wanted: &Idempotency, owner: Option<CallerId>, stamp_ms: u64, outcome: &Outcome) {
         let Some(outcome) = OutcomeRecord::from_outcome(outcome) else {
             return;
@@ -111,7 +111,7 @@ impl IdempotencyTable {
         self.dirty.insert(key);
     }
 
-    /// The record of somebody's key. What was recorded while there were no users is everybody's who asks for the very same.
+    /// Finds the owner's record. A record created while authentication was disabled matches any user's identical request.
     fn find(&self, wanted: &Idempotency, owner: Option<CallerId>) -> Option<&Arc<[u8]>> {
         let own = self.by_key.get(&*own_key(&wanted.key, owner));
         let of_nobody = || {
@@ -122,7 +122,7 @@ impl IdempotencyTable {
         own.or_else(of_nobody)
     }
 
-    /// Removes the records made at `up_to_stamp_ms` or before.
+    /// Deletes the records created at or before `up_to_stamp_ms`.
     pub(super) fn evict(&mut self, up_to_stamp_ms: u64) {
         while self.by_stamp.get_min().is_some_and(|(stamp_ms, _)| *stamp_ms <= up_to_stamp_ms)
             && let Some((_, key)) = self.by_stamp.remove_min()
@@ -135,7 +135,6 @@ impl IdempotencyTable {
         }
     }
 
-    /// What readers are told of the records.
     pub(super) fn figures(&self) -> Figures {
         Figures {
             oldest_ms: self.by_stamp.get_min().map(|(stamp_ms, _)| *stamp_ms),
@@ -144,7 +143,7 @@ impl IdempotencyTable {
         }
     }
 
-    /// Writes what changed since the last call. Returns whether anything did.
+    /// Writes the changes since the last call. Returns whether there were any.
     pub(super) fn store(&mut self, batch: &mut WriteBatch) -> bool {
         let was_dirty = !self.dirty.is_empty();
         while let Some(key) = self.dirty.pop_first() {
@@ -169,9 +168,9 @@ impl IdempotencyTable {
     }
 }
 
-/// Under what somebody's key is recorded: nobody meets the keys of others, and whoever has no credentials is one more user. `None`: there are none.
+/// Returns the table key. Each user, including the anonymous user, has its own namespace. `owner` is `None` if authentication is disabled.
 pub(super) fn own_key<'a>(key: &'a str, owner: Option<CallerId>) -> Cow<'a, str> {
-    // No key holds a control character.
+    // Client keys contain no control characters.
     match owner {
         None => Cow::Borrowed(key),
         Some(CallerId { is_local: true, .. }) => Cow::Owned(format!("local\u{1}{key}")),
@@ -183,7 +182,7 @@ fn is_of_user(key: &str) -> bool {
     key.contains('\u{1}')
 }
 
-/// Whether a record is that of a request with this fingerprint.
+/// Returns whether a record belongs to a request with this fingerprint.
 pub(super) fn is_answer_to(fingerprint: &[u8], record: &[u8]) -> bool {
     IdempotencyRecord::decode(record).is_ok_and(|record| record.fingerprint == fingerprint)
 }

@@ -1,4 +1,4 @@
-//! Leases and the keys attached to them. When a lease's time is over is the leader's business (its clock); what that means is decided here.
+//! Leases and their attached keys. The leader's clock determines when a lease expires.
 
 use std::collections::BTreeSet;
 
@@ -12,19 +12,19 @@ use super::level::decode_whole;
 use super::reader::LeaseInfo;
 use crate::store::{KvStore, Table, WriteBatch};
 
-/// What happened to a lease: what the leader's deadlines follow.
+/// A change of the lease table. The leader updates its deadlines from these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// A lease began, with its full time to live in milliseconds.
+    /// A lease was granted.
     Granted {
-        /// Its id.
+        /// The lease ID.
         id: u64,
-        /// Its time to live in milliseconds.
+        /// The TTL in milliseconds.
         ttl_ms: u64,
     },
-    /// A lease is gone: revoked, expired, or its only key was rewritten, detached or deleted.
+    /// A lease was revoked or expired, or the key that owned it was overwritten, detached or deleted.
     Removed {
-        /// Its id.
+        /// The lease ID.
         id: u64,
     },
 }
@@ -34,10 +34,10 @@ pub enum LeaseChange {
 pub(super) struct Lease {
     #[prost(uint64, tag = "1")]
     pub(super) ttl_ms: u64,
-    /// Belongs to a single key (`?ttl=`) and goes with it.
+    /// The lease belongs to a single key (`?ttl=`) and is deleted with it.
     #[prost(bool, tag = "2")]
     pub(super) is_owned: bool,
-    /// The user who made it; 0: nobody that is known.
+    /// The user ID of the creator, or 0.
     #[prost(uint64, tag = "3")]
     pub(super) user: u64,
 }
@@ -47,7 +47,7 @@ pub(super) struct Lease {
 pub(super) struct Leases {
     by_id: OrdMap<u64, Lease>,
     keys: OrdSet<(u64, Bytes)>,
-    /// What to write: a lease, or one of its keys.
+    /// Pending writes: a lease, or one of its keys.
     dirty: BTreeSet<(u64, Option<Bytes>)>,
     changes: Vec<LeaseChange>,
 }
@@ -72,7 +72,7 @@ impl Leases {
         self.by_id.get(&id).copied()
     }
 
-    /// Whether a key other than its own may be attached to the lease.
+    /// Returns whether the lease exists and is not owned by a key.
     pub(super) fn is_attachable(&self, id: u64) -> bool {
         self.get(id).is_some_and(|lease| !lease.is_owned)
     }
@@ -97,7 +97,7 @@ impl Leases {
         self.dirty.insert((id, Some(key)));
     }
 
-    /// Detaches a key; a lease that belonged to it goes.
+    /// Detaches a key, and deletes the lease if the key owned it.
     pub(super) fn detach(&mut self, id: u64, key: &[u8]) {
         let entry = (id, Bytes::copy_from_slice(key));
         if self.keys.remove(&entry).is_some() {
@@ -117,8 +117,8 @@ impl Leases {
             .collect()
     }
 
-    /// Whether a user has a right to the lease: to all of its keys, or for having made it while it has none. `reach` says up to where the user
-    /// may everything from a key on: so this takes as many looks as there are ranges of permitted keys, however many keys there are.
+    /// Returns whether a user has permission on all attached keys, or created a lease without keys. `reach` returns the end of the
+    /// permitted range that contains a key, so the cost is one lookup per permitted range, not per key.
     pub(super) fn allow<'a>(&self, id: u64, user: u64, reach: impl Fn(&[u8]) -> Option<Reach<'a>>) -> bool {
         let next = |from: &[u8]| {
             let from = (id, Bytes::copy_from_slice(from));
@@ -138,12 +138,11 @@ impl Leases {
         true
     }
 
-    /// How many there are.
     pub(super) fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// Every lease, by id.
+    /// Lists all leases, sorted by ID.
     pub(super) fn all(&self) -> Vec<LeaseInfo> {
         self.by_id
             .iter()
@@ -155,12 +154,12 @@ impl Leases {
             .collect()
     }
 
-    /// What happened since the last call.
+    /// Returns the changes since the last call.
     pub(super) fn take_changes(&mut self) -> Vec<LeaseChange> {
         std::mem::take(&mut self.changes)
     }
 
-    /// Writes what changed since the last call. Returns whether anything did.
+    /// Writes the changes since the last call. Returns whether there were any.
     pub(super) fn store(&mut self, batch: &mut WriteBatch) -> bool {
         let was_dirty = !self.dirty.is_empty();
         while let Some((id, key)) = self.dirty.pop_first() {
@@ -222,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_right_to_a_lease_takes_a_look_for_each_permitted_range_and_not_for_each_key() {
+    fn lease_permission_costs_one_lookup_per_permitted_range() {
         let mut leases = Leases::default();
         for id in [1, 2, 3] {
             leases.grant(id, 1000, false, 7);

@@ -1,12 +1,11 @@
-//! Feature levels: what whoever reads a command must know, so that members of two releases make one cluster.
+//! Feature levels, which let members of two releases form one cluster.
 //!
 //! *Invariants*
-//! - An entry is stamped with the lowest level that its commands need, never above the cluster's.
-//! - The cluster's level is replicated, the lowest that all members advertise, and never falls: until the last member has the new release,
-//!   older ones apply every entry, and the upgrade can be taken back. What a command does may depend on it (and on nothing else that differs
-//!   between releases): then an old entry keeps its meaning when it is replayed.
-//! - The same number stands for all that is replicated: a snapshot and a data directory have the level of the state that is in them, and
-//!   a build refuses what is above its own.
+//! - An entry carries the lowest level that its commands need, which never exceeds the cluster's level.
+//! - The cluster's level is replicated, is the lowest level that a member advertises, and never decreases. Until the last member is
+//!   upgraded, older members can apply every entry and a rollback is possible.
+//! - The effect of a command may depend on the cluster's level, but never on the build. A replayed entry therefore keeps its meaning.
+//! - Snapshots and data directories have the level of their state. A build rejects levels above its own.
 
 use prost::Message;
 
@@ -16,31 +15,32 @@ use super::command::{
     TxnOpBody,
 };
 
-/// What the first release knew.
+/// The level of the first release.
 pub const FIRST: u32 = 1;
-/// What the second release added.
+/// Adds authentication, peer TLS and the commands of the etcd API.
 pub const SECOND: u32 = 2;
-/// Peers may speak TLS: an older member cannot dial them.
+/// Older members cannot connect to `https` peer URLs.
 const TLS_PEERS: u32 = SECOND;
-/// Users: commands say who asked for them.
+/// Commands carry their caller.
 const USERS: u32 = SECOND;
 
-/// Something needs a higher level than the cluster has. Nothing was proposed.
+/// A command needs a higher level than the cluster has. It was not proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this needs feature level {needed} and the cluster has {cluster}: upgrade every member (GET /status of each says its level), and lift cluster.feature_level where it is set"
+    "this request needs feature level {needed} and the cluster has {cluster}: upgrade every member (see own_feature_level in GET \
+     /status), and remove cluster.feature_level where it is set"
 )]
 pub struct NotYet {
-    /// The level it needs.
+    /// The required level.
     pub needed: u32,
-    /// The cluster's.
+    /// The cluster's level.
     pub cluster: u32,
 }
 
-/// `needed`, if the cluster has it.
+/// Returns `needed` if the cluster has reached that level.
 ///
 /// # Errors
-/// It has not.
+/// The cluster's level is lower.
 pub fn admit(needed: u32, cluster: u32) -> Result<u32, NotYet> {
     if needed > cluster {
         Err(NotYet { needed, cluster })
@@ -53,13 +53,12 @@ fn highest(levels: impl Iterator<Item = u32>) -> u32 {
     levels.fold(FIRST, u32::max)
 }
 
-/// The level of what came with the second release, if it is used.
 fn second_if(is_used: bool) -> u32 {
     if is_used { SECOND } else { FIRST }
 }
 
-/// The lowest level at which all members understand the command. Every field is named, so that a new one cannot be forgotten here: one that
-/// changes what comes of the command needs a new level as soon as it is not at its default.
+/// Returns the lowest level that supports the command. The patterns name every field, so a new field cannot be overlooked. A field that
+/// affects the result needs a new level whenever it is not at its default.
 pub fn of_command(command: &Command) -> u32 {
     let Command {
         seq: _,
@@ -112,7 +111,7 @@ fn of_body(body: &Body) -> u32 {
             index: _,
             hash: _,
         }) => FIRST,
-        // All of it came with that level.
+        // All fields exist since that level.
         Body::Auth(_) => USERS,
         Body::Leap(Leap { revision: _ }) => SECOND,
     }
@@ -193,7 +192,7 @@ fn of_compare(compare: &Compare) -> u32 {
 fn of_op(op: &TxnOp) -> u32 {
     match &op.body {
         None => FIRST,
-        // What was there before is answered within a txn from the second release on.
+        // Transactions return previous key-values since level 2.
         Some(TxnOpBody::Put(put)) => of_put(put).max(second_if(put.want_prev)),
         Some(TxnOpBody::Delete(delete)) => of_delete_range(delete),
         Some(TxnOpBody::Get(get)) => {
@@ -225,7 +224,7 @@ fn of_peer_url(url: &str) -> u32 {
     if url.starts_with("https:") { TLS_PEERS } else { FIRST }
 }
 
-/// The same for a change of the members, which has an entry of its own kind.
+/// Returns the lowest level that supports a membership change.
 pub fn of_change(change: &MembershipChange) -> u32 {
     let MembershipChange {
         proposer: _,
@@ -253,13 +252,13 @@ pub fn of_change(change: &MembershipChange) -> u32 {
     }))
 }
 
-/// Whether `message`, as it was read from `bytes`, is all that they say. What this build writes has one length; a field that it does not know
-/// was passed over, and makes the bytes longer. Levels keep such fields away from older builds: this finds one that was forgotten there.
+/// Returns whether `message` accounts for all of `bytes`. The decoder skips unknown fields, which makes the message shorter than its input.
+/// This detects a field that was added without a feature level.
 pub(super) fn is_whole(message: &impl Message, bytes: &[u8]) -> bool {
     message.encoded_len() == bytes.len()
 }
 
-/// Reads a record of the state's tables. `None`: damaged, or it says more than this build knows.
+/// Decodes a table record. Returns `None` if it is corrupted or has unknown fields.
 pub(super) fn decode_whole<M: Message + Default>(bytes: &[u8]) -> Option<M> {
     M::decode(bytes).ok().filter(|message| is_whole(message, bytes))
 }
@@ -269,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_needs_what_its_content_needs() {
+    fn command_level_depends_on_its_fields() {
         let update = |peer_url: &str| Command {
             body: Some(Body::MemberUpdate(MemberUpdate {
                 id: 1,
@@ -301,14 +300,14 @@ mod tests {
     }
 
     #[test]
-    fn what_the_cluster_lacks_is_refused_with_both_levels() {
+    fn error_names_the_required_and_the_current_level() {
         assert_eq!(admit(1, 1), Ok(1));
         let refused = admit(2, 1).unwrap_err().to_string();
         assert!(refused.contains("needs feature level 2 and the cluster has 1"), "{refused}");
     }
 
     #[test]
-    fn a_field_that_this_build_does_not_know_is_not_passed_over() {
+    fn unknown_fields_are_rejected() {
         let known = Put {
             key: "k".into(),
             ..Put::default()

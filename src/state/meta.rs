@@ -1,4 +1,4 @@
-//! The singletons of the state, in one record that is written with every batch; and the samples of revision over time.
+//! The meta record, which is written with every batch, and the samples that map cluster time to revisions.
 
 use std::collections::VecDeque;
 
@@ -15,13 +15,13 @@ pub(super) const META_KEY: &[u8] = b"state";
 /// Key of [`Samples`].
 pub(super) const SAMPLES_KEY: &[u8] = b"samples";
 
-/// Everything replicated that is there once.
+/// The scalar fields of the replicated state.
 ///
-/// Members of two releases compare it as a whole ([`fingerprint`](Self::fingerprint)), so a field that came with a level is absent until the
-/// cluster has that level: it is a message of its own, which [`reach`](Self::reach) makes.
+/// Members of different releases compare the whole record ([`fingerprint`](Self::fingerprint)). The fields of a feature level are therefore
+/// in a separate message, which is absent until [`reach`](Self::reach) creates it.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct MetaRecord {
-    /// The feature level of the state, under the tag that every release looks at first: what is above its own it must not open.
+    /// The feature level of the state. Every release reads this tag first and rejects a level above its own.
     #[prost(uint32, tag = "1")]
     format: u32,
     #[prost(uint64, tag = "2")]
@@ -40,16 +40,16 @@ pub(super) struct MetaRecord {
     /// The highest stamp applied.
     #[prost(uint64, tag = "8")]
     pub(super) cluster_time_ms: u64,
-    /// Lease ids given so far.
+    /// The last assigned lease ID.
     #[prost(uint64, tag = "9")]
     pub(super) last_lease_id: u64,
     /// Logical size of all versions ever written.
     #[prost(uint64, tag = "10")]
     pub(super) written_bytes: u64,
-    /// Logical size of those that some compaction can forget, see `Row::dead_bytes`.
+    /// Logical size of the versions that compaction can delete, see `Row::dead_bytes`.
     #[prost(uint64, tag = "11")]
     pub(super) dead_bytes: u64,
-    /// Logical size of those that are compacted.
+    /// Logical size of the compacted versions.
     #[prost(uint64, tag = "12")]
     pub(super) forgotten_bytes: u64,
     /// The state hash, two halves of a `u128`.
@@ -57,28 +57,27 @@ pub(super) struct MetaRecord {
     pub(super) hash_high: u64,
     #[prost(fixed64, tag = "14")]
     pub(super) hash_low: u64,
-    /// The cluster's feature level: the lowest that all members advertise; never falls.
+    /// The cluster's feature level. Never decreases.
     #[prost(uint32, tag = "15")]
     pub(super) feature_level: u32,
-    /// What came with feature level 2.
     #[prost(message, optional, tag = "16")]
     pub(super) since_2: Option<Since2>,
 }
 
-/// The part of [`MetaRecord`] that is there from feature level 2 on.
+/// The fields of [`MetaRecord`] that feature level 2 added.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct Since2 {
-    /// The changes of the compacted revision itself are kept, deletions too: it was compacted at this level. See
+    /// The events of the compacted revision, including deletions, are retained. True after a compaction at this level. See
     /// [`MetaRecord::oldest_changes`].
     #[prost(bool, tag = "1")]
     pub(super) keeps_compacted: bool,
-    /// Of users, roles and tokens; absent before the first change.
+    /// Absent before the first change of users, roles or tokens.
     #[prost(message, optional, tag = "2")]
     pub(super) auth: Option<AuthMeta>,
 }
 
 impl MetaRecord {
-    /// Of an empty store.
+    /// Returns the record of an empty store.
     pub(super) fn initial() -> MetaRecord {
         MetaRecord {
             format: FIRST,
@@ -94,15 +93,15 @@ impl MetaRecord {
             return Ok(MetaRecord::initial());
         };
         let damaged = |why: &str| StateError::Corrupt(format!("the state's meta record {why}"));
-        // What else a newer record says may not even be readable.
+        // The other fields of a newer record may not be decodable.
         let LevelRecord { format: level } = LevelRecord::decode(&record[..]).map_err(|error| damaged(&error.to_string()))?;
         if level > own {
             return Err(StateError::NewerState { level, own });
         }
-        decode_whole(&record).ok_or_else(|| damaged("cannot be decoded, or has fields that this build does not know"))
+        decode_whole(&record).ok_or_else(|| damaged("cannot be decoded or has unknown fields"))
     }
 
-    /// The cluster has this level from now on.
+    /// Sets the cluster's feature level.
     pub(super) fn reach(&mut self, level: u32) {
         (self.format, self.feature_level) = (level, level);
         if level >= SECOND {
@@ -110,13 +109,13 @@ impl MetaRecord {
         }
     }
 
-    /// The oldest revision whose changes are all kept: where a watch can begin.
+    /// Returns the oldest revision at which a watch can start.
     pub(super) fn oldest_changes(&self) -> u64 {
         let keeps_compacted = self.since_2.as_ref().is_some_and(|since_2| since_2.keeps_compacted);
         self.compacted_revision + u64::from(!keeps_compacted)
     }
 
-    /// History below `revision` is forgotten. `has_changes`: those of the revision itself are all there.
+    /// Records a compaction. `has_changes` means that all events of `revision` are retained.
     pub(super) fn compact(&mut self, revision: u64, has_changes: bool) {
         self.compacted_revision = revision;
         if let Some(since_2) = &mut self.since_2 {
@@ -142,20 +141,20 @@ impl MetaRecord {
         self.written_bytes.saturating_sub(self.forgotten_bytes)
     }
 
-    /// What members compare in band: everything in here that must be equal at equal applied index.
+    /// Returns the digest that members compare. It must be equal at equal applied indexes.
     pub(super) fn fingerprint(&self) -> u128 {
         xxhash_rust::xxh3::xxh3_128(&self.encode_to_vec())
     }
 }
 
-/// The first field of [`MetaRecord`], which stays what it is.
+/// The first field of [`MetaRecord`], which is stable across releases.
 #[derive(Clone, PartialEq, prost::Message)]
 struct LevelRecord {
     #[prost(uint32, tag = "1")]
     format: u32,
 }
 
-/// raft's `ConfState`, sorted: raft gives it in no defined order, and equal states shall have equal records.
+/// Raft's `ConfState` with sorted IDs, so that equal configurations have equal encodings.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct ConfRecord {
     #[prost(uint64, repeated, tag = "1")]
@@ -175,7 +174,7 @@ impl ConfRecord {
         !self.voters_outgoing.is_empty()
     }
 
-    /// Whether the configuration knows `id` in any role.
+    /// Returns whether the configuration contains `id` in any role.
     pub(super) fn contains(&self, id: u64) -> bool {
         [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next]
             .iter()
@@ -212,8 +211,8 @@ impl From<&ConfRecord> for ConfState {
     }
 }
 
-/// Which revision was current when: what keeping history by time needs. At most one sample a second of cluster time; when there
-/// are too many, every second one goes, so that the past is known less and less finely.
+/// Maps cluster time to revisions, for time-based retention. At most one sample is taken per second. A full list is thinned by half, so
+/// older samples have a lower resolution.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Samples {
     /// (stamp in ms, revision current at that time), both ascending.
@@ -230,9 +229,9 @@ struct SamplesRecord {
 }
 
 impl Samples {
-    /// Cluster time between two samples, at least.
+    /// Minimum cluster time between two samples.
     const INTERVAL_MS: u64 = 1000;
-    /// Samples kept. The record is rewritten for each new one, so it stays small.
+    /// Maximum number of samples. Small, because each new sample rewrites the record.
     const MAX: usize = 1024;
 
     pub(super) fn load(store: &dyn KvStore) -> Result<Samples, StateError> {
@@ -247,7 +246,7 @@ impl Samples {
         })
     }
 
-    /// At cluster time `stamp_ms`, before anything of that time is applied, `revision` is current.
+    /// Records that `revision` was current at `stamp_ms`, before the entries of that time were applied.
     pub(super) fn note(&mut self, stamp_ms: u64, revision: u64) {
         if let Some((last_ms, last_revision)) = self.list.back()
             && (stamp_ms < last_ms + Self::INTERVAL_MS || revision == *last_revision)
@@ -265,7 +264,7 @@ impl Samples {
         self.is_dirty = true;
     }
 
-    /// History below `revision` is gone: samples of it are of no more use.
+    /// Deletes the samples of compacted revisions.
     pub(super) fn forget_before(&mut self, revision: u64) {
         while self.list.front().is_some_and(|(_, sampled)| *sampled < revision) {
             self.list.pop_front();
@@ -289,7 +288,7 @@ impl Samples {
         SamplesRecord { stamps_ms, revisions }.encode_to_vec()
     }
 
-    /// Writes what changed since the last call. Returns whether anything did.
+    /// Writes the changes since the last call. Returns whether there were any.
     pub(super) fn store(&mut self, batch: &mut WriteBatch) -> bool {
         let was_dirty = std::mem::take(&mut self.is_dirty);
         if was_dirty {
@@ -305,8 +304,8 @@ mod tests {
     use crate::store::MemoryStore;
 
     #[test]
-    fn a_field_of_a_level_is_absent_and_does_not_count_before_the_cluster_has_it() {
-        // As the first release writes an empty state, byte for byte.
+    fn fields_of_a_level_are_absent_until_the_cluster_reaches_it() {
+        // The empty state as the first release encodes it.
         let first = b"\x08\x01\x22\x00\x30\x01\x78\x01";
         let mut meta = MetaRecord::initial();
         assert_eq!(meta.encode_to_vec(), first);
@@ -318,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_of_a_later_level_is_not_opened_and_one_of_an_earlier_level_is() {
+    fn state_above_the_own_level_is_rejected() {
         let store = MemoryStore::new();
         let mut meta = MetaRecord::initial();
         for level in [1, 2] {
@@ -333,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn the_revision_of_a_past_time_is_never_one_made_later() {
+    fn sampled_revision_is_never_newer_than_the_requested_time() {
         let mut samples = Samples::default();
         for second in 0..10_000u64 {
             samples.note(second * 1000, 1 + second * 7);
@@ -347,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_known_of_the_time_before_the_first_sample() {
+    fn no_revision_before_the_first_sample() {
         let mut samples = Samples::default();
         samples.note(5000, 3);
         assert_eq!(samples.revision_before(4999), None);
@@ -355,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_store_adds_no_samples() {
+    fn idle_store_adds_no_samples() {
         let mut samples = Samples::default();
         samples.note(1000, 3);
         samples.note(9000, 3);

@@ -1,31 +1,30 @@
-//! Older tables, brought up to date when a state is opened.
+//! Table migrations, run when a state is opened.
 //!
-//! The tables of a state may be older than its feature level: nothing is rewritten while the level rises, because all members would stand still
-//! at the same moment. So a build reads what every level that it supports has left, writes as [`Core::tables`](super::apply::Core::tables)
-//! says, and turns the one into the other at the next start, after which code for the older form is used no more. Not before the cluster
-//! has the level: an older release must be able to open the store again until then.
+//! Tables may be older than the state's feature level: migrating when the level rises would stall all members at once. A build therefore
+//! reads the formats of all supported levels, writes the format of [`Core::tables`](super::apply::Core::tables), and migrates at the next
+//! start. A migration waits until the cluster has its level, so that a rollback remains possible.
 //!
-//! *Invariant*: a step is one batch, with the mark that it was taken in it. A crash leaves the tables before or after it.
+//! *Invariant*: a step and its marker are one atomic batch.
 
 use super::StateError;
 use crate::store::{KvStore, Table, WriteBatch};
 
-/// Key of the mark in [`Table::Meta`]: the level whose tables these are, a varint. Absent: the first.
+/// Key of the marker in [`Table::Meta`]: the level of the tables, 4 bytes big endian. Absent means level 1.
 pub(super) const TABLES_KEY: &[u8] = b"tables";
 
-/// Gathers the changes that make older tables those of a level.
+/// Adds the changes of one migration to a batch.
 type Rewrite = fn(&dyn KvStore, &mut WriteBatch) -> Result<(), StateError>;
 
-/// What a level did to the tables: the level, and the changes. For small tables: a large one keeps its records, each of which says what it is.
+/// A level and its migration. Only for small tables. Large tables use self-describing records.
 pub(super) type Step = (u32, Rewrite);
 
-/// In the order of their levels. No level has changed what was there before it yet.
+/// Sorted by level. No level has needed a migration yet.
 pub(super) const STEPS: &[Step] = &[];
 
-/// Takes the steps that the store lacks and the cluster's level allows; the level whose tables it has then.
+/// Runs the pending steps up to the cluster's level. Returns the resulting level of the tables.
 pub(super) fn bring_up_to_date(store: &dyn KvStore, cluster_level: u32, steps: &[Step]) -> Result<u32, StateError> {
     let mut tables = match store.get(Table::Meta, TABLES_KEY)? {
-        Some(mark) => decode(&mark).ok_or_else(|| StateError::Corrupt("the mark of the tables' level cannot be read".into()))?,
+        Some(mark) => decode(&mark).ok_or_else(|| StateError::Corrupt("the format marker of the tables cannot be decoded".into()))?,
         None => super::level::FIRST,
     };
     for (level, rewrite) in steps {
@@ -67,7 +66,7 @@ mod tests {
     })];
 
     #[test]
-    fn older_tables_are_brought_up_to_date_once_and_not_before_the_cluster_has_the_level() {
+    fn migration_runs_once_and_only_when_the_cluster_has_the_level() {
         let store = MemoryStore::new();
         let mut batch = WriteBatch::default();
         batch.put(Table::Lease, *b"a", *b"1");
@@ -75,7 +74,7 @@ mod tests {
         let lease = || store.get(Table::Lease, b"a").unwrap().unwrap().to_vec();
 
         assert_eq!(bring_up_to_date(&store, 1, LONGER_LEASES).unwrap(), 1);
-        assert_eq!(lease(), b"1", "an older release may open it again");
+        assert_eq!(lease(), b"1", "a rollback must remain possible");
         for _ in 0..2 {
             assert_eq!(bring_up_to_date(&store, 2, LONGER_LEASES).unwrap(), 2);
             assert_eq!(lease(), b"1\0");

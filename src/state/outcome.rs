@@ -1,76 +1,76 @@
-//! What a command came to: the same value on every member, decided at apply.
+//! Command results. They are determined at apply and equal on all members.
 
 use bytes::Bytes;
 
 pub use super::auth::{AuthDone, AuthRefusal, Needed};
 
-/// The answer to one command.
+/// The result of one command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outcome {
-    /// Revision the answer reflects: the one it made if it changed something, otherwise the current one.
+    /// The revision of the write, or the current revision if nothing changed.
     pub revision: u64,
-    /// Found under its `Idempotency-Key` (or already applied under its sequence): nothing was changed this time.
+    /// The command was a duplicate (by `Idempotency-Key` or sequence number) and changed nothing.
     pub replayed: bool,
-    /// What happened.
+    /// The result or error.
     pub result: Result<Success, Refusal>,
 }
 
 /// Results by command.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Success {
-    /// Put: `created` if the key was new; `prev` if it was asked for and existed; `lease` is the attached one (0 = none).
+    /// The result of a put.
     Put {
         /// The key was new.
         created: bool,
-        /// The key before, if it was asked for and existed.
+        /// The previous key-value, if requested.
         prev: Option<KeyValue>,
         /// The attached lease, 0 = none.
         lease: u64,
     },
-    /// Delete of one key; `prev` if it was asked for.
+    /// The result of a single-key delete.
     Delete {
-        /// The key before, if it was asked for.
+        /// The previous key-value, if requested.
         prev: Option<KeyValue>,
     },
-    /// Range delete: number of keys deleted. The revision is new only if it is not 0.
+    /// The result of a range delete. The revision increases only if keys were deleted.
     DeleteRange {
         /// Number of keys deleted.
         deleted: u64,
-        /// The key-values before, if they were asked for.
+        /// The deleted key-values, if requested.
         prev: Vec<KeyValue>,
     },
-    /// Txn.
+    /// The result of a transaction.
     Txn {
-        /// All compares held.
+        /// All comparisons were true.
         succeeded: bool,
-        /// One for each operation of the branch that was run.
+        /// One response per executed operation.
         responses: Vec<TxnResponse>,
     },
     /// A lease was granted.
     LeaseGrant {
-        /// Its id.
+        /// The lease ID.
         id: u64,
-        /// Its time to live in milliseconds.
+        /// The TTL in milliseconds.
         ttl_ms: u64,
     },
-    /// A lease and its keys are gone.
+    /// A lease and its keys were deleted.
     LeaseRevoke {
         /// Number of keys deleted.
         deleted: u64,
     },
-    /// Compacted; the revision below which history is gone.
+    /// History was compacted.
     Compact {
-        /// What is compacted now.
+        /// The new compacted revision.
         compacted_revision: u64,
     },
     /// A change of users, roles or tokens.
     Auth(AuthDone),
-    /// Anything that has nothing to say.
+    /// Success without a value.
     Done,
 }
 
 impl Success {
-    /// Whether it has key-values in it, which may be large.
+    /// Returns whether the result contains key-values, which may be large.
     pub(super) fn has_key_values(&self) -> bool {
         match self {
             Success::Put { prev, .. } | Success::Delete { prev } => prev.is_some(),
@@ -81,24 +81,24 @@ impl Success {
     }
 }
 
-/// Refusals decided at apply: deterministic, not failures of the node.
+/// Deterministic errors of a command. They are not failures of the member.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Refusal {
-    /// Delete of a key that is not there (404).
+    /// The key does not exist (404).
     NotFound,
-    /// A condition does not hold (412); the key's current mod_revision if it exists.
+    /// A condition failed (412).
     PreconditionFailed {
         /// The key's mod_revision if it exists.
         current: Option<u64>,
     },
-    /// The lease is not (or no longer) there (404).
+    /// The lease does not exist (404).
     LeaseNotFound {
-        /// The lease asked for.
+        /// The requested lease.
         id: u64,
     },
-    /// The wanted lease id is taken.
+    /// The requested lease ID is in use.
     LeaseExists {
-        /// The lease asked for.
+        /// The requested lease.
         id: u64,
     },
     /// A range delete of more keys than allowed (400).
@@ -108,17 +108,17 @@ pub enum Refusal {
         /// Keys allowed.
         max: u64,
     },
-    /// The gets of a txn would answer more bytes than allowed (400).
+    /// The response would exceed its size limit (400).
     AnswerTooLarge {
         /// Bytes allowed.
         max: u64,
     },
-    /// The gets and deletes of a txn would look at more keys than allowed (400).
+    /// A transaction would visit too many keys (400).
     TooManyKeys {
         /// Keys allowed.
         max: u64,
     },
-    /// The same `Idempotency-Key` came with another request (422).
+    /// The `Idempotency-Key` was used for a different request (422).
     IdempotencyKeyReused,
     /// The table of idempotency records is full (429).
     IdempotencyTableFull,
@@ -129,42 +129,42 @@ pub enum Refusal {
     },
     /// Already compacted (410).
     Compacted {
-        /// What is compacted.
+        /// The compacted revision.
         compacted_revision: u64,
     },
     /// No such member (404).
     MemberNotFound {
-        /// The member asked for.
+        /// The requested member.
         id: u64,
     },
-    /// Membership change that cannot be (409), with the code of API.md and a sentence.
+    /// The membership change is not possible (409).
     Conflict {
-        /// Which conflict.
+        /// The problem code.
         code: ConflictCode,
-        /// A sentence for the user.
+        /// The error message.
         detail: String,
     },
-    /// Users: nobody signed in, it is not permitted, or a change of them cannot be.
+    /// Authentication, authorization or a change of users, roles or tokens failed.
     Auth(AuthRefusal),
-    /// The command belongs to another term's leader and is void. Never seen by users.
+    /// The command was decided by the leader of another term. Never returned to clients.
     Void,
-    /// Applied before under the same sequence, and the first result is no longer known: the outcome is unknown to the caller (504).
+    /// The sequence number was already applied and its result is no longer stored. The outcome is unknown to the caller (504).
     AlreadyApplied,
 }
 
-/// The `409` codes of API.md.
+/// The problem codes of membership conflicts (409).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConflictCode {
-    /// The id is there with another address.
+    /// The ID exists with another address.
     MemberExists,
-    /// The id was removed once.
+    /// The ID belongs to a removed member.
     MemberIdUsed,
-    /// Another change is under way.
+    /// Another change is in progress.
     ChangeInProgress,
-    /// It would cost the quorum.
+    /// The change would cause quorum loss.
     UnsafeChange,
-    /// Promotion of something that is no learner.
+    /// The member to promote is not a learner.
     NotALearner,
 }
 
@@ -173,7 +173,7 @@ pub enum ConflictCode {
 pub struct KeyValue {
     /// Key bytes.
     pub key: Bytes,
-    /// Value bytes; empty in a `keys_only` answer.
+    /// Value bytes. Empty with `keys_only`.
     pub value: Bytes,
     /// Revision that created the key.
     pub create_revision: u64,
@@ -188,34 +188,34 @@ pub struct KeyValue {
 /// The response of one operation of a txn.
 #[derive(Debug, Clone, PartialEq)]
 pub enum TxnResponse {
-    /// Of a put.
+    /// The result of a put.
     Put {
         /// The key was new.
         created: bool,
-        /// The key before, if it was asked for and existed.
+        /// The previous key-value, if requested.
         prev: Option<KeyValue>,
     },
-    /// Of a get.
+    /// The result of a get.
     Get {
-        /// The key-values, in the order asked for.
+        /// The key-values, in the requested order.
         kvs: Vec<KeyValue>,
-        /// Keys in the whole span.
+        /// Number of keys in the whole range.
         count: u64,
-        /// There are more than were returned.
+        /// The limit truncated the result.
         more: bool,
     },
-    /// Of a delete.
+    /// The result of a delete.
     Delete {
         /// Number of keys deleted.
         deleted: u64,
-        /// The key-values before, if they were asked for.
+        /// The deleted key-values, if requested.
         prev: Vec<KeyValue>,
     },
-    /// Of a txn within the txn.
+    /// The result of a nested transaction.
     Txn {
-        /// All compares held.
+        /// All comparisons were true.
         succeeded: bool,
-        /// One for each operation of the branch that was run.
+        /// One response per executed operation.
         responses: Vec<TxnResponse>,
     },
 }
@@ -230,7 +230,7 @@ impl TxnResponse {
         }
     }
 
-    /// Whether the operation changed a key.
+    /// Returns whether the operation changed a key.
     pub fn has_changed(&self) -> bool {
         match self {
             TxnResponse::Put { .. } => true,

@@ -1,4 +1,6 @@
-//! Outcomes as records: what an `Idempotency-Key` remembers, and a session of what it cannot say in a byte. Only outcomes that are replayed have one.
+//! Encoding of replayable results, for idempotency records and for session results that do not fit in one byte.
+//!
+//! The encoding must not change: record sizes determine at apply whether the idempotency table is full.
 
 use bytes::Bytes;
 
@@ -30,7 +32,7 @@ enum ResultRecord {
     Compact(u64),
     #[prost(bool, tag = "17")]
     Done(bool),
-    /// With what was there.
+    /// A range delete with the deleted key-values.
     #[prost(message, tag = "18")]
     DeletedRange(DeletedRecord),
     #[prost(bool, tag = "20")]
@@ -96,7 +98,7 @@ enum ResponseBody {
     Get(GetRecord),
     #[prost(uint64, tag = "3")]
     Delete(u64),
-    /// With what was there.
+    /// A put with the previous key-value.
     #[prost(message, tag = "4")]
     Replaced(KeyValueRecord),
     #[prost(message, tag = "5")]
@@ -174,7 +176,7 @@ impl From<KeyValueRecord> for KeyValue {
 }
 
 impl OutcomeRecord {
-    /// The record of an outcome that a retry gets again (2xx, 404, 412); `None` for what is refused without being recorded.
+    /// Converts a replayable result (2xx, 404, 412). Returns `None` for other errors.
     pub(super) fn from_outcome(outcome: &Outcome) -> Option<OutcomeRecord> {
         let result = match &outcome.result {
             Ok(success) => ResultRecord::from(success),
@@ -203,7 +205,7 @@ impl OutcomeRecord {
         })
     }
 
-    /// The outcome again.
+    /// Converts the record back to a result.
     pub(super) fn into_outcome(self) -> Option<Outcome> {
         let result = match self.result? {
             ResultRecord::Put(PutRecord { created, prev, lease }) => Ok(Success::Put {
@@ -335,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_replayed_outcome_survives_its_record() {
+    fn replayable_results_round_trip() {
         let kv = KeyValue {
             key: "k".into(),
             value: "v".into(),
@@ -416,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_that_are_not_replayed_have_no_record() {
+    fn other_errors_have_no_record() {
         let outcome = Outcome {
             revision: 1,
             replayed: false,

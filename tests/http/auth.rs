@@ -1,4 +1,4 @@
-//! Users, roles and tokens (the numbers are those of the threats in the contract: T12 and so on).
+//! Users, roles and tokens.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use serde_json::json;
 
 use crate::support::{Answer, Server, wait_until};
 
-/// A server with users on, and the ways to speak to it.
+/// A server with authentication enabled, and the token of `root`.
 struct Guarded {
     server: Server,
     root: String,
@@ -45,7 +45,7 @@ impl Guarded {
         answer
     }
 
-    /// A user with a role of its own, and a token.
+    /// Creates a user with its own role and returns a token.
     fn user(&self, name: &str, permissions: &serde_json::Value) -> String {
         self.root(
             &format!("PUT /v1/auth/roles/of-{name}"),
@@ -69,7 +69,7 @@ fn token(answer: &Answer) -> String {
 }
 
 #[test]
-fn a_token_signs_in_as_bearer_and_as_password_and_nothing_else_does() {
+fn token_authenticates_only_as_bearer_or_basic_password() {
     let guarded = Guarded::start();
     let server = &guarded.server;
     guarded.root("PUT /hello", "world");
@@ -86,7 +86,7 @@ fn a_token_signs_in_as_bearer_and_as_password_and_nothing_else_does() {
         let answer = server.send("GET", "/hello", &[("Authorization", &authorization)], b"");
         assert_eq!(answer.status, status, "{authorization}: {answer:?}");
     }
-    // What is forgotten most.
+    // A common mistake: the scheme is missing.
     let bare = server.send("GET", "/hello", &[("Authorization", &guarded.root)], b"");
     bare.refused(401, "unauthenticated");
     assert!(
@@ -97,7 +97,7 @@ fn a_token_signs_in_as_bearer_and_as_password_and_nothing_else_does() {
     nobody.refused(401, "unauthenticated");
     assert_eq!(nobody.header("metcd-revision"), "");
     assert!(nobody.header("www-authenticate").starts_with("Bearer"), "{nobody:?}");
-    // Once they are off, what clients go on sending means nothing.
+    // Credentials are ignored while authentication is disabled.
     guarded.root("PUT /v1/auth", r#"{"enabled":false}"#);
     assert_eq!(guarded.send("mct_9_x", "GET /hello", "").status, 200);
 }
@@ -107,9 +107,8 @@ fn base64(text: &str) -> String {
     base64::engine::general_purpose::STANDARD.encode(text)
 }
 
-/// T11, T17
 #[test]
-fn a_password_signs_in_and_gets_a_token_until_there_is_a_new_one() {
+fn password_authenticates_until_it_is_changed() {
     let guarded = Guarded::start();
     let server = &guarded.server;
     let token = guarded.user("alice", &json!([{"access": "readwrite", "prefix": "a/"}]));
@@ -125,7 +124,7 @@ fn a_password_signs_in_and_gets_a_token_until_there_is_a_new_one() {
         "{answer:?}"
     );
     assert!(!guarded.root("GET /v1/auth/users", "").text().contains("argon"));
-    // The second time it is remembered.
+    // The second request uses the cache.
     assert_eq!(
         [put_as("correct horse"), put_as("correct horse"), put_as("battery staple")],
         [201, 204, 401]
@@ -134,7 +133,7 @@ fn a_password_signs_in_and_gets_a_token_until_there_is_a_new_one() {
     assert_eq!((made.status, &made.json()["ttl"]), (201, &json!(43200)), "{made:?}");
     let session = self::token(&made);
     assert_eq!(guarded.send(&session, "GET /a/1", "").status, 200);
-    // Nobody learns who there is: a wrong password, a user without one, and nobody.
+    // A wrong password, a user without a password and an unknown user get the same response.
     let refused = [("alice", "battery staple"), ("bob", "battery staple"), ("carol", "battery staple")];
     let refused = refused.map(|(user, password)| login(user, password));
     refused[0].refused(401, "unauthenticated");
@@ -147,7 +146,7 @@ fn a_password_signs_in_and_gets_a_token_until_there_is_a_new_one() {
 
     login("alice", &"x".repeat(20_000)).refused(400, "invalid_request");
 
-    // One's own is changed with the old one, and nobody else's.
+    // Users can change only their own password, and need the old one.
     let change = |old: &str| json!({"old_password": old, "password": "battery staple"}).to_string();
     guarded
         .send(&token, "PATCH /v1/auth/users/alice", &set("battery staple"))
@@ -165,7 +164,7 @@ fn a_password_signs_in_and_gets_a_token_until_there_is_a_new_one() {
             .status,
         200
     );
-    // It ends what the old one made, and no token.
+    // The change revokes the login, but not the token that root issued.
     assert_eq!([put_as("correct horse"), put_as("battery staple")], [401, 204]);
     guarded.send(&session, "GET /a/1", "").refused(401, "unauthenticated");
     assert_eq!(guarded.send(&token, "GET /a/1", "").status, 200);
@@ -175,9 +174,9 @@ fn a_password_signs_in_and_gets_a_token_until_there_is_a_new_one() {
     short.refused(400, "invalid_request");
 }
 
-/// A user has room for 1,000 tokens, and etcd's programs sign in at each start.
+/// A user can have 1,000 tokens, and etcd clients log in at each start.
 #[test]
-fn clients_of_etcd_that_sign_in_again_get_the_same_token_while_it_is_valid() {
+fn etcd_logins_share_a_token_while_it_is_valid() {
     let guarded = Guarded::start();
     let server = &guarded.server;
     guarded.root("PUT /v1/auth/users/alice", r#"{"password":"correct horse"}"#);
@@ -195,26 +194,26 @@ fn clients_of_etcd_that_sign_in_again_get_the_same_token_while_it_is_valid() {
         hosts.into_iter().flat_map(|host| host.join().unwrap()).collect()
     });
     let different: BTreeSet<&String> = given.iter().collect();
-    // One a minute, however long it took.
+    // At most one token per minute.
     assert!(different.len() as u64 <= 1 + begun.elapsed().as_secs() / 60, "{different:?}");
     assert!(given.iter().all(|token| is_known(token)));
 
     let wrong = sign_in("battery staple");
     assert!(wrong.status == 400 && !wrong.text().contains("mct_"), "{wrong:?}");
-    // People log out of theirs.
+    // HTTP logins are not shared, because logging out revokes them.
     let login = || token(&server.post("/v1/auth/login", &json!({"user": "alice", "password": "correct horse"})));
     let own = [login(), login()];
     assert!(own[0] != own[1] && !given.contains(&own[0]) && !given.contains(&own[1]));
 
     let id = |token: &str| token.split('_').nth(1).unwrap().to_owned();
     let ends = [
-        ("it is revoked", "DELETE /v1/auth/tokens/", ""),
+        ("token revoked", "DELETE /v1/auth/tokens/", ""),
         (
-            "there is another password",
+            "password changed",
             "PATCH /v1/auth/users/alice",
             r#"{"password":"battery staple"}"#,
         ),
-        ("the user is another one", "DELETE /v1/auth/users/alice", ""),
+        ("user recreated", "DELETE /v1/auth/users/alice", ""),
     ];
     for (when, request, body) in ends {
         let before = shared();
@@ -230,9 +229,8 @@ fn clients_of_etcd_that_sign_in_again_get_the_same_token_while_it_is_valid() {
     }
 }
 
-/// T12
 #[test]
-fn every_route_is_closed_but_for_the_open_ones() {
+fn all_routes_except_the_public_ones_require_credentials() {
     const OPEN: [&str; 9] = [
         "/",
         "/health",
@@ -262,7 +260,7 @@ fn every_route_is_closed_but_for_the_open_ones() {
         }
     }
     assert!(closed > 80, "{closed}");
-    // What is answered before anybody signs in says nothing of the store.
+    // Responses before authentication do not reveal the revision.
     for (request, status) in [("OPTIONS /a", 204), ("PATCH /a", 405), ("GET /a?x=%zz", 400), ("GET /%zz", 400)] {
         let answers = ["", &guarded.root].map(|token| guarded.send(token, request, ""));
         assert_eq!(answers.each_ref().map(|answer| answer.status), [status; 2], "{request}");
@@ -274,9 +272,8 @@ fn every_route_is_closed_but_for_the_open_ones() {
     }
 }
 
-/// T13, T14, T20, T22
 #[test]
-fn rights_hold_for_whole_spans_and_refusals_tell_nothing() {
+fn permissions_must_cover_the_whole_range_and_errors_reveal_nothing() {
     let guarded = Guarded::start();
     for key in ["a", "a/1", "a/2", "b", "one"] {
         guarded.root(&format!("PUT /{key}"), "secret");
@@ -327,7 +324,7 @@ fn rights_hold_for_whole_spans_and_refusals_tell_nothing() {
             403,
         ),
         ("POST /v1/txn", txn(r#"{"get":{"key":"a/2"}}"#, ""), 200),
-        // The branch that does not run counts, too.
+        // The branch that does not run is checked too.
         ("POST /v1/txn", txn("", r#"{"put":{"key":"b","value":"x"}}"#), 403),
         (
             "POST /v1/txn",
@@ -355,11 +352,11 @@ fn rights_hold_for_whole_spans_and_refusals_tell_nothing() {
     let next = page["next"].as_str().unwrap();
     for (range, status) in [("", 403), ("prefix=a/&", 400)] {
         let answer = guarded.send(&both, &format!("GET /v1/kv?{range}limit=1&after={next}"), "");
-        assert_eq!(answer.status, status, "somebody else's page: {answer:?}");
+        assert_eq!(answer.status, status, "page token of another user: {answer:?}");
     }
     assert_eq!(guarded.send_with(&both, "PUT /blind/1", &[("If-None-Match", "*")], "x").status, 403);
     assert_eq!(guarded.root("GET /v1/hash", "").json(), before, "nothing was changed");
-    // The same for a key that is there and for one that is not.
+    // Existing and missing keys get the same response.
     let [there, missing] = ["b", "c"].map(|key| {
         guarded
             .send(&both, &format!("GET /{key}"), "")
@@ -370,9 +367,8 @@ fn rights_hold_for_whole_spans_and_refusals_tell_nothing() {
     assert_eq!(guarded.send(&both, "PUT /blind/1", "x").status, 201);
 }
 
-/// T15, T17, T19
 #[test]
-fn what_is_revoked_ends_at_once() {
+fn revocation_takes_effect_immediately() {
     let guarded = Guarded::start();
     let permissions = json!([{"access": "readwrite", "prefix": "a/"}]);
     let alice = guarded.user("alice", &permissions);
@@ -382,7 +378,7 @@ fn what_is_revoked_ends_at_once() {
     assert_eq!(first.status, 201);
     let again = guarded.send_with(&alice, "PUT /a/1", &key, "alice");
     assert_eq!((again.status, again.header("idempotent-replayed")), (201, "true"));
-    // Another user's key is another key, also for the very same request, and whoever has no credentials is one of them.
+    // Each user, including `anonymous`, has its own idempotency keys.
     assert_eq!(guarded.send_with(&bob, "PUT /a/2", &key, "bob").status, 201);
     guarded.root("PUT /v1/auth/users/anonymous", r#"{"roles":["of-alice"]}"#);
     let used = [("Idempotency-Key", "everybody's")];
@@ -410,7 +406,7 @@ fn what_is_revoked_ends_at_once() {
         .send_with(&alice, "PUT /a/1", &key, "alice")
         .refused(403, "permission_denied");
 
-    // Made again under its name, a user is somebody else.
+    // A recreated user does not inherit tokens.
     guarded.root("DELETE /v1/auth/users/bob", "");
     guarded.send(&bob, "GET /a/2", "").refused(401, "unauthenticated");
     guarded.root("PUT /v1/auth/users/bob", r#"{"roles":["of-bob"]}"#);
@@ -420,7 +416,7 @@ fn what_is_revoked_ends_at_once() {
     let id = bob.split('_').nth(1).unwrap().to_owned();
     assert_eq!(guarded.send(&bob, &format!("DELETE /v1/auth/tokens/{id}"), "").status, 204);
     guarded.send(&bob, "GET /a/2", "").refused(401, "unauthenticated");
-    // By cluster time.
+    // Tokens expire by cluster time.
     let short = guarded.root("POST /v1/auth/tokens", r#"{"user":"bob","ttl":0.3}"#);
     let short = token(&short);
     wait_until(|| {
@@ -429,9 +425,8 @@ fn what_is_revoked_ends_at_once() {
     });
 }
 
-/// Whoever tries again gets the first answer, also if users were turned off meanwhile.
 #[test]
-fn a_retry_is_known_after_users_were_turned_off() {
+fn retry_is_replayed_after_authentication_is_disabled() {
     let guarded = Guarded::start();
     let permissions = json!([{"access": "readwrite", "prefix": "a/"}]);
     let [alice, bob] = ["alice", "bob"].map(|user| guarded.user(user, &permissions));
@@ -447,7 +442,7 @@ fn a_retry_is_known_after_users_were_turned_off() {
     let first = requests.map(|(token, request, key, body)| send(token, request, key, body));
     guarded.root("PUT /v1/auth", r#"{"enabled":false}"#);
     for ((token, request, key, body), first) in requests.into_iter().zip(&first) {
-        // What signs in does not matter any more.
+        // Credentials are now ignored.
         for token in [token, ""] {
             let again = send(token, request, key, body);
             assert_eq!(
@@ -457,15 +452,15 @@ fn a_retry_is_known_after_users_were_turned_off() {
             );
         }
     }
-    // Another request with the key of a user who was is one of its own.
+    // A different request with the same key is a new request.
     let other = send("", "PUT /b", "one", "y");
     assert_eq!((other.status, other.header("idempotent-replayed")), (201, ""));
     send("", "PUT /b", "one", "z").refused(422, "idempotency_key_reused");
 }
 
-/// T15: also what says only that nothing has changed.
+/// Even a 304 response reveals information.
 #[test]
-fn a_wait_ends_with_the_rights_that_hold_then() {
+fn long_poll_checks_permissions_when_it_ends() {
     let guarded = Guarded::start();
     let revision = guarded.root("PUT /a/1", "x").revision();
     let wait = Duration::from_secs(2);
@@ -488,9 +483,8 @@ fn a_wait_ends_with_the_rights_that_hold_then() {
     }
 }
 
-/// T21
 #[test]
-fn a_lease_with_a_foreign_key_is_none() {
+fn inaccessible_lease_is_reported_as_missing() {
     let guarded = Guarded::start();
     let alice = guarded.user("alice", &json!([{"access": "readwrite", "prefix": "a/"}]));
     let bob = guarded.user("bob", &json!([{"access": "readwrite", "prefix": "b/"}]));
@@ -519,7 +513,7 @@ fn a_lease_with_a_foreign_key_is_none() {
             assert_eq!(answer.text().replace(&format!("lease {id} "), "lease ID "), *unknown, "{request}");
         }
     }
-    // Nor does a condition that fails, or something that is refused besides, tell the one from the other.
+    // Failing conditions and other errors do not reveal the difference either.
     let used = [("Idempotency-Key", "lease")];
     assert_eq!(guarded.send_with(&bob, "PUT /b/there", &used, "x").status, 201);
     let put = |id: &str| format!(r#"{{"put":{{"key":"b/there","value":"x","lease":"{id}"}}}}"#);
@@ -547,9 +541,8 @@ fn a_lease_with_a_foreign_key_is_none() {
     }
 }
 
-/// T23
 #[test]
-fn nobody_is_locked_out() {
+fn last_administrator_cannot_be_removed() {
     let guarded = Guarded::start();
     for (request, body) in [
         ("DELETE /v1/auth/users/root", ""),
@@ -559,7 +552,7 @@ fn nobody_is_locked_out() {
     ] {
         guarded.send(&guarded.root, request, body).refused(409, "last_admin");
     }
-    // With another admin it may go.
+    // Removal succeeds once another administrator has credentials.
     guarded.root("PUT /v1/auth/users/eve", r#"{"roles":["root"]}"#);
     guarded
         .send(&guarded.root, "DELETE /v1/auth/users/root", "")
@@ -570,7 +563,7 @@ fn nobody_is_locked_out() {
     guarded
         .send(&eve, "PUT /v1/auth/users/anonymous", r#"{"roles":["root"]}"#)
         .refused(400, "invalid_request");
-    // What `anonymous` has holds for whoever does not sign in, and not for a wrong token.
+    // The roles of `anonymous` apply without credentials, but not with an invalid token.
     assert_eq!(
         guarded
             .send(&eve, "PUT /v1/auth/users/anonymous", r#"{"roles":["monitor"]}"#)
@@ -582,9 +575,8 @@ fn nobody_is_locked_out() {
     guarded.send("mct_1_x", "GET /metrics", "").refused(401, "unauthenticated");
 }
 
-/// T23
 #[test]
-fn whoever_can_read_the_data_directory_makes_a_new_token() {
+fn admin_token_file_creates_a_root_token() {
     let guarded = Guarded::start();
     let local = guarded.server.local_token();
     let token = token(&guarded.send(&local, "POST /v1/auth/tokens", r#"{"user":"root"}"#));
@@ -596,11 +588,11 @@ fn whoever_can_read_the_data_directory_makes_a_new_token() {
 }
 
 #[test]
-fn a_new_cluster_can_begin_with_users() {
+fn new_cluster_starts_with_authentication_enabled() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("token");
     let token = format!("mct_1_{}", "0123456789abcdef".repeat(4));
-    // As some editors save it.
+    // With a byte-order mark and CRLF, as some editors save it.
     std::fs::write(&file, format!("\u{feff}{token}\r\n")).unwrap();
     let server = Server::start_with(&[&format!("auth.root_token_file={}", file.display())]);
     server.get("/a").refused(401, "unauthenticated");
@@ -608,9 +600,8 @@ fn a_new_cluster_can_begin_with_users() {
     assert_eq!(server.send("PUT", "/a", &[("Authorization", &bearer)], b"1").status, 201);
 }
 
-/// T24
 #[test]
-fn no_secret_is_found_anywhere_but_where_it_belongs() {
+fn secrets_do_not_appear_in_logs_data_or_responses() {
     let logs = tempfile::tempdir().unwrap();
     let directory = format!("log.directory={}", logs.path().display());
     let mut guarded = Guarded::on(Server::start_with(&[
@@ -637,14 +628,14 @@ fn no_secret_is_found_anywhere_but_where_it_belongs() {
     for page in ["/metrics", "/status", "/v1/auth/users", "/v1/auth/tokens", "/v1/auth/roles"] {
         pages.push(guarded.root(&format!("GET {page}"), "").body);
     }
-    // Each log has a thread that writes it, in order.
+    // Each log is written in order by its own thread.
     let last = guarded.server.get("/last").header("traceparent").to_owned();
     let trace = last.split('-').nth(1).unwrap();
     wait_until(|| {
         let is_written = |log: &str| String::from_utf8_lossy(&std::fs::read(logs.path().join(log)).unwrap()).contains(trace);
         ["metcd.log", "access.log", "audit.log"].into_iter().all(is_written)
     });
-    // Files that it replaces would be gone when they are read.
+    // A running server could replace files while they are read.
     guarded.server.kill();
     let mut directories = vec![logs.path().to_owned(), guarded.server.data_dir()];
     while let Some(directory) = directories.pop() {
@@ -662,15 +653,14 @@ fn no_secret_is_found_anywhere_but_where_it_belongs() {
         let text = String::from_utf8_lossy(page);
         assert!(!secrets.iter().any(|secret| text.contains(secret)), "{text}");
         let is_log = text.contains("metcd::audit");
-        assert!(!is_log || !text.contains("$argon2id"), "a log has the hash of a password");
+        assert!(!is_log || !text.contains("$argon2id"), "a log contains a password hash");
         audited |= is_log && text.contains("/v1/auth/users/{name}");
     }
-    assert!(audited, "an administrator's requests are remembered");
+    assert!(audited, "administrative requests are audited");
 }
 
-/// Why can I not?
 #[test]
-fn who_asks_hears_what_is_missing() {
+fn check_route_lists_missing_permissions() {
     let guarded = Guarded::start();
     let alice = guarded.user("alice", &json!([{"access": "read", "prefix": "a/"}]));
     let missing = |token: &str, body: &str| {
@@ -697,7 +687,7 @@ fn who_asks_hears_what_is_missing() {
 }
 
 #[test]
-fn the_audit_says_who_asked_for_what_and_what_became_of_users() {
+fn audit_log_records_callers_and_account_changes() {
     for keys in [false, true] {
         let logs = tempfile::tempdir().unwrap();
         let settings = [
@@ -708,7 +698,7 @@ fn the_audit_says_who_asked_for_what_and_what_became_of_users() {
         let guarded = Guarded::on(Server::start_with(&settings.each_ref().map(String::as_str)));
         let alice = guarded.user("alice", &json!([{"access": "read", "prefix": "a/"}]));
         guarded.send(&alice, "PUT /b/hidden", "x").refused(403, "permission_denied");
-        // Who comes as a client of etcd, too.
+        // Requests to the etcd API are audited too.
         assert_eq!(guarded.send("", "POST /v3/kv/range", r#"{"key":"YQ=="}"#).status, 400);
         let headers = [("Authorization", &*alice)];
         let mut watch = guarded
@@ -745,7 +735,7 @@ fn the_audit_says_who_asked_for_what_and_what_became_of_users() {
             .filter(|fields| fields["route"].is_string());
         assert!(
             requests.clone().all(|fields| fields["client"].is_string()),
-            "from the first one on: {lines:?}"
+            "every request has a client address: {lines:?}"
         );
         let switched = requests
             .filter(|fields| fields["route"] == "/v1/auth")

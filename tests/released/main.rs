@@ -1,9 +1,9 @@
-//! What earlier releases left on disks and in files, opened by this build: data directories of each engine, stopped in order and killed, a backup,
-//! an export and a configuration. `tests/released/make` made them, once for each release, and never again: they are as old as they look.
+//! Opens the files of earlier releases: data directories of each engine after a graceful shutdown and after a crash, a backup, an export
+//! and a configuration. `tests/released/make` created them with the program of each release. They are never regenerated.
 
-#![allow(clippy::print_stdout, reason = "the logs of members, when a test fails")]
+#![allow(clippy::print_stdout, reason = "prints member logs when a test fails")]
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
-#![allow(dead_code, reason = "the harness of the cluster tests has more than is needed here")]
+#![allow(dead_code, reason = "only part of the cluster harness is used")]
 
 #[path = "../cluster/harness.rs"]
 mod harness;
@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 
 use harness::{Cluster, SOON, Setup, eventually};
 
-/// With the feature level of its data: each data format has one row in docs/operations.md.
+/// One release per data format, oldest first.
 const RELEASES: &[&str] = &["570a4ed"];
 
 fn kept(release: &str, name: &str) -> PathBuf {
@@ -54,7 +54,7 @@ fn unpack(release: &str, name: &str, to: &Path) {
     run(Command::new("gzip").arg("-dc").arg(kept(release, name)).stdout(file));
 }
 
-/// Makes a data directory of one that is kept.
+/// Extracts an archived data directory.
 fn extract(release: &str, name: &str, data_dir: &Path) {
     std::fs::create_dir(data_dir).unwrap();
     let archive = kept(release, &format!("{name}.tar.gz"));
@@ -65,7 +65,7 @@ fn lines(text: &str) -> Vec<Value> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
-/// The export of that release: what is in every one of its directories.
+/// Returns the export of a release. All its data directories contain these keys.
 fn exported(release: &str) -> Vec<Value> {
     let output = run(Command::new("gzip").arg("-dc").arg(kept(release, "export.gz")));
     let mut content = lines(std::str::from_utf8(&output.stdout).unwrap());
@@ -111,7 +111,7 @@ async fn opens(release: &str, wal: &'static str, store: &'static str, end: &str)
     found.sort_by_key(|kv| kv["mod_revision"].as_u64());
     assert_eq!(found, expected, "{name}");
 
-    // History, leases and what is remembered of requests.
+    // History, leases and idempotency records.
     let before = expected.iter().find(|kv| kv["key"] == "rewritten").unwrap()["create_revision"].clone();
     assert_eq!(cluster.get(1, &format!("rewritten?revision={before}")).await, (200, "first".into()));
     let lease = cluster.get_json(1, "/v1/leases/1").await.unwrap();
@@ -131,7 +131,7 @@ async fn opens(release: &str, wal: &'static str, store: &'static str, end: &str)
         "{name}: a retry changes nothing"
     );
 
-    // It goes on from there.
+    // The upgraded member accepts writes and restarts.
     eventually("the feature level of this build", SOON, async || {
         let status = cluster.status(1).await;
         (status["feature_level"].as_u64()? == status["own_feature_level"].as_u64()?).then_some(())
@@ -170,7 +170,7 @@ async fn data_in_rocksdb_is_opened() {
     }
 }
 
-/// Every file below a directory.
+/// Reads all files in a directory tree.
 fn files(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
@@ -182,7 +182,7 @@ fn files(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
     }
 }
 
-/// Says in a marker that it is of a format that nobody knows yet.
+/// Rewrites a marker file with a future format number and a valid checksum.
 fn age_backwards(marker: &Path, known: &str, later: &str) {
     let text = std::fs::read_to_string(marker).unwrap();
     let (body, _) = text.trim_end().rsplit_once("crc").unwrap();
@@ -197,7 +197,7 @@ fn age_backwards(marker: &Path, known: &str, later: &str) {
 }
 
 #[tokio::test]
-async fn a_start_that_is_refused_for_a_newer_format_changes_nothing() {
+async fn start_rejected_for_a_newer_format_changes_no_file() {
     type Age = fn(&Path);
     let ages: [(&str, Age); 3] = [
         ("identity.toml", |dir| {

@@ -1,4 +1,4 @@
-//! Users: rights against a model that looks at key by key, and what a command may is decided where it is applied.
+//! Authorization at apply, passwords and logins, and a comparison of permissions with a key-by-key model.
 
 use std::sync::Arc;
 
@@ -66,7 +66,7 @@ const ALICE: CallerId = CallerId {
     is_local: false,
 };
 
-/// With users on: `root`, and `alice`, who may read and write below `a/`.
+/// Returns a state with authentication enabled, `root`, and `alice` with read and write permission on `a/`.
 fn guarded() -> Node {
     let mut node = Node::at_level(2);
     let may = permission(Access::ReadWrite, KeySpan::prefix(b"a/"));
@@ -105,7 +105,7 @@ fn refused(outcome: &Outcome) -> &AuthRefusal {
 }
 
 #[test]
-fn every_change_is_told_with_who_asked_for_it() {
+fn account_changes_name_their_caller() {
     let mut node = guarded();
     let mut told = |caller, body| {
         run_as(&mut node, caller, body);
@@ -132,9 +132,8 @@ fn every_change_is_told_with_who_asked_for_it() {
     assert_eq!(told(ROOT, auth(AuthChange::Enable(false))), r#"users : Some("off")"#);
 }
 
-/// T16, T17
 #[test]
-fn a_command_is_judged_by_the_state_at_its_index_and_equally_everywhere() {
+fn command_is_authorized_by_the_state_at_its_index() {
     let (mut one, mut other) = (guarded(), guarded());
     for node in [&mut one, &mut other] {
         assert!(created(&run_as(node, ALICE, Body::Put(put(b"a/1", b"v")))));
@@ -143,15 +142,15 @@ fn a_command_is_judged_by_the_state_at_its_index_and_equally_everywhere() {
             refused(&run_as(node, ALICE, Body::Put(put(b"b", b"v")))),
             AuthRefusal::Denied(_)
         ));
-        // Proposed before users were turned on, or by whoever has no credentials.
+        // Proposed before authentication was enabled, or without credentials.
         assert_eq!(*refused(&node.put(b"a/2", b"v")), AuthRefusal::NoCredentials);
-        // Revoked while it was under way.
+        // The token is revoked while the command is in flight.
         assert!(run_as(node, ROOT, auth(AuthChange::DeleteToken(2))).result.is_ok());
         assert_eq!(
             *refused(&run_as(node, ALICE, Body::Put(put(b"a/2", b"v")))),
             AuthRefusal::WrongCredentials
         );
-        // Somebody else has the name now, and the next token.
+        // The user is recreated and gets a new token.
         let delete = DeleteNamed {
             name: "alice".to_owned(),
             conditions: None,
@@ -168,22 +167,21 @@ fn a_command_is_judged_by_the_state_at_its_index_and_equally_everywhere() {
             AuthRefusal::WrongCredentials
         );
         assert_eq!(node.reader().revision(), revision);
-        // What members do by themselves needs nobody's rights.
+        // Internal commands require no permission.
         let evict = Evict {
             up_to_stamp: 0,
             term: TERM,
         };
         assert_eq!(node.run(Body::Evict(evict)).result, Ok(Success::Done));
-        // What somebody asked for does, also if that was nobody in particular.
+        // The same kind of command from an anonymous client does.
         let compact = Body::Compact(Compact { revision: 1 });
         assert_eq!(*refused(&run_as(node, CallerId::default(), compact)), AuthRefusal::NoCredentials);
     }
     assert_eq!(one.records(), other.records());
 }
 
-/// T25
 #[test]
-fn a_restart_and_a_snapshot_keep_users() {
+fn users_survive_restart_and_snapshot() {
     let node = guarded();
     let store = Arc::new(MemoryStore::new());
     let mut batch = WriteBatch::default();
@@ -211,7 +209,7 @@ fn a_restart_and_a_snapshot_keep_users() {
 }
 
 #[test]
-fn a_lease_without_keys_is_its_makers() {
+fn lease_without_keys_belongs_to_its_creator() {
     let mut node = guarded();
     run_as(&mut node, ROOT, put_user("bob", &["app"]));
     run_as(&mut node, ROOT, create_token("bob"));
@@ -225,7 +223,7 @@ fn a_lease_without_keys_is_its_makers() {
     let attach = |key: &[u8]| Body::Put(Put { lease: 7, ..put(key, b"") });
     assert_eq!(run_as(&mut node, bob, attach(b"a/1")).result, Err(Refusal::LeaseNotFound { id: 7 }));
     assert!(run_as(&mut node, ALICE, attach(b"a/1")).result.is_ok());
-    // Now the rights to its keys count.
+    // The permissions on the attached keys now apply.
     assert!(run_as(&mut node, bob, attach(b"a/2")).result.is_ok());
 }
 
@@ -257,9 +255,8 @@ fn done(outcome: &Outcome) -> AuthDone {
     done
 }
 
-/// T17
 #[test]
-fn a_new_password_ends_the_old_one_and_its_logins_and_no_token() {
+fn password_change_revokes_logins_but_not_independent_tokens() {
     let mut node = guarded();
     done(&run_as(&mut node, ROOT, set_password("alice", "one")));
     let password = node.reader().password_of("alice").unwrap().id;
@@ -269,7 +266,7 @@ fn a_new_password_ends_the_old_one_and_its_logins_and_no_token() {
     for token in [ALICE.token, password, made.token] {
         assert!(write(&mut node, knows(token)).is_ok(), "{token}");
     }
-    // Whoever knew another one changes nothing.
+    // A change with the wrong password ID fails.
     let change = |old: u64| {
         auth(AuthChange::ChangePassword(ChangePassword {
             user: "alice".to_owned(),
@@ -290,7 +287,7 @@ fn a_new_password_ends_the_old_one_and_its_logins_and_no_token() {
             "{token}"
         );
     }
-    // Turning users off ends logins, too, and a deleted user has none.
+    // Disabling authentication and deleting the user also revoke logins.
     let again = done(&run_as(&mut node, ALICE, login("alice", true)));
     for body in [auth(AuthChange::Enable(false)), auth(AuthChange::Enable(true))] {
         done(&run_as(&mut node, ROOT, body));
@@ -307,7 +304,7 @@ fn a_new_password_ends_the_old_one_and_its_logins_and_no_token() {
 }
 
 #[test]
-fn logins_move_no_auth_revision_and_the_longest_unused_makes_room() {
+fn logins_keep_the_auth_revision_and_evict_the_oldest_login() {
     let mut node = guarded();
     let revision = node.reader().auth().1;
     let first = done(&run_as(&mut node, ALICE, login("alice", true)));
@@ -315,12 +312,12 @@ fn logins_move_no_auth_revision_and_the_longest_unused_makes_room() {
         assert_eq!(done(&run_as(&mut node, ALICE, login("alice", true))).revision, revision);
     }
     let tokens = node.reader().tokens(Some("alice"));
-    assert_eq!((tokens.len(), tokens[0].id), (1000, ALICE.token), "a token that is no login stays");
+    assert_eq!((tokens.len(), tokens[0].id), (1000, ALICE.token), "only logins are evicted");
     assert!(tokens[1].id > first.token);
 }
 
 #[test]
-fn the_time_of_a_login_begins_again_at_most_once_in_five_minutes() {
+fn login_is_renewed_at_most_every_five_minutes() {
     let mut node = guarded();
     let made = done(&run_as(&mut node, ALICE, login("alice", true))).token;
     let ends = |node: &Node| {
@@ -345,9 +342,9 @@ fn the_time_of_a_login_begins_again_at_most_once_in_five_minutes() {
     assert_eq!((node.reader().auth().1, node.reader().next_token_end()), (revision, ends(&node)));
 }
 
-// ---- T27
+// ---- permission model
 
-/// What keys are made of.
+/// The alphabet of keys.
 const BYTES: [u8; 3] = [0, b'a', b'b'];
 
 fn keys(length: usize) -> Vec<Vec<u8>> {
@@ -366,13 +363,13 @@ fn keys(length: usize) -> Vec<Vec<u8>> {
 
 struct Random {
     random: StdRng,
-    /// What ranges are made of.
+    /// The keys from which ranges are built.
     short: Vec<Vec<u8>>,
-    /// Every key at which one can begin or end: wherever two of them differ, they do at one of these.
+    /// All possible range boundaries. Two different ranges differ in at least one of these keys.
     all: Vec<Vec<u8>>,
 }
 
-/// Keys that a request reads and writes, as it was made.
+/// Bit sets of the keys that a generated request reads and writes.
 #[derive(Default)]
 struct Touched {
     read: u64,
@@ -473,7 +470,7 @@ impl Random {
 }
 
 #[test]
-fn rights_are_those_of_a_model_that_looks_at_every_key() {
+fn permissions_match_a_key_by_key_model() {
     const ROLES: usize = 400;
     const REQUESTS: usize = 2500;
     let short = keys(2);
@@ -487,7 +484,7 @@ fn rights_are_those_of_a_model_that_looks_at_every_key() {
         short,
         all,
     };
-    // The same requests meet each of the roles.
+    // All roles are tested with the same requests.
     let requests: Vec<(Body, Touched)> = (0..REQUESTS).map(|_| random.request()).collect();
     let credentials = Credentials::new(Some("alice"), &token_text(2, "secret"));
     let mut node = guarded();
@@ -514,6 +511,6 @@ fn rights_are_those_of_a_model_that_looks_at_every_key() {
     }
     assert!(
         allowed > ROLES * REQUESTS / 50,
-        "{allowed}: nearly all are refused, which shows little"
+        "only {allowed} requests are allowed, too few for a meaningful test"
     );
 }

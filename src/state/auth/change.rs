@@ -1,4 +1,4 @@
-//! What the commands of [`super::command`] do.
+//! Execution of the commands in [`super::command`].
 
 use std::sync::Arc;
 
@@ -11,56 +11,56 @@ use crate::state::apply::hold_at;
 use crate::state::command::{Conditions, KeySpan};
 use crate::state::outcome::{Refusal, Success};
 
-/// Tokens of one user.
+/// Maximum number of tokens per user.
 const MAX_TOKENS: usize = 1000;
-/// Between two beginnings of a token's time: each is an entry of the log.
+/// Minimum interval between renewals of a token. Each renewal is a log entry.
 const RENEWED_AFTER_MS: u64 = 300_000;
 
-/// What came of a change.
+/// The result of a change to users, roles or tokens.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuthDone {
-    /// The auth revision after it.
+    /// The auth revision after the change.
     pub revision: u64,
-    /// A user or a role is new.
+    /// A user or role was created.
     pub created: bool,
-    /// The id of a new token, or of one whose time began again; otherwise 0.
+    /// The ID of the created or renewed token, or 0.
     pub token: u64,
 }
 
-/// Refusals that have to do with users. Those about rights say only what was asked for.
+/// Errors of authentication, authorization and user management. A permission error names only the requested resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AuthRefusal {
-    /// Users are on, and the request does not say whose it is (401).
+    /// Authentication is enabled and the request has no credentials (401).
     NoCredentials,
-    /// It says so with a token or a password that is not, or no longer, valid (401).
+    /// The token or password is invalid (401).
     WrongCredentials,
-    /// Something that the request needs is not permitted (403).
+    /// The caller lacks a permission (403).
     Denied(Needed),
-    /// There is no such user (404).
+    /// The user does not exist (404).
     NoSuchUser(String),
-    /// There is no such role (404).
+    /// The role does not exist (404).
     NoSuchRole(String),
-    /// There is no such token (404).
+    /// The token does not exist (404).
     NoSuchToken(u64),
-    /// A condition does not hold (412): the user or the role was changed last at this auth revision, or is not there.
+    /// A condition on a user or role failed (412).
     Changed {
-        /// The auth revision.
+        /// The auth revision of its last change, or `None` if it does not exist.
         current: Option<u64>,
     },
-    /// Nobody would be left who may everything and can sign in (409).
+    /// No administrator with permanent credentials would remain (409).
     LastAdmin,
-    /// It cannot be (400); a sentence says why.
+    /// The change is invalid (400). Contains the message.
     Invalid(&'static str),
 }
 
 /// A [`Need`] that is not met.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Needed {
-    /// A right to keys.
+    /// A permission on a key range.
     Keys(Access, KeySpan),
     /// A built-in role.
     Role(BuiltIn),
-    /// To be somebody else.
+    /// Ownership of the account or token.
     Owner,
 }
 
@@ -92,7 +92,7 @@ impl From<AuthRefusal> for Refusal {
     }
 }
 
-/// Where the store is when users change.
+/// The context in which a command is applied.
 #[derive(Debug, Clone, Copy)]
 pub(in crate::state) struct Moment {
     /// Cluster time.
@@ -102,12 +102,12 @@ pub(in crate::state) struct Moment {
 }
 
 impl Auth {
-    /// Executes a command. What is refused changes nothing.
+    /// Executes a command. A rejected command changes nothing.
     pub(in crate::state) fn change(&mut self, command: &AuthCommand, at: Moment) -> Result<Success, Refusal> {
         let before = self.clone();
         let changed = self.run(command, at);
         let locks_out = self.meta.enabled && !self.has_admin() && (before.has_admin() || !before.meta.enabled);
-        // Nobody can refuse the time.
+        // Token expiry cannot be rejected.
         let is_asked_for = !matches!(command.change, Some(AuthChange::EndTokens(_)));
         let result = match changed {
             Ok(_) if locks_out && is_asked_for => Err(AuthRefusal::LastAdmin),
@@ -134,7 +134,7 @@ impl Auth {
         let done = |()| nothing;
         match &command.change {
             Some(AuthChange::Enable(enabled)) => {
-                // As in etcd, turning them on is no change of what they may, and turning them off is one.
+                // As in etcd, only disabling authentication increments the auth revision.
                 self.meta.changes += u64::from(self.meta.enabled && !enabled);
                 self.meta.enabled = *enabled;
                 if !enabled {
@@ -155,11 +155,11 @@ impl Auth {
                 Ok(nothing)
             }
             Some(AuthChange::Found(hash)) => self.found(hash, at).map(|token| AuthDone { token, ..nothing }),
-            None => Err(AuthRefusal::Invalid("a change of users that says nothing")),
+            None => Err(AuthRefusal::Invalid("the authentication command is empty")),
         }
     }
 
-    /// Somebody may everything and can sign in, now and later.
+    /// Returns whether an administrator has a password or a token without expiry.
     fn has_admin(&self) -> bool {
         let mut admins = self.users.values().filter(|user| user.has(BuiltIn::Root));
         admins.any(|user| user.record.password_id != 0 || self.tokens_of(user.record.id).any(|(_, token)| token.ends_ms == 0))
@@ -192,7 +192,7 @@ impl Auth {
         let signs_in = record.certificate || !record.password.is_empty();
         if put.name == ANONYMOUS && (signs_in || record.roles.iter().any(|role| role == BuiltIn::Root.name())) {
             return Err(AuthRefusal::Invalid(
-                "`anonymous` is whoever has no credentials: it cannot have the role `root`, nor sign in",
+                "`anonymous` represents requests without credentials and cannot have the role `root`, a password or a certificate",
             ));
         }
         if known.as_ref().is_some_and(|user| user.record == record) {
@@ -246,7 +246,7 @@ impl Auth {
 
     fn put_role(&mut self, put: &PutRole) -> Result<bool, AuthRefusal> {
         if BuiltIn::named(&put.name).is_some_and(|role| role != BuiltIn::Root || !put.permissions.is_empty()) {
-            return Err(AuthRefusal::Invalid("this role is built in: what it permits is settled"));
+            return Err(AuthRefusal::Invalid("the permissions of a built-in role cannot be changed"));
         }
         let known = self.roles.get(&put.name).cloned();
         check(put.conditions.as_ref(), known.as_ref().map(|role| role.revision))?;
@@ -272,7 +272,7 @@ impl Auth {
         self.meta.changes += 1;
         self.roles.remove(&delete.name);
         self.keep(record_key(ROLE, delete.name.as_bytes()), None);
-        // For good: one that is made again under the name is another one.
+        // A new role with the same name must not inherit the users.
         for (name, mut record) in self.users_of(&delete.name) {
             record.roles.retain(|role| *role != delete.name);
             record.revision = self.meta.revision();
@@ -290,7 +290,7 @@ impl Auth {
         users.map(|(name, user)| (name.clone(), user.record.clone())).collect()
     }
 
-    /// The role permits something else now.
+    /// Recomputes the permissions of all users with this role.
     fn know_users_of(&mut self, role: &str) {
         for (name, record) in self.users_of(role) {
             self.know_user(name, record);
@@ -301,14 +301,14 @@ impl Auth {
 
     fn create_token(&mut self, create: &CreateToken, now_ms: u64) -> Result<u64, AuthRefusal> {
         if create.user == ANONYMOUS {
-            return Err(AuthRefusal::Invalid("`anonymous` is whoever has no credentials: it has no tokens"));
+            return Err(AuthRefusal::Invalid("`anonymous` represents requests without credentials and cannot have tokens"));
         }
         let Some(user) = self.users.get(&create.user).map(|user| user.record.id) else {
             return Err(AuthRefusal::NoSuchUser(create.user.clone()));
         };
         if self.tokens_of(user).count() >= MAX_TOKENS && !self.forget_oldest_login(user) {
             return Err(AuthRefusal::Invalid(
-                "this user has 1000 tokens already: delete some that are not needed",
+                "this user already has 1000 tokens: revoke unused tokens with `metcd token remove`",
             ));
         }
         let ends_ms = if create.ttl_ms == 0 {
@@ -345,7 +345,7 @@ impl Auth {
         Ok(())
     }
 
-    /// The id, if its time begins again now.
+    /// Returns the token ID if the token was renewed, or 0.
     fn renew_token(&mut self, id: u64, now_ms: u64) -> Result<u64, AuthRefusal> {
         let token = self.tokens.get(&id).filter(|token| !token.is_over(now_ms));
         let mut record = TokenRecord::clone(token.ok_or(AuthRefusal::NoSuchToken(id))?);
@@ -355,20 +355,20 @@ impl Auth {
         self.ends.remove(&(record.ends_ms, id));
         record.ends_ms = now_ms + record.ttl_ms;
         self.keep(record_key(TOKEN, &id.to_be_bytes()), encoded(&record));
-        // Nobody keeps a record of that.
+        // Renewals are not audited.
         self.touched.pop();
         self.know_token(id, record);
         Ok(id)
     }
 
-    /// Makes room for another token. Nobody took anything back, so this is no change of what somebody may.
+    /// Evicts the least recently renewed login. An eviction does not increment the auth revision.
     fn forget_oldest_login(&mut self, user: u64) -> bool {
         let logins = self.tokens_of(user).filter(|(_, token)| token.is_login);
         let oldest = logins.map(|(id, token)| (token.begun_ms(), id)).min();
         oldest.inspect(|(_, id)| self.forget_token(*id)).is_some()
     }
 
-    /// Ends what passwords have made: those of a user, or all.
+    /// Revokes the logins of one user, or of all users.
     fn forget_logins(&mut self, of: Option<u64>) {
         let is_one = |token: &TokenRecord| token.is_login && of.is_none_or(|user| token.user == user);
         let logins: Vec<u64> = self.tokens.iter().filter(|(_, token)| is_one(token)).map(|(id, _)| *id).collect();
@@ -392,18 +392,18 @@ impl Auth {
         }
     }
 
-    /// Ends all tokens: those of a backup may have been revoked since.
+    /// Revokes all tokens. Used on restore, because tokens may have been revoked after the backup.
     pub(in crate::state) fn forget_tokens(&mut self) {
         let tokens: Vec<u64> = self.tokens.keys().copied().collect();
         self.meta.changes += u64::from(!tokens.is_empty());
         tokens.into_iter().for_each(|id| self.forget_token(id));
     }
 
-    // ---- the beginning
+    // ---- bootstrap
 
     fn found(&mut self, hash: &Bytes, at: Moment) -> Result<u64, AuthRefusal> {
         if at.revision != 1 || self.meta != super::AuthMeta::default() {
-            return Err(AuthRefusal::Invalid("the cluster is no new one any more"));
+            return Err(AuthRefusal::Invalid("the cluster already contains keys or users"));
         }
         let root = PutUser {
             name: BuiltIn::Root.name().to_owned(),

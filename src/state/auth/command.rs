@@ -1,19 +1,19 @@
-//! What changes users, roles and tokens, and who asked for a command, as they travel in the log. All of it needs feature level 2.
+//! Log format of callers and of changes to users, roles and tokens. Requires feature level 2.
 
 use bytes::Bytes;
 
 use crate::state::command::{Conditions, KeySpan};
 
-/// Who asked for a command, by ids that are never used again: a name may stand for somebody else by the time that it is applied.
+/// The caller of a command. Uses IDs, because a name may belong to a different user when the command is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
 pub struct CallerId {
-    /// The user; 0: the request had no credentials.
+    /// The user ID, or 0 for a request without credentials.
     #[prost(uint64, tag = "1")]
     pub user: u64,
-    /// The token that the user signed in with, or the password.
+    /// The ID of the token or password that authenticated the user.
     #[prost(uint64, tag = "2")]
     pub token: u64,
-    /// Whoever can read the data directory of the member that proposes: may everything, as that member may.
+    /// The caller presented the `admin-token` of the proposing member and has all permissions.
     #[prost(bool, tag = "3")]
     pub is_local: bool,
 }
@@ -21,79 +21,79 @@ pub struct CallerId {
 /// A change of users, roles or tokens.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AuthCommand {
-    /// Which.
+    /// The change.
     #[prost(oneof = "AuthChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
     pub change: Option<AuthChange>,
 }
 
-/// The changes.
+/// The kinds of change.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum AuthChange {
-    /// Turns users on or off.
+    /// Enables or disables authentication.
     #[prost(bool, tag = "1")]
     Enable(bool),
-    /// Makes or changes a user.
+    /// Creates or updates a user.
     #[prost(message, tag = "2")]
     PutUser(PutUser),
-    /// Removes a user with all tokens.
+    /// Deletes a user and revokes its tokens.
     #[prost(message, tag = "3")]
     DeleteUser(DeleteNamed),
-    /// Makes or changes a role.
+    /// Creates or updates a role.
     #[prost(message, tag = "4")]
     PutRole(PutRole),
-    /// Removes a role, from its users too.
+    /// Deletes a role and revokes it from all users.
     #[prost(message, tag = "5")]
     DeleteRole(DeleteNamed),
-    /// Makes a token.
+    /// Creates a token.
     #[prost(message, tag = "6")]
     CreateToken(CreateToken),
-    /// Ends the token of this id.
+    /// Revokes the token with this ID.
     #[prost(uint64, tag = "7")]
     DeleteToken(u64),
-    /// The leader found that tokens have ended: those whose time was over at this cluster time (ms).
+    /// Deletes the tokens that expired by this cluster time (ms). Proposed by the leader.
     #[prost(uint64, tag = "8")]
     EndTokens(u64),
-    /// A new cluster begins with users on: `root` with a token of this hash. Void once anything was written or any user made.
+    /// Creates `root` with a token of this hash and enables authentication. Rejected if the cluster already has keys or users.
     #[prost(bytes = "bytes", tag = "9")]
     Found(Bytes),
-    /// The token of this id is in use: one whose time begins again does so, if it began long enough ago.
+    /// Renews the token with this ID if it is renewable and the minimum interval has passed.
     #[prost(uint64, tag = "10")]
     RenewToken(u64),
-    /// Somebody changes their own password.
+    /// Changes the caller's own password.
     #[prost(message, tag = "11")]
     ChangePassword(ChangePassword),
 }
 
-/// Makes a user, or changes what is given of one.
+/// Creates a user, or updates the fields that are present.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutUser {
     /// Name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// All roles from now on; absent: as they were, none if the user is new.
+    /// Replaces all roles, if present.
     #[prost(message, optional, tag = "2")]
     pub roles: Option<RoleNames>,
-    /// Whether client certificates in this name sign in; absent: as it was.
+    /// Whether client certificates with this name authenticate the user. Unchanged if absent.
     #[prost(bool, optional, tag = "3")]
     pub certificate: Option<bool>,
-    /// Refused unless the user is there.
+    /// Fail if the user does not exist.
     #[prost(bool, tag = "4")]
     pub must_exist: bool,
-    /// On the auth revision that changed the user last.
+    /// Conditions on the auth revision of the user's last change.
     #[prost(message, optional, tag = "5")]
     pub conditions: Option<Conditions>,
-    /// The hash of a new password, as PHC strings are; empty: none from now on; absent: as it was.
+    /// The new password hash as a PHC string. Empty removes the password. Unchanged if absent.
     #[prost(string, optional, tag = "6")]
     pub password: Option<String>,
 }
 
-/// Changes the password of a user who knew the old one.
+/// Changes a password after the old password was verified.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct ChangePassword {
     /// The user's name.
     #[prost(string, tag = "1")]
     pub user: String,
-    /// The id of the old one: void if there is another by now.
+    /// The ID of the verified password. The command fails if the password has changed since.
     #[prost(uint64, tag = "2")]
     pub old: u64,
     /// As in [`PutUser`].
@@ -109,21 +109,21 @@ pub struct RoleNames {
     pub names: Vec<String>,
 }
 
-/// Makes a role, or gives it other permissions.
+/// Creates a role or replaces its permissions.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutRole {
     /// Name.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// All of its permissions from now on.
+    /// The complete list of permissions.
     #[prost(message, repeated, tag = "2")]
     pub permissions: Vec<Permission>,
-    /// On the auth revision that changed the role last.
+    /// Conditions on the auth revision of the role's last change.
     #[prost(message, optional, tag = "3")]
     pub conditions: Option<Conditions>,
 }
 
-/// Removes a user or a role.
+/// Deletes a user or role.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct DeleteNamed {
     /// Name.
@@ -134,7 +134,7 @@ pub struct DeleteNamed {
     pub conditions: Option<Conditions>,
 }
 
-/// Makes a token for a user.
+/// Creates a token for a user.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct CreateToken {
     /// The user's name.
@@ -143,38 +143,38 @@ pub struct CreateToken {
     /// [`hash_of`](super::hash_of) its secret.
     #[prost(bytes = "bytes", tag = "2")]
     pub hash: Bytes,
-    /// What it is for, in its owner's words.
+    /// A description chosen by the creator.
     #[prost(string, tag = "3")]
     pub label: String,
-    /// How long it is valid, in milliseconds of cluster time; 0: for ever.
+    /// TTL in milliseconds of cluster time, or 0 for no expiry.
     #[prost(uint64, tag = "4")]
     pub ttl_ms: u64,
-    /// It is made for a password, and ends with it. There is always room for one: the one that was not used for the longest time makes it.
+    /// A login token. It is revoked by a password change, and may be evicted at the user's token limit.
     #[prost(bool, tag = "5")]
     pub is_login: bool,
-    /// Its time begins again when it is used.
+    /// Use renews the TTL.
     #[prost(bool, tag = "6")]
     pub is_renewed: bool,
 }
 
-/// A right to keys.
+/// A permission on a key range.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Permission {
-    /// To do what.
+    /// The permission type.
     #[prost(enumeration = "Access", tag = "1")]
     pub access: i32,
-    /// With which keys.
+    /// The key range.
     #[prost(message, required, tag = "2")]
     pub span: KeySpan,
 }
 
-/// What can be done with keys. The numbers are etcd's.
+/// The permission types, numbered as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
 pub enum Access {
-    /// Read them, and hear of them.
+    /// Get, list and watch.
     Read = 0,
-    /// Put and delete them.
+    /// Put and delete.
     Write = 1,
     /// Both.
     ReadWrite = 2,

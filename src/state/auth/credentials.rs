@@ -1,4 +1,4 @@
-//! What people and programs sign in with. Tokens are `mct_<id>_<64 hexadecimal digits>`.
+//! Credentials of a request. Tokens have the format `mct_<id>_<64 hexadecimal digits>`.
 
 use std::fmt::Write as _;
 
@@ -6,29 +6,28 @@ use parking_lot::Mutex;
 
 use super::judge::SignedIn;
 
-/// So that a token in a log file or a repository is known for what it is.
+/// Makes leaked tokens recognizable in logs and repositories.
 const PREFIX: &str = "mct_";
 /// Digits of a secret: 256 bits.
 const SECRET_DIGITS: usize = 64;
 
-/// Of the token of a member's own administrator, where the id would be.
+/// Replaces the ID in a member's `admin-token`.
 const LOCAL: &str = "local";
-/// Before the hash of a token, where its text would be.
+/// Marks a token hash in `auth.root_token_file`.
 const HASHED: &str = "blake3:";
-/// The first token of a cluster that begins with users.
+/// The ID of the token in `auth.root_token_file`.
 const FIRST_ID: u64 = 1;
 
-/// What a request says of who sends it: a token, perhaps with the name of its owner, or a name and a password.
+/// A token with an optional user name, or a user name and a password.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// Where the name is given, the token must be that user's.
+    /// If present, the token must belong to this user.
     pub(super) user: Option<String>,
-    /// What goes with it.
     pub(super) proof: Proof,
     pub(super) known: Known,
 }
 
-/// Whom the state knew by them when it was asked last. Only saves time, so that credentials are the same with it and without.
+/// Cached result of the last authentication. Ignored by comparisons and not cloned.
 #[derive(Default)]
 pub(super) struct Known(pub(super) Mutex<Option<SignedIn>>);
 
@@ -46,21 +45,21 @@ impl PartialEq for Known {
 
 impl Eq for Known {}
 
-/// What shows that somebody is who they say.
+/// The secret part of the credentials.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum Proof {
-    /// Nothing that could be read.
+    /// Malformed credentials.
     Nothing,
     /// A token's id and the hash of its secret.
     Token(u64, [u8; 32]),
-    /// A password that nobody has compared yet: signs nobody in.
+    /// An unverified password. Does not authenticate.
     Password(String),
-    /// The password of this id was given.
+    /// The password with this ID was verified.
     Compared(u64),
 }
 
 impl Credentials {
-    /// Of a token, or of what was sent in the place of one: behind a name it is a password.
+    /// Parses `given` as a token. Any other text is a password if `user` is present.
     pub fn new(user: Option<&str>, given: &str) -> Credentials {
         let parts = given.trim().strip_prefix(PREFIX).and_then(|rest| rest.split_once('_'));
         let token = parts.and_then(|(id, secret)| Some(Proof::Token(id.parse().ok()?, hash_of(secret))));
@@ -72,12 +71,12 @@ impl Credentials {
         }
     }
 
-    /// Whether it is a token.
+    /// Returns whether the credentials are a token.
     pub fn is_token(&self) -> bool {
         matches!(self.proof, Proof::Token(..))
     }
 
-    /// A user and the password that somebody has to compare.
+    /// Returns the user name and password if the password is not verified yet.
     pub fn password(&self) -> Option<(&str, &str)> {
         match (&self.user, &self.proof) {
             (Some(user), Proof::Password(password)) => Some((user, password)),
@@ -85,7 +84,7 @@ impl Credentials {
         }
     }
 
-    /// Of whoever knew the password of this id.
+    /// Returns the credentials for a verified password ID.
     pub fn compared(user: &str, password: u64) -> Credentials {
         Credentials {
             user: Some(user.to_owned()),
@@ -94,7 +93,7 @@ impl Credentials {
         }
     }
 
-    /// The id of the password that was compared, which no other one ever has.
+    /// Returns the unique ID of the verified password.
     pub fn password_id(&self) -> Option<u64> {
         match self.proof {
             Proof::Compared(id) => Some(id),
@@ -102,7 +101,7 @@ impl Credentials {
         }
     }
 
-    /// The id of the token, which is no secret.
+    /// Returns the token ID, which is not secret.
     pub fn token_id(&self) -> Option<u64> {
         match self.proof {
             Proof::Token(id, _) => Some(id),
@@ -110,13 +109,13 @@ impl Credentials {
         }
     }
 
-    /// The hash of a token for whoever can read a member's data directory, if it is one.
+    /// Returns the hash of the secret if `token` has the format of an `admin-token`.
     pub fn local(token: &str) -> Option<[u8; 32]> {
         let secret = token.trim().strip_prefix(PREFIX)?.strip_prefix(LOCAL)?.strip_prefix('_')?;
         Some(hash_of(secret))
     }
 
-    /// What cannot be read signs nobody in.
+    /// Returns credentials that never authenticate, for a malformed header.
     pub fn unreadable() -> Credentials {
         Credentials {
             user: None,
@@ -126,7 +125,7 @@ impl Credentials {
     }
 }
 
-/// Never shows what could be used.
+/// Omits secrets.
 impl std::fmt::Debug for Credentials {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Credentials")
@@ -136,12 +135,12 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// What is kept of a token's secret. A fast hash is right for 256 random bits.
+/// Hashes a token secret for storage. A fast hash is sufficient for 256 random bits.
 pub fn hash_of(secret: &str) -> [u8; 32] {
     *blake3::hash(secret.as_bytes()).as_bytes()
 }
 
-/// The secret of a new token, of 32 random bytes.
+/// Encodes 32 random bytes as a token secret.
 pub fn new_secret(random: [u8; 32]) -> String {
     let mut secret = String::with_capacity(SECRET_DIGITS);
     for byte in random {
@@ -151,23 +150,23 @@ pub fn new_secret(random: [u8; 32]) -> String {
     secret
 }
 
-/// The token as it is shown once.
+/// Formats a token for its owner.
 pub fn token_text(id: u64, secret: &str) -> String {
     format!("{PREFIX}{id}_{secret}")
 }
 
-/// The token in a member's data directory.
+/// Formats a member's `admin-token`.
 pub fn local_token_text(secret: &str) -> String {
     format!("{PREFIX}{LOCAL}_{secret}")
 }
 
-/// The hash of the token that a new cluster begins with: of its text, or as [`first_token`] writes it.
+/// Parses the content of `auth.root_token_file`, a token or a hash from [`first_token`], and returns the hash.
 ///
 /// # Errors
-/// It is neither; a sentence says what it should be.
+/// Returns a description of the expected format.
 pub fn hash_of_first_token(text: &str) -> Result<[u8; 32], &'static str> {
     const EXPECTED: &str =
-        "it should hold a token, `mct_1_` and 64 hexadecimal digits that nobody can guess (`openssl rand -hex 32`), or its hash";
+        "expected a token (`mct_1_` followed by 64 random hexadecimal digits from `openssl rand -hex 32`) or its hash";
     let is_hex = |digits: &str| digits.len() == SECRET_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
     if let Some(digits) = text.strip_prefix(HASHED) {
         let hash = blake3::Hash::from_hex(digits).map_err(|_| EXPECTED)?;
@@ -179,7 +178,7 @@ pub fn hash_of_first_token(text: &str) -> Result<[u8; 32], &'static str> {
     secret.filter(|secret| is_hex(secret)).map(hash_of).ok_or(EXPECTED)
 }
 
-/// A new first token for `auth.root_token_file`: its text, for people, and its hash, for members.
+/// Returns a new root token, and its hash for `auth.root_token_file`.
 pub fn first_token(random: [u8; 32]) -> (String, String) {
     let secret = new_secret(random);
     let hash = blake3::Hash::from_bytes(hash_of(&secret));
@@ -191,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_first_token_is_read_from_its_text_and_from_its_hash() {
+    fn root_token_is_parsed_as_text_and_as_hash() {
         let (text, hashed) = first_token([7; 32]);
         let known = Credentials::new(None, &text).proof;
         assert!(known == Proof::Token(FIRST_ID, hash_of_first_token(&text).unwrap()));
@@ -202,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn no_token_is_shown_by_accident() {
+    fn debug_output_omits_secrets() {
         let (text, _) = first_token([7; 32]);
         let shown = format!("{:?}", Credentials::new(Some("root"), &text));
         assert!(shown.contains("root") && !shown.contains("0707"), "{shown}");

@@ -1,4 +1,4 @@
-//! Whether somebody may do something.
+//! Authentication and permission checks.
 
 use std::sync::Arc;
 
@@ -11,29 +11,29 @@ use crate::state::command::Body;
 use crate::state::lease::Leases;
 use crate::state::outcome::Refusal;
 
-/// Somebody who is known.
+/// An authenticated caller.
 pub(super) enum Who<'a> {
-    /// A member, or whoever can read its directory.
+    /// A member, or the holder of its `admin-token`.
     Member,
     /// A user.
     User(&'a Arc<User>),
 }
 
-/// Whom credentials stand for, as long as users, roles and tokens are the same.
+/// The result of an authentication. Valid until users, roles or tokens change.
 #[derive(Clone)]
 pub(super) struct SignedIn {
-    /// What is the same then.
+    /// The state for which the result is valid.
     meta: AuthMeta,
-    /// When the token is over; 0: never.
+    /// Expiry of the token, or 0 for none.
     ends_ms: u64,
-    /// Its time begins again when it is used.
+    /// Use renews the TTL.
     pub(super) is_renewed: bool,
     pub(super) caller: CallerId,
     pub(super) user: Arc<User>,
 }
 
 impl Auth {
-    /// Whether a command may be executed, by the state as it is. The answer is the user who asks; 0 for nobody that is known.
+    /// Authorizes a command by the current state. Returns the caller's user ID, or 0 if the caller is not a user.
     pub(in crate::state) fn judge(&self, caller: Option<&CallerId>, body: &Body, leases: &Leases, now_ms: u64) -> Result<u64, Refusal> {
         if !self.meta.enabled || (caller.is_none() && needs::is_of_members(body)) {
             return Ok(0);
@@ -46,7 +46,7 @@ impl Auth {
         })
     }
 
-    /// Who presents these credentials: found out once, and then whenever something has changed.
+    /// Authenticates credentials and caches the result in them.
     pub(super) fn recognize(&self, credentials: &Credentials, now_ms: u64) -> Result<SignedIn, AuthRefusal> {
         let mut known = credentials.known.0.lock();
         let is_valid = |known: &&SignedIn| known.meta == self.meta && (known.ends_ms == 0 || known.ends_ms > now_ms);
@@ -69,7 +69,7 @@ impl Auth {
         Ok(signed_in)
     }
 
-    /// Who presents these credentials.
+    /// Authenticates credentials without the cache.
     pub(super) fn sign_in(&self, credentials: Option<&Credentials>, now_ms: u64) -> Result<CallerId, AuthRefusal> {
         let Some(credentials) = credentials else {
             return Ok(CallerId::default());
@@ -92,7 +92,7 @@ impl Auth {
         })
     }
 
-    /// The user whose password was given, unless there is a new one.
+    /// Authenticates a verified password, unless it has changed since.
     fn know_password(&self, credentials: &Credentials, password: u64) -> Result<CallerId, AuthRefusal> {
         let user = credentials.user.as_ref().and_then(|name| self.users.get(name));
         let user = user.filter(|user| user.record.password_id == password && password != 0);
@@ -103,7 +103,7 @@ impl Auth {
         })
     }
 
-    /// The user behind the ids, if they still stand for one.
+    /// Resolves a caller's IDs if the user and its credentials are still valid.
     pub(super) fn who(&self, caller: CallerId, now_ms: u64) -> Result<Who<'_>, AuthRefusal> {
         if caller.is_local {
             return Ok(Who::Member);
@@ -121,8 +121,8 @@ impl Auth {
             .ok_or(AuthRefusal::WrongCredentials)
     }
 
-    /// Whether somebody has all that is needed. A lease of others has to look like none: so what is refused for its sake comes last, and names the
-    /// first one that is not there for this user.
+    /// Checks all requirements. An inaccessible lease must be indistinguishable from a missing one. Lease errors therefore come last, and
+    /// name the first lease that is missing or inaccessible.
     pub(super) fn check_all(
         &self,
         who: &Who<'_>,
@@ -145,7 +145,7 @@ impl Auth {
         }
     }
 
-    /// Whether somebody has what is needed.
+    /// Checks one requirement.
     fn check(&self, who: &Who<'_>, need: Need<'_>, leases: &Leases) -> Result<(), Refusal> {
         let user = match who {
             Who::Member => return Ok(()),
@@ -161,10 +161,10 @@ impl Auth {
             Need::Account(name) => self.name(user.record.id) == Some(name) && name != ANONYMOUS,
             Need::Token(id) => self.owned.contains(&(user.record.id, id)),
             Need::Lease(access, id) => {
-                // Of one that is not there, the command says so itself: a retry of a command that found it gets its answer again.
+                // The command itself reports a missing lease, so that a retry can still get its stored result.
                 let is_there = leases.get(id).is_some();
                 let may = !is_there || leases.allow(id, user.record.id, |key| user.rights.reach(access, key));
-                // Who may not learn of it hears what is said of one that is not there.
+                // An inaccessible lease is reported as missing.
                 return if may { Ok(()) } else { Err(Refusal::LeaseNotFound { id }) };
             }
         };

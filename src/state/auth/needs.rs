@@ -1,4 +1,4 @@
-//! What a command needs: the one place that knows it. Whoever adds a field to a command is asked here whether it reads or writes keys.
+//! The permissions that each command requires. The patterns name every field, so a new field does not compile until it is handled here.
 
 use super::command::{Access, AuthChange, AuthCommand, ChangePassword, CreateToken, DeleteNamed, PutRole, PutUser};
 use crate::state::command::{
@@ -6,33 +6,33 @@ use crate::state::command::{
     MemberUpdate, Put, Txn, TxnGet, TxnOp, TxnOpBody,
 };
 
-/// One thing that a request needs. It may be done if all that it needs is there.
+/// One requirement of a request. A request is allowed if all its requirements are met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need<'a> {
-    /// To be somebody.
+    /// Any authenticated user.
     SignedIn,
-    /// A right to every key of a span.
+    /// A permission on every key of a range.
     Keys(Access, Span<'a>),
-    /// The right to every key that hangs on a lease; one without keys is its maker's. Without it there is no such lease.
+    /// A permission on every attached key, or being the creator of a lease without keys. Otherwise the lease is reported as missing.
     Lease(Access, u64),
     /// A built-in role.
     Role(BuiltIn),
-    /// To be this user, or `root`.
+    /// This user, or an administrator.
     Account(&'a str),
-    /// To be the owner of this token, or `root`.
+    /// The owner of this token, or an administrator.
     Token(u64),
 }
 
-/// The roles that are there without being made.
+/// The built-in roles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BuiltIn {
-    /// Everything.
+    /// All permissions.
     Root,
-    /// Figures and the digest of the content.
+    /// Reads metrics.
     Monitor,
-    /// Backups, which hold everything.
+    /// Downloads snapshots, which contain all data, and reads the hash of the store.
     Backup,
-    /// To become a member, which gets everything.
+    /// Joins as a member, which receives all data.
     Join,
 }
 
@@ -41,7 +41,7 @@ pub enum BuiltIn {
 pub struct Span<'a> {
     /// The first key.
     pub start: &'a [u8],
-    /// Where it ends.
+    /// The end of the range.
     pub end: End<'a>,
 }
 
@@ -50,9 +50,9 @@ pub struct Span<'a> {
 pub enum End<'a> {
     /// After the first key.
     Single,
-    /// Before this one.
+    /// Before this key.
     Before(&'a [u8]),
-    /// After the last key that can be.
+    /// Unbounded.
     Open,
 }
 
@@ -74,10 +74,10 @@ impl<'a> From<&'a KeySpan> for Span<'a> {
 }
 
 impl BuiltIn {
-    /// All of them.
+    /// All built-in roles.
     pub const ALL: [BuiltIn; 4] = [BuiltIn::Root, BuiltIn::Monitor, BuiltIn::Backup, BuiltIn::Join];
 
-    /// Its name.
+    /// Returns the role name.
     pub fn name(self) -> &'static str {
         match self {
             BuiltIn::Root => "root",
@@ -87,13 +87,13 @@ impl BuiltIn {
         }
     }
 
-    /// The role of this name.
+    /// Returns the built-in role with this name.
     pub fn named(name: &str) -> Option<BuiltIn> {
         BuiltIn::ALL.into_iter().find(|role| role.name() == name)
     }
 }
 
-/// Tells `need` of everything that a command needs, until that gives an error.
+/// Calls `need` for each requirement of a command. Stops at the first error.
 pub fn of_command<'a, E>(body: &'a Body, need: &mut dyn FnMut(Need<'a>) -> Result<(), E>) -> Result<(), E> {
     match body {
         Body::Put(put) => of_put(put, need),
@@ -119,7 +119,7 @@ pub fn of_command<'a, E>(body: &'a Body, need: &mut dyn FnMut(Need<'a>) -> Resul
     }
 }
 
-/// Whether members propose such a command by themselves, too: then it needs nothing if nobody is said to have asked for it.
+/// Returns whether members propose this command internally. Without a caller, such a command requires no permission.
 pub fn is_of_members(body: &Body) -> bool {
     match body {
         Body::LeaseExpire(_) | Body::Evict(_) | Body::HashReport(_) | Body::Compact(_) | Body::MemberUpdate(_) => true,
@@ -134,7 +134,7 @@ pub fn is_of_members(body: &Body) -> bool {
     }
 }
 
-/// The same for a transaction, whether it changes anything or not.
+/// Calls `need` for each requirement of a transaction, including a read-only one.
 pub fn of_txn<'a, E>(txn: &'a Txn, need: &mut dyn FnMut(Need<'a>) -> Result<(), E>) -> Result<(), E> {
     let Txn {
         compare,
@@ -144,7 +144,7 @@ pub fn of_txn<'a, E>(txn: &'a Txn, need: &mut dyn FnMut(Need<'a>) -> Result<(), 
         max_keys: _,
     } = txn;
     compare.iter().try_for_each(|compare| of_compare(compare, need))?;
-    // Both branches, whichever runs: that one was run tells of the compares.
+    // Check both branches, so that the decision does not depend on the comparisons.
     then.iter().chain(or_else).try_for_each(|op| of_op(op, need))
 }
 
@@ -156,7 +156,7 @@ fn of_put<'a, E>(put: &'a Put, need: &mut dyn FnMut(Need<'a>) -> Result<(), E>) 
         lease,
         ttl_ms: _,
         want_prev,
-        // Kept, not shown: and that there is a key, a put tells anyway.
+        // These reveal only that the key exists, as every put does.
         keep_value: _,
         keep_lease: _,
     } = put;
@@ -167,7 +167,7 @@ fn of_put<'a, E>(put: &'a Put, need: &mut dyn FnMut(Need<'a>) -> Result<(), E>) 
     of_a_look(key, conditions.as_ref(), *want_prev, need)
 }
 
-/// A condition tells of the key, and the previous value is one.
+/// Conditions and `prev` reveal data, so they require read permission.
 fn of_a_look<'a, E>(
     key: &'a [u8],
     conditions: Option<&Conditions>,

@@ -1,29 +1,28 @@
-//! What became of users, roles and tokens, for whoever keeps a record of it. It is read off the records that were changed, so no command can leave it
-//! out.
+//! Audit events for changes of users, roles and tokens. They are derived from the changed records, so no command can omit them.
 
 use super::command::CallerId;
 use super::{Auth, ROLE, USER};
 use crate::telemetry::AUDIT_TARGET;
 
-/// A user, a role or a token that was made, changed or removed; or users were turned on or off.
+/// A change of a user, role or token, or of the authentication status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AccountChange {
-    /// `user`, `role`, `token`, or `users` for all of them.
+    /// `user`, `role`, `token`, or `users` for the authentication status.
     pub kind: &'static str,
-    /// The name of the user or the role, or the id of the token.
+    /// The user name, role name or token ID.
     pub name: String,
-    /// A user's roles, how much a role permits, whose a token is, or `on` and `off`; `None`: it is gone.
+    /// The user's roles, the role's permission count, the token's owner, or `on` or `off`. `None` after a deletion.
     pub now: Option<String>,
-    /// Who asked for it; `None`: nobody who signed in, or time.
+    /// The caller. `None` for anonymous and internal commands.
     pub by: Option<String>,
-    /// The token that they signed in with.
+    /// The ID of the caller's token or password.
     pub by_token: Option<u64>,
-    /// The auth revision after it.
+    /// The auth revision after the change.
     pub revision: u64,
 }
 
 impl AccountChange {
-    /// For the audit log. What the log still has is applied again after a restart, and comes again: the auth revision tells.
+    /// Writes the event to the audit log. Log replay after a restart repeats events, with the same auth revision.
     pub fn log(&self) {
         let (name, now) = (self.name.as_str(), self.now.as_deref().unwrap_or("removed"));
         let (user, token, auth_revision) = (self.by.as_deref(), self.by_token, self.revision);
@@ -32,12 +31,12 @@ impl AccountChange {
 }
 
 impl Auth {
-    /// Notes that users were turned on or off, which changes no record.
+    /// Records that authentication was enabled or disabled, which changes no record.
     pub(in crate::state) fn note_switch(&mut self) {
         self.touched.push(Vec::new());
     }
 
-    /// What changed since the last call, which was for `caller`.
+    /// Returns the changes since the last call, attributed to `caller`.
     pub(in crate::state) fn take_changes(&mut self, caller: Option<&CallerId>) -> Vec<AccountChange> {
         let touched = std::mem::take(&mut self.touched);
         let by = match caller {
@@ -59,7 +58,7 @@ impl Auth {
         changes.collect()
     }
 
-    /// What a record is about, and what it says now.
+    /// Returns the kind, name and current value of a record.
     fn describe(&self, key: &[u8]) -> (&'static str, String, Option<String>) {
         let Some((&kind, name)) = key.split_first() else {
             let now = if self.meta.enabled { "on" } else { "off" };

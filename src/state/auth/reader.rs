@@ -1,4 +1,4 @@
-//! What readers see of users: whether somebody may, and the lists for administrators.
+//! Read access to the authentication state: permission checks and listings.
 
 use super::change::AuthRefusal;
 use super::command::{Access, CallerId, Permission};
@@ -12,16 +12,16 @@ use crate::state::outcome::Refusal;
 use crate::state::reader::StateReader;
 use crate::store::Table;
 
-/// A user as others are told of it.
+/// A user, without its password hash.
 #[derive(Debug, Clone, PartialEq)]
 pub struct UserInfo {
     /// Name.
     pub name: String,
-    /// Ascending.
+    /// Role names, sorted.
     pub roles: Vec<String>,
-    /// Whether client certificates in this name sign in.
+    /// Whether client certificates with this name authenticate the user.
     pub certificate: bool,
-    /// The auth revision that changed it last.
+    /// The auth revision of the last change.
     pub revision: u64,
 }
 
@@ -30,64 +30,64 @@ pub struct UserInfo {
 pub struct RoleInfo {
     /// Name.
     pub name: String,
-    /// What it permits.
+    /// The granted permissions.
     pub permissions: Vec<Permission>,
-    /// The auth revision that changed it last; 0: it is built in.
+    /// The auth revision of the last change, or 0 for a built-in role.
     pub revision: u64,
 }
 
-/// A token, without its secret, which nobody knows.
+/// A token, without its secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TokenInfo {
-    /// Id.
+    /// The token ID.
     pub id: u64,
-    /// Whose it is.
+    /// The owner.
     pub user: String,
-    /// What it is for.
+    /// The description.
     pub label: String,
-    /// How long it was to be valid; 0: for ever.
+    /// The granted TTL, or 0 for no expiry.
     pub ttl_ms: u64,
-    /// Cluster time at which it ends; 0: never.
+    /// Expiry in cluster time, or 0 for none.
     pub ends_ms: u64,
 }
 
-/// What a password is compared with. It has no `Debug`: the hash is nobody's business.
+/// A stored password hash. Does not implement `Debug`, so that it cannot be logged.
 #[derive(Clone)]
 pub struct KnownPassword {
-    /// Whose it is.
+    /// The user ID.
     pub user: u64,
-    /// Its own id, which no other one ever has.
+    /// The unique password ID.
     pub id: u64,
-    /// As PHC strings are.
+    /// A PHC string.
     pub hash: String,
 }
 
 impl StateReader {
-    /// Whether users are on. A relaxed load: asked by every request.
+    /// Returns whether authentication is enabled. Costs one relaxed load.
     pub fn has_users(&self) -> bool {
         self.shared.has_users()
     }
 
-    /// Returns once users are on.
+    /// Waits until authentication is enabled.
     pub async fn wait_users(&self) {
         self.shared.wait_users().await;
     }
 
-    /// Differs as soon as users, roles or tokens do. A relaxed load.
+    /// Returns a value that changes with users, roles and tokens. Costs one relaxed load.
     pub fn auth_stamp(&self) -> u64 {
         self.shared.auth_stamp()
     }
 
-    /// Whether users are on, and the auth revision.
+    /// Returns whether authentication is enabled, and the auth revision.
     pub fn auth(&self) -> (bool, u64) {
         self.shared
             .with(|published| (published.auth.meta.enabled, published.auth.meta.revision()))
     }
 
-    /// Who presents these credentials, if all that `needs` tells of is permitted. While users are off, anybody may anything.
+    /// Authenticates the credentials and checks the requirements from `needs`. Always succeeds if authentication is disabled.
     ///
     /// # Errors
-    /// An [`AuthRefusal`], or what is said of a lease that is not there.
+    /// An [`AuthRefusal`], or `LeaseNotFound` for an inaccessible lease.
     pub fn judge(
         &self,
         credentials: Option<&Credentials>,
@@ -109,10 +109,10 @@ impl StateReader {
         })
     }
 
-    /// The name of the user whose credentials these are.
+    /// Returns the name of the user that the credentials authenticate.
     ///
     /// # Errors
-    /// They are nobody's.
+    /// The credentials are missing or invalid.
     pub fn user_of(&self, credentials: Option<&Credentials>) -> Result<String, AuthRefusal> {
         self.shared.with(|published| {
             let caller = published.auth.sign_in(credentials, published.meta.cluster_time_ms)?;
@@ -121,7 +121,7 @@ impl StateReader {
         })
     }
 
-    /// The password of a user who has one.
+    /// Returns the password record of a user.
     pub fn password_of(&self, name: &str) -> Option<KnownPassword> {
         self.shared.with(|published| {
             let record = &published.auth.users.get(name)?.record;
@@ -133,7 +133,7 @@ impl StateReader {
         })
     }
 
-    /// The id of the token, if its time begins again when it is used.
+    /// Returns the ID of the token if using it renews its TTL.
     pub fn renewed_token(&self, credentials: &Credentials) -> Option<u64> {
         let Proof::Token(id, _) = credentials.proof else { return None };
         if let Some(known) = credentials.known.0.lock().as_ref() {
@@ -144,7 +144,7 @@ impl StateReader {
             .then_some(id)
     }
 
-    /// Whether a user may do this with all of these keys; `None`: there is no such user.
+    /// Returns whether a user has a permission on a whole key range, or `None` if the user does not exist.
     pub fn may(&self, user: &str, access: Access, span: &KeySpan) -> Option<bool> {
         self.shared.with(|published| {
             let user = published.auth.users.get(user)?;
@@ -152,19 +152,19 @@ impl StateReader {
         })
     }
 
-    /// All users, by name.
+    /// Lists all users, sorted by name.
     pub fn users(&self) -> Vec<UserInfo> {
         let auth = self.shared.with(|published| published.auth.clone());
         auth.users.iter().map(|(name, user)| describe(name, user)).collect()
     }
 
-    /// One user.
+    /// Returns one user.
     pub fn user(&self, name: &str) -> Option<UserInfo> {
         self.shared
             .with(|published| published.auth.users.get(name).map(|user| describe(name, user)))
     }
 
-    /// All roles, the built-in ones first.
+    /// Lists all roles, built-in roles first.
     pub fn roles(&self) -> Vec<RoleInfo> {
         let auth = self.shared.with(|published| published.auth.clone());
         let made = auth.roles.iter().filter(|(name, _)| BuiltIn::named(name).is_none());
@@ -176,7 +176,7 @@ impl StateReader {
         BuiltIn::ALL.into_iter().map(built_in).chain(made).collect()
     }
 
-    /// One role.
+    /// Returns one role.
     pub fn role(&self, name: &str) -> Option<RoleInfo> {
         if let Some(role) = BuiltIn::named(name) {
             return Some(built_in(role));
@@ -189,7 +189,7 @@ impl StateReader {
         })
     }
 
-    /// The tokens of a user, or all of them; by id.
+    /// Lists the tokens of one user or of all users, sorted by ID.
     pub fn tokens(&self, of: Option<&str>) -> Vec<TokenInfo> {
         let auth = self.shared.with(|published| published.auth.clone());
         let tokens = auth.tokens.iter().map(|(id, token)| TokenInfo {
@@ -202,13 +202,13 @@ impl StateReader {
         tokens.filter(|token| of.is_none_or(|name| token.user == name)).collect()
     }
 
-    /// Under what the answer to this request was recorded while there were users, if they are off by now: by its own key it is not found any more.
+    /// After authentication was disabled, returns the per-user key under which this request's result was stored before.
     pub fn answered_under(&self, key: &str, fingerprint: &[u8]) -> Option<String> {
         let last_user = self.shared.with(|published| {
             let is_possible = !published.auth.meta.enabled && published.idempotency.of_users > 0;
             is_possible.then_some(published.auth.meta.last_user)
         })?;
-        // Who it was does not matter: what signed in may have ended with the users.
+        // Try all users: disabling authentication may have revoked the caller's credentials.
         let users = (0..=last_user).map(|user| CallerId {
             user,
             ..CallerId::default()
@@ -225,7 +225,7 @@ impl StateReader {
         keys.find(is_answered)
     }
 
-    /// Cluster time (ms) at which the next token ends.
+    /// Returns the cluster time (ms) of the next token expiry.
     pub fn next_token_end(&self) -> Option<u64> {
         self.shared
             .with(|published| published.auth.ends.get_min().map(|(ends_ms, _)| *ends_ms))

@@ -1,4 +1,4 @@
-//! Which keys somebody may read and write: the union of all permissions, as few ranges as possible.
+//! The readable and writable keys of a user, merged into minimal sets of ranges.
 
 use bytes::Bytes;
 
@@ -6,10 +6,10 @@ use super::command::{Access, Permission};
 use super::needs::{End, Span};
 use crate::state::command::KeySpan;
 
-/// The smallest key. Keys have at least one byte, so a range from nothing begins here.
+/// The smallest key. Keys are never empty, so an empty start is normalized to this key.
 const FIRST_KEY: &[u8] = b"\0";
 
-/// What the roles of a user add up to.
+/// The union of the permissions of a user's roles.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Rights {
     read: Ranges,
@@ -43,7 +43,7 @@ impl Rights {
         }
     }
 
-    /// Up to where every key is permitted from this one on; `None`: not even this one.
+    /// Returns the end of the permitted range that contains `key`, if any.
     pub(super) fn reach(&self, access: Access, key: &[u8]) -> Option<Reach<'_>> {
         match access {
             Access::Read => self.read.reach(key),
@@ -53,20 +53,20 @@ impl Rights {
     }
 }
 
-/// The end of what is permitted.
+/// The end of a permitted range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::state) enum Reach<'a> {
     /// Before this key.
     Before(&'a [u8]),
-    /// After the last key that can be.
+    /// Unbounded.
     Open,
 }
 
-/// Ranges in byte order, none of which touches another: so one that covers a span is a single one.
+/// Sorted ranges that neither overlap nor touch. A covered key range therefore lies within a single range.
 #[derive(Debug, Clone, Default, PartialEq)]
 struct Ranges(Vec<Range>);
 
-/// From a key up to another, or to the last one.
+/// A half-open range. `end` is `None` if unbounded.
 #[derive(Debug, Clone, PartialEq)]
 struct Range {
     start: Bytes,
@@ -95,7 +95,7 @@ impl Ranges {
         Ranges(ranges)
     }
 
-    /// Whether a whole span lies within. One without keys needs its first key: it must not tell whether there is such a range.
+    /// Returns whether a key range is covered. An empty range requires permission on its start key.
     fn cover(&self, span: &Span<'_>) -> bool {
         match (self.reach(span.start), span.end) {
             (None, _) => false,
@@ -105,7 +105,7 @@ impl Ranges {
         }
     }
 
-    /// The end of the range that a key lies in.
+    /// Returns the end of the range that contains `key`.
     fn reach(&self, key: &[u8]) -> Option<Reach<'_>> {
         let key = begin(key);
         let before = self.0.partition_point(|range| &range.start[..] <= key);

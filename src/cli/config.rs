@@ -15,13 +15,13 @@ use crate::server::files;
 /// `metcd config …`
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Read a file and those that it names as `serve` would, over the defaults and nothing else; every problem is a line on stderr.
+    /// Validate a configuration file and the files it refers to. Ignores environment variables.
     #[command(after_help = "Example:\n  metcd config check config/node1.toml")]
     Check {
         /// The TOML file.
         file: PathBuf,
     },
-    /// Print every key with its value in force and where that comes from; takes the flags of `serve`.
+    /// Print the effective value and the source of every key. Accepts the flags of `serve`.
     #[command(
         after_help = "Examples:\n  metcd config show\n  METCD__RAFT__TICK=100ms metcd config show --config config/node1.toml --set log.level=debug"
     )]
@@ -55,16 +55,16 @@ fn check(file: PathBuf) -> Result<(), CliError> {
     print(&warnings.chain([format!("{name}: ok\n")]).collect::<String>())
 }
 
-/// One problem is the error; of several each is a line, then the verdict.
+/// Returns a single problem as the error. Prints several problems one per line and returns a summary.
 fn report(name: &str, problems: &[impl Display]) -> CliError {
     if let [problem] = problems {
         return CliError::Failed(problem.to_string());
     }
     let mut stderr = io::stderr().lock();
     for problem in problems {
-        // Nobody is left to tell if stderr is gone.
+        // A failure to write to stderr cannot be reported.
         let _ = writeln!(stderr, "{problem}");
     }
     let count = problems.len();
-    CliError::Failed(format!("{name} is not accepted: {count} problems to correct"))
+    CliError::Failed(format!("{name} is invalid: {count} problems to correct"))
 }

@@ -1,65 +1,65 @@
-//! Files of other programs, and other files of ours, known by how they begin: whoever gives one to `import` or `snapshot` hears what it is
-//! and which command takes its content over.
+//! Detects unsupported file formats by their magic bytes, so that `import` and `snapshot` can suggest the right command.
 
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
-/// As many of a file's first bytes as [`recognise`] looks at.
+/// Number of leading bytes that [`recognise`] needs.
 pub const HEAD_BYTES: usize = 512;
 
-/// A file that is not what was asked for.
+/// An unsupported file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Foreign {
-    /// `an etcd database (bolt)`
+    /// Description, such as `an etcd database (bolt)`.
     pub what: &'static str,
-    /// The way over, as a command.
+    /// Instructions for migrating the data.
     pub way: &'static str,
 }
 
 const ETCD: Foreign = Foreign {
     what: "an etcd database (bolt)",
-    way: "from a running etcd, `metcd import --from-etcd URL` takes everything over; if only the file is left, make one of it \
-          first: `etcdutl snapshot restore FILE --data-dir old && etcd --data-dir old`",
+    way: "copy a running etcd with `metcd import --from-etcd URL`. To start etcd from this file, run `etcdutl snapshot restore FILE \
+     --data-dir old && etcd --data-dir old`",
 };
 const REDIS: Foreign = Foreign {
-    what: "a file of Redis (RDB or AOF)",
-    way: "from the running Redis, `redis-cli --scan | while IFS= read -r k; do metcd put -- \"$k\" \"$(redis-cli get \"$k\")\"; done` takes all \
-          strings over",
+    what: "a Redis file (RDB or AOF)",
+    way: "copy the strings of a running Redis with `redis-cli --scan | while IFS= read -r k; do metcd put -- \"$k\" \"$(redis-cli get \
+     \"$k\")\"; done`",
 };
 const CONSUL: Foreign = Foreign {
     what: "a snapshot of Consul",
-    way: "from a running Consul, `consul kv export | metcd import` takes all keys over; if only the file is left, `consul snapshot restore FILE` first",
+    way: "copy a running Consul with `consul kv export | metcd import`. To load this file into Consul, run `consul snapshot restore FILE`",
 };
 const GZIP: Foreign = Foreign {
     what: "compressed with gzip",
-    way: "`zcat FILE` unpacks it, into a file or `| metcd import`; if it is a snapshot of Consul, `consul kv export | metcd import` takes the keys over",
+    way: "decompress it with `zcat FILE`, into a file or `| metcd import`. For a snapshot of Consul, use `consul kv export | metcd import`",
 };
 const ZSTD: Foreign = Foreign {
     what: "compressed with zstd",
-    way: "`zstdcat FILE` unpacks it, into a file or `| metcd import`",
+    way: "decompress it with `zstdcat FILE`, into a file or `| metcd import`",
 };
 const XZ: Foreign = Foreign {
     what: "compressed with xz",
-    way: "`xzcat FILE` unpacks it, into a file or `| metcd import`",
+    way: "decompress it with `xzcat FILE`, into a file or `| metcd import`",
 };
 const BZIP2: Foreign = Foreign {
     what: "compressed with bzip2",
-    way: "`bzcat FILE` unpacks it, into a file or `| metcd import`",
+    way: "decompress it with `bzcat FILE`, into a file or `| metcd import`",
 };
 const ZIP: Foreign = Foreign {
     what: "a ZIP archive",
-    way: "`unzip -p FILE` unpacks it, into a file or `| metcd import`",
+    way: "extract it with `unzip -p FILE`, into a file or `| metcd import`. Save a spreadsheet as CSV for `metcd import --format csv`",
 };
 const SNAPSHOT: Foreign = Foreign {
     what: "a snapshot of metcd",
-    way: "`metcd snapshot restore FILE --data-dir DIR` makes a new cluster of it; for `metcd import`, `metcd export` writes the keys of a running one",
+    way: "restore it as a new cluster with `metcd snapshot restore FILE --data-dir DIR`. To create input for `metcd import`, use \
+     `metcd export`",
 };
 
-/// Where bolt's first page has its magic number, and that number as its machines write it.
+/// Offset and little-endian value of the magic number of bolt.
 const BOLT_MAGIC: (usize, [u8; 4]) = (16, [0xed, 0xda, 0x0c, 0xed]);
 
-/// What a file that begins so is, if it is something else than text.
+/// Detects a binary format from the first bytes of a file.
 pub fn recognise(head: &[u8]) -> Option<Foreign> {
     let beginnings: [(&[u8], Foreign); 9] = [
         (b"REDIS0", REDIS),
@@ -82,7 +82,7 @@ pub fn recognise(head: &[u8]) -> Option<Foreign> {
         .map(|(_, foreign)| foreign)
 }
 
-/// What this file is, if it can be read and is neither text nor a snapshot of ours.
+/// Detects the format of a file. Returns `None` for text, metcd snapshots and unreadable files.
 pub fn recognise_file(path: &Path) -> Option<Foreign> {
     let mut head = Vec::new();
     File::open(path).ok()?.take(HEAD_BYTES as u64).read_to_end(&mut head).ok()?;
@@ -94,8 +94,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_of_others_are_known_and_text_is_not() {
-        // The first page of a bolt file: number, flags (meta), count and overflow; then magic, version, page size.
+    fn binary_formats_are_detected_and_text_is_not() {
+        // A bolt page starts with its number, flags (meta), count and overflow. The magic number follows.
         let mut bolt = vec![0; 4096];
         bolt[8] = 4;
         bolt[16..20].copy_from_slice(&0xed0c_daed_u32.to_le_bytes());

@@ -1,4 +1,4 @@
-//! `log`, `diff`, `restore`: what a key was, and that again.
+//! `metcd log`, `diff` and `restore`: the history of keys.
 
 use std::ffi::OsString;
 
@@ -6,7 +6,7 @@ use clap::Args;
 use similar::TextDiff;
 
 use super::args::{Keys, PrefixFlag, bytes, key, prefix};
-use super::kv::{but_there_is, shortened};
+use super::kv::{shortened, similar_key_hint};
 use super::output::{self, Format, Table, visible};
 use super::{Session, print};
 use crate::cli::CliError;
@@ -16,15 +16,15 @@ use crate::client::{Changes, Condition, GetOptions, HistoryOptions, KeyValue, Pa
 /// `metcd log`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  metcd log greeting\n  metcd log --prefix app/ --limit 20\n  metcd log greeting --output json\n\n\
-                        It reaches back as far as [history] keeps old versions."
+    after_help = "Examples:\n  metcd log greeting\n  metcd log --prefix app/ --limit 20\n  metcd log greeting --output json\n\nThe [history] \
+     section of the server configuration determines the retention."
 )]
 pub struct LogArgs {
-    /// The key; with --prefix how the keys begin.
+    /// The key, or the prefix if --prefix has no value.
     key: Option<OsString>,
     #[command(flatten)]
     prefix: PrefixFlag,
-    /// At most so many revisions.
+    /// Maximum number of revisions.
     #[arg(long, short = 'n', value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
     limit: u64,
 }
@@ -35,20 +35,22 @@ pub struct LogArgs {
 pub struct DiffArgs {
     /// The key.
     key: OsString,
-    /// From this revision.
+    /// Old revision.
     from: u64,
-    /// To this one; if left out, to what it is now.
+    /// New revision [default: the current revision].
     to: Option<u64>,
 }
 
 /// `metcd restore`
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  metcd log config\n  metcd restore config --revision 41\n\n\
-                        Nothing is written if somebody changes the key at the same moment. It is kept for ever, whatever lease it had.")]
+#[command(
+    after_help = "Examples:\n  metcd log config\n  metcd restore config --revision 41\n\nThe command fails if the key is modified concurrently. \
+ The restored key is not attached to a lease."
+)]
 pub struct RestoreArgs {
     /// The key.
     key: OsString,
-    /// Set it to what it was at this revision.
+    /// Revision to restore the value from.
     #[arg(long, value_name = "N")]
     revision: u64,
 }
@@ -69,21 +71,21 @@ pub(super) async fn log(session: &Session, args: &LogArgs) -> Result<(), CliErro
         let left = args.limit.saturating_sub(all.len() as u64);
         if page.next.is_none() || left == 0 {
             if all.is_empty() && session.format != Format::Json {
-                return Err(nothing_kept(session, &keys).await);
+                return Err(no_history(session, &keys).await);
             }
             return show(session, all, page.next);
         }
-        // The server's largest page.
+        // 1000 is the maximum page size of the server.
         (options.before, options.limit) = (page.next, Some(left.min(1000)));
     }
 }
 
-async fn nothing_kept(session: &Session, keys: &Keys<'_>) -> CliError {
+async fn no_history(session: &Session, keys: &Keys<'_>) -> CliError {
     let what = match keys {
-        Keys::One(typed) => session.key_as_typed(bytes(typed)) + &but_there_is(session, bytes(typed)).await,
-        Keys::Prefix(typed) => format!("keys that begin with {}", session.key_as_typed(bytes(typed))),
+        Keys::One(typed) => session.key_as_typed(bytes(typed)) + &similar_key_hint(session, bytes(typed)).await,
+        Keys::Prefix(typed) => format!("the prefix {}", session.key_as_typed(bytes(typed))),
     };
-    CliError::NotMet(format!("no change is kept of {what}"))
+    CliError::NotMet(format!("no history for {what}"))
 }
 
 fn show(session: &Session, changes: Vec<PastChange>, next: Option<u64>) -> Result<(), CliError> {
@@ -128,8 +130,8 @@ pub(super) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliEr
     let key = key(&args.key)?;
     let (from, to) = (at(session, key, Some(args.from)).await?, at(session, key, args.to).await?);
     if from.is_none() && to.is_none() {
-        let (typed, but) = (session.key_as_typed(key), but_there_is(session, key).await);
-        return Err(CliError::NotMet(format!("there was no {typed} at either time{but}")));
+        let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
+        return Err(CliError::NotMet(format!("{typed} did not exist at either revision{hint}")));
     }
     let text = |kv: &Option<KeyValue>| kv.as_ref().map_or_else(String::new, |kv| visible(&kv.value, true));
     let name = |kv: &Option<KeyValue>| match kv {
@@ -138,7 +140,7 @@ pub(super) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliEr
     };
     let (old, new) = (text(&from), text(&to));
     let lines = TextDiff::from_lines(&old, &new);
-    // Values seldom end with a line's end. It is worth a word only where that is what changed.
+    // Values rarely have a trailing newline, so mention it only if it changed.
     let is_told = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
     let shown = lines
         .unified_diff()
@@ -147,13 +149,14 @@ pub(super) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliEr
         .to_string();
     let values = [&from, &to].map(|kv| kv.as_ref().map(|kv| &kv.value));
     if shown.is_empty() && values[0] != values[1] {
-        // As `diff` says it of what it cannot show.
+        // The escaped texts are equal. Report the difference as `diff` does for binary files.
         return print(&format!("Values {} and {} differ\n", name(&from), name(&to)));
     }
     print(&shown)
 }
 
-/// What a key was at a revision, also below what is compacted if it has not changed since: `log` shows that version, too.
+/// Reads a key at a revision. A compacted revision works if the version of that time survived the compaction, because `log` lists that
+/// version.
 async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Option<KeyValue>, CliError> {
     let get = async |revision| {
         let options = GetOptions {
@@ -178,8 +181,11 @@ async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Opti
 pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), CliError> {
     let key = key(&args.key)?;
     let Some(old) = at(session, key, Some(args.revision)).await? else {
-        let (typed, but) = (session.key_as_typed(key), but_there_is(session, key).await);
-        return Err(CliError::NotMet(format!("there was no {typed} at revision {}{but}", args.revision)));
+        let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
+        return Err(CliError::NotMet(format!(
+            "{typed} did not exist at revision {}{hint}",
+            args.revision
+        )));
     };
     let now = at(session, key, None).await?;
     let options = PutOptions {

@@ -14,35 +14,35 @@ use super::{Session, print, undo};
 use crate::cli::CliError;
 use crate::client::{Condition, GetOptions, KeyValue, ListOptions, PutOptions, Range, Waited};
 
-/// For a look at keys that are like one that is not there.
-const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time limit for finding a similar key to suggest.
+const HINT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// `metcd put`
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  metcd put greeting hello\n  metcd put config - < config.json\n  metcd put session/7 alice --ttl 30s\n  \
                         metcd put counter 8 --if-match 42\n  metcd put limit -5\n  metcd put --if-absent -- -key- -value-\n\n\
-                        Other users of this machine can see arguments: a secret is better read with -. Over HTTP a file goes with \
-                        curl -T FILE URL (-d drops its line ends), and the key /a has two slashes: localhost:3379//a."
+                        Arguments are visible to other users, so pass secrets on standard input. Over HTTP, upload a file with \
+                        curl -T FILE URL (-d strips newlines). The URL of the key /a has two slashes: localhost:3379//a."
 )]
 pub struct PutArgs {
     /// The key.
     key: OsString,
-    /// The value; - reads it from standard input.
+    /// The value. - reads it from standard input, unless it follows --.
     value: OsString,
-    /// Delete the key by itself after this time.
+    /// Delete the key automatically after this time.
     #[arg(long, value_parser = duration, value_name = "TIME", conflicts_with = "lease")]
     ttl: Option<Duration>,
-    /// Attach the key to this lease; also in hexadecimal, as etcdctl prints it.
+    /// Attach the key to this lease (decimal, or hexadecimal as in etcdctl).
     #[arg(long, value_name = "ID", value_parser = lease_id)]
     lease: Option<u64>,
-    /// Only if the key is at this revision; * is any.
+    /// Write only if the key was last modified at this revision. * matches any existing key.
     #[arg(long, value_name = "REVISION", value_parser = if_match, conflicts_with = "if_absent")]
     if_match: Option<Condition>,
-    /// Only if there is no such key.
+    /// Write only if the key does not exist.
     #[arg(long)]
     if_absent: bool,
-    /// Print what was there before.
+    /// Print the previous value.
     #[arg(long)]
     prev: bool,
 }
@@ -54,18 +54,18 @@ pub struct PutArgs {
                         metcd get greeting --output json\n  metcd get user/1 user/2    # KEY<tab>VALUE for each\n  metcd get --prefix user/"
 )]
 pub struct GetArgs {
-    /// The key; several are read at one revision.
+    /// Keys to read. Several keys are read at the same revision.
     #[arg(value_name = "KEY")]
     keys: Vec<OsString>,
     #[command(flatten)]
     prefix: PrefixFlag,
-    /// As it was at this revision.
+    /// Read at this revision.
     #[arg(long, value_name = "N")]
     revision: Option<u64>,
-    /// Wait at most so long for the key's next change.
+    /// Maximum time to wait for the next change of the key.
     #[arg(long, value_parser = duration, value_name = "TIME", conflicts_with_all = ["revision", "prefix"])]
     wait: Option<Duration>,
-    /// With --wait: until the key is no longer at this revision.
+    /// With --wait: return as soon as the revision of the key differs from REVISION.
     #[arg(long, value_name = "REVISION", requires = "wait")]
     since: Option<u64>,
 }
@@ -74,20 +74,20 @@ pub struct GetArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd del greeting\n  metcd del --prefix session/\n  metcd del greeting --if-match 42")]
 pub struct DelArgs {
-    /// The key; with --prefix how the keys begin.
+    /// The key, or the prefix if --prefix has no value.
     key: Option<OsString>,
     #[command(flatten)]
     prefix: PrefixFlag,
-    /// Only if the key is at this revision; * is any.
+    /// Delete only if the key was last modified at this revision. * matches any existing key.
     #[arg(long, value_name = "REVISION", value_parser = if_match, conflicts_with = "prefix")]
     if_match: Option<Condition>,
-    /// Do not ask before all keys are deleted; only a terminal is asked.
+    /// Skip the confirmation that a terminal shows before all keys are deleted.
     #[arg(long, short)]
     yes: bool,
 }
 
 impl GetArgs {
-    /// What is printed is one value as it is, without a line's end.
+    /// Returns whether the output is a single raw value without a trailing newline.
     pub(super) fn is_of_one(&self) -> bool {
         self.keys.len() < 2 && !self.prefix.is_given()
     }
@@ -107,7 +107,7 @@ fn if_match(text: &str) -> Result<Condition, String> {
     digits
         .parse()
         .map(Condition::Revision)
-        .map_err(|_| "write a revision, or *".to_owned())
+        .map_err(|_| "expected a revision or *".to_owned())
 }
 
 pub(super) async fn put(session: &Session, args: &PutArgs) -> Result<(), CliError> {
@@ -136,7 +136,7 @@ pub(super) async fn put(session: &Session, args: &PutArgs) -> Result<(), CliErro
         Format::Table if args.prev => {
             let was = |text: fn(&KeyValue) -> String| put.prev.as_ref().map_or_else(|| "-".to_owned(), text);
             output::row(
-                ["REVISION", "CREATED", "REVISION BEFORE", "VALUE BEFORE"],
+                ["REVISION", "CREATED", "PREVIOUS REVISION", "PREVIOUS VALUE"],
                 [
                     put.revision.to_string(),
                     put.created.to_string(),
@@ -151,8 +151,8 @@ pub(super) async fn put(session: &Session, args: &PutArgs) -> Result<(), CliErro
 
 pub(super) async fn get(session: &Session, args: &GetArgs) -> Result<(), CliError> {
     let typed = match args.keys.as_slice() {
-        [_, _, ..] if args.prefix.is_given() => return Err(CliError::Usage("name either keys or a prefix: see --help".to_owned())),
-        [_, _, ..] if args.wait.is_some() => return Err(CliError::Usage("--wait waits for one key".to_owned())),
+        [_, _, ..] if args.prefix.is_given() => return Err(CliError::Usage("specify either keys or a prefix: see --help".to_owned())),
+        [_, _, ..] if args.wait.is_some() => return Err(CliError::Usage("--wait supports only one key".to_owned())),
         keys @ [_, _, ..] => return get_several(session, keys, args.revision).await,
         keys => match args.prefix.or_key(keys.first())? {
             Keys::One(key) => key,
@@ -164,7 +164,7 @@ pub(super) async fn get(session: &Session, args: &GetArgs) -> Result<(), CliErro
         Some(wait) => match session.client.wait(key, args.since, wait).await? {
             Waited::Changed(kv) => Some(kv),
             Waited::Absent => None,
-            Waited::TimedOut => return Err(CliError::NotMet("the key did not change in this time".to_owned())),
+            Waited::TimedOut => return Err(CliError::NotMet("the key did not change before --wait expired".to_owned())),
         },
         None => {
             let options = GetOptions {
@@ -184,7 +184,7 @@ pub(super) async fn get(session: &Session, args: &GetArgs) -> Result<(), CliErro
     }
 }
 
-/// Prints keys as `ls --values` does, all of one revision.
+/// Reads the keys at one revision and prints them like `ls --values`.
 async fn get_several(session: &Session, keys: &[OsString], mut revision: Option<u64>) -> Result<(), CliError> {
     let (mut found, mut missing) = (Vec::new(), Vec::new());
     for typed in keys {
@@ -207,14 +207,14 @@ async fn get_several(session: &Session, keys: &[OsString], mut revision: Option<
     print_all(session, true, revision.unwrap_or_default(), found.len() as u64, &found)?;
     match missing.is_empty() {
         true => Ok(()),
-        false => Err(CliError::NotMet(format!("there is no such key: {}", missing.join(", ")))),
+        false => Err(CliError::NotMet(format!("no such key: {}", missing.join(", ")))),
     }
 }
 
 async fn get_prefix(session: &Session, typed: &OsStr, revision: Option<u64>) -> Result<(), CliError> {
     match list(session, &prefix(Some(typed)), &Listing::of_values(revision)).await? {
         0 => Err(CliError::NotMet(format!(
-            "no key begins with {}",
+            "no keys with the prefix {}",
             session.key_as_typed(bytes(typed))
         ))),
         _ => Ok(()),
@@ -222,25 +222,25 @@ async fn get_prefix(session: &Session, typed: &OsStr, revision: Option<u64>) -> 
 }
 
 async fn no_such_key(session: &Session, key: &[u8]) -> CliError {
-    let (typed, but) = (session.key_as_typed(key), but_there_is(session, key).await);
-    CliError::NotMet(format!("there is no such key: {typed}{but}"))
+    let (typed, hint) = (session.key_as_typed(key), similar_key_hint(session, key).await);
+    CliError::NotMet(format!("no such key: {typed}{hint}"))
 }
 
-/// Names a key that is there and differs from one that is not by what is easily overlooked: blanks, a carriage return, a slash before it.
-/// Empty if there is none.
-pub(super) async fn but_there_is(session: &Session, key: &[u8]) -> String {
+/// Suggests an existing key that differs from `key` only by surrounding whitespace or a leading slash. Returns an empty string if there is
+/// none.
+pub(super) async fn similar_key_hint(session: &Session, key: &[u8]) -> String {
     let trimmed = key.trim_ascii();
     let slashed = match trimmed.strip_prefix(b"/") {
         Some(rest) => rest.to_vec(),
         None => [b"/", trimmed].concat(),
     };
-    let client = session.client.clone().with_serializable_reads(true).with_timeout(LOOK_TIMEOUT);
+    let client = session.client.clone().with_serializable_reads(true).with_timeout(HINT_TIMEOUT);
     let options = ListOptions {
         limit: Some(1),
         keys_only: true,
         ..ListOptions::default()
     };
-    // Of those that begin so, the key itself is the first.
+    // An exact match sorts first among the keys with its prefix.
     let beginnings = [key.to_vec(), trimmed.to_vec(), slashed];
     let looks = beginnings.map(|beginning| {
         let (client, options) = (&client, &options);
@@ -255,7 +255,7 @@ pub(super) async fn but_there_is(session: &Session, key: &[u8]) -> String {
             .to_vec()
     };
     let alike = found.map(|kv| kv.key).find(|found| found != key && bare(found) == bare(key));
-    alike.map_or_else(String::new, |found| format!(", but there is {}", session.key_as_typed(&found)))
+    alike.map_or_else(String::new, |found| format!(" (did you mean {}?)", session.key_as_typed(&found)))
 }
 
 pub(super) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliError> {
@@ -264,7 +264,7 @@ pub(super) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliErro
         Keys::Prefix(typed) => {
             let range = prefix(Some(typed));
             if !args.yes {
-                undo::ask_before(session, &range).await?;
+                undo::confirm(session, &range).await?;
             }
             session.client.delete_range(&range).await?
         }
@@ -289,15 +289,15 @@ pub(super) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliErro
     if let Keys::Prefix(typed) = keys
         && deleted.deleted > 0
     {
-        undo::say_how(session, bytes(typed), deleted.revision);
+        undo::print_hint(session, bytes(typed), deleted.revision);
     }
     Ok(())
 }
 
-/// Longest part of a value that is shown in a table.
+/// Maximum number of characters of a value in a table.
 const SHOWN: usize = 60;
 
-/// A value in the cell of a table.
+/// Escapes and truncates a value for a table cell.
 pub(super) fn shortened(value: &[u8]) -> String {
     let shown = visible(value, false);
     match shown.char_indices().nth(SHOWN) {
@@ -326,7 +326,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_value_is_cut_between_characters() {
+    fn long_value_is_truncated_at_a_character_boundary() {
         assert_eq!(shortened("ä".repeat(60).as_bytes()), "ä".repeat(60));
         assert_eq!(shortened("ä".repeat(61).as_bytes()), format!("{}…", "ä".repeat(60)));
     }

@@ -14,37 +14,37 @@ use crate::client::{Lease, LeaseDetail};
 /// `metcd lease …`
 #[derive(Debug, Subcommand)]
 pub enum LeaseCommand {
-    /// Make a lease; prints its id.
+    /// Grant a lease and print its ID.
     #[command(after_help = "Example:\n  id=$(metcd lease grant 30s) && metcd put session/7 alice --lease $id")]
     Grant {
-        /// How long it lives without a keepalive.
+        /// Time until the lease expires unless it is renewed.
         #[arg(value_parser = duration)]
         ttl: Duration,
     },
     /// List all leases.
     #[command(after_help = "Example:\n  metcd lease list --output table")]
     List,
-    /// Print a lease's remaining time and keys.
+    /// Show the remaining TTL and the attached keys of a lease.
     #[command(after_help = "Example:\n  metcd lease show 7587862094")]
     Show {
-        /// The lease; also in hexadecimal, as etcdctl prints it.
+        /// Lease ID (decimal, or hexadecimal as in etcdctl).
         #[arg(value_parser = lease_id)]
         id: u64,
     },
-    /// Start a lease's time anew.
+    /// Renew a lease.
     #[command(after_help = "Examples:\n  metcd lease keepalive 7587862094\n  metcd lease keepalive 7587862094 --forever")]
     Keepalive {
-        /// The lease; also in hexadecimal, as etcdctl prints it.
+        /// Lease ID (decimal, or hexadecimal as in etcdctl).
         #[arg(value_parser = lease_id)]
         id: u64,
-        /// Go on until stopped, or until the lease is lost.
+        /// Keep renewing until interrupted or until the lease is lost.
         #[arg(long)]
         forever: bool,
     },
-    /// End a lease and delete its keys.
+    /// Revoke a lease and delete its attached keys.
     #[command(after_help = "Example:\n  metcd lease revoke 7587862094")]
     Revoke {
-        /// The lease; also in hexadecimal, as etcdctl prints it.
+        /// Lease ID (decimal, or hexadecimal as in etcdctl).
         #[arg(value_parser = lease_id)]
         id: u64,
     },
@@ -79,7 +79,7 @@ async fn grant(session: &Session, ttl: Duration) -> Result<(), CliError> {
 
 fn list(session: &Session, leases: &[LeaseDetail]) -> Result<(), CliError> {
     match session.format {
-        // The list does not say what hangs on them.
+        // The list response does not include attached keys.
         Format::Json => {
             let mut listed = serde_json::json!({"leases": leases});
             for lease in listed["leases"].as_array_mut().into_iter().flatten() {
@@ -89,9 +89,9 @@ fn list(session: &Session, leases: &[LeaseDetail]) -> Result<(), CliError> {
         }
         Format::Plain => print(&leases.iter().map(|lease| format!("{}\n", lease.id)).collect::<String>()),
         Format::Table => {
-            let mut table = Table::new(&["ID", "TTL", "BELONGS TO"]);
+            let mut table = Table::new(&["ID", "TTL", "CREATED BY"]);
             for lease in leases {
-                let owner = if lease.owned { "its key" } else { "whoever made it" };
+                let owner = if lease.owned { "put --ttl" } else { "lease grant" };
                 table.row([lease.id.clone(), seconds(lease.ttl), owner.to_owned()]);
             }
             table.print()
@@ -107,7 +107,11 @@ fn show(session: &Session, lease: &LeaseDetail) -> Result<(), CliError> {
     let keys: Vec<&str> = lease.keys.iter().chain(&lease.keys_base64).map(String::as_str).collect();
     if session.format == Format::Plain {
         let keys: String = keys.iter().map(|key| format!("{key}\n")).collect();
-        return print(&format!("lease {}, {remaining} of {} left\n{keys}", lease.id, seconds(lease.ttl)));
+        return print(&format!(
+            "lease {}, remaining TTL {remaining} of {}\n{keys}",
+            lease.id,
+            seconds(lease.ttl)
+        ));
     }
     output::row(
         ["ID", "TTL", "REMAINING", "KEYS"],
@@ -120,7 +124,7 @@ async fn keep_alive(session: &Session, id: &str, forever: bool) -> Result<(), Cl
         let lease = session.client.keep_lease_alive(id).await?;
         match session.format {
             Format::Json => output::json(&lease)?,
-            Format::Plain => print(&format!("lease {id} has {} again\n", seconds(lease.ttl)))?,
+            Format::Plain => print(&format!("lease {id} renewed, TTL {}\n", seconds(lease.ttl)))?,
             Format::Table => output::row(["ID", "TTL"], [id.to_owned(), seconds(lease.ttl)])?,
         }
         if !forever {
@@ -130,7 +134,7 @@ async fn keep_alive(session: &Session, id: &str, forever: bool) -> Result<(), Cl
     }
 }
 
-/// How long to wait between two keepalives: a third of the lease, so that two may fail.
+/// Returns the keepalive interval. A third of the TTL leaves time for retries.
 pub(super) fn renewal(lease: &Lease) -> Duration {
     Duration::try_from_secs_f64(lease.ttl / 3.0)
         .unwrap_or(Duration::from_secs(1))

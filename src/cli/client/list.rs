@@ -1,4 +1,4 @@
-//! `ls`, and whatever else prints many keys.
+//! `metcd ls`, and the output of key lists.
 
 use std::ffi::OsString;
 
@@ -12,7 +12,7 @@ use super::{Session, print, print_bytes};
 use crate::cli::CliError;
 use crate::client::{KeyValue, ListOptions, Range};
 
-/// Keys asked for at once.
+/// Keys per request.
 const PAGE: u64 = 1000;
 
 /// `metcd ls`
@@ -22,30 +22,30 @@ const PAGE: u64 = 1000;
                         metcd ls --output table"
 )]
 pub struct LsArgs {
-    /// How the keys begin; all keys if left out.
+    /// Key prefix [default: all keys].
     #[arg(value_name = "PREFIX", conflicts_with_all = ["start", "end"])]
     begins: Option<OsString>,
     #[command(flatten)]
     prefix: PrefixFlag,
-    /// Keys from this one on, whatever they begin with.
+    /// Start of the key range (inclusive).
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
     start: Option<OsString>,
-    /// Keys before this one.
+    /// End of the key range (exclusive).
     #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
     end: Option<OsString>,
-    /// At most so many.
+    /// Maximum number of keys.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     limit: Option<u64>,
-    /// As it was at this revision.
+    /// Read at this revision.
     #[arg(long, value_name = "N")]
     revision: Option<u64>,
-    /// From the last to the first.
+    /// Sort in descending order.
     #[arg(long)]
     desc: bool,
-    /// Only how many there are.
+    /// Print only the number of keys.
     #[arg(long, conflicts_with_all = ["limit", "desc"])]
     count: bool,
-    /// The values too; plain separates them from the key by a tab.
+    /// Include the values. The plain format separates key and value with a tab.
     #[arg(long)]
     values: bool,
 }
@@ -61,7 +61,7 @@ impl LsArgs {
     }
 }
 
-/// Which keys are printed, and how.
+/// Options of a key listing.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     revision: Option<u64>,
@@ -72,7 +72,7 @@ pub(super) struct Listing {
 }
 
 impl Listing {
-    /// Keys and values, as they were at this revision.
+    /// Lists keys with their values at `revision`.
     pub(super) fn of_values(revision: Option<u64>) -> Listing {
         Listing {
             revision,
@@ -93,7 +93,7 @@ pub(super) async fn ls(session: &Session, args: &LsArgs) -> Result<(), CliError>
     list(session, &args.range()?, &listing).await.map(|_| ())
 }
 
-/// Prints keys; how many there are.
+/// Prints the keys. Returns the number of keys in the range.
 pub(super) async fn list(session: &Session, range: &Range, listing: &Listing) -> Result<u64, CliError> {
     let with_values = listing.values || session.format == Format::Table;
     let mut options = ListOptions {
@@ -134,12 +134,10 @@ pub(super) async fn list(session: &Session, range: &Range, listing: &Listing) ->
     }
 }
 
-/// What to say if the limit has left something out.
+/// Returns a hint if the limit truncated the list.
 fn not_all(limit: Option<u64>, count: u64) -> Option<String> {
     let limit = limit.filter(|limit| *limit < count)?;
-    Some(format!(
-        "{limit} of {count} keys: the others come with a larger --limit, or without one"
-    ))
+    Some(format!("{limit} of {count} keys: raise or omit --limit to see more"))
 }
 
 fn count(session: &Session, revision: u64, count: u64) -> Result<(), CliError> {
@@ -165,7 +163,7 @@ fn print_plain(kvs: &[KeyValue], values: bool) -> Result<(), CliError> {
     print_bytes(&out)
 }
 
-/// Keys that are all there.
+/// Prints keys that were already fetched.
 pub(super) fn print_all(session: &Session, values: bool, revision: u64, count: u64, all: &[KeyValue]) -> Result<(), CliError> {
     match session.format {
         Format::Plain => print_plain(all, values),
@@ -173,7 +171,7 @@ pub(super) fn print_all(session: &Session, values: bool, revision: u64, count: u
         Format::Json => {
             let mut kvs = serde_json::to_value(all).map_err(|error| CliError::Failed(error.to_string()))?;
             if !values {
-                // Without values asked for, none is shown; an empty one would be a lie.
+                // Omit the field, so that it is not mistaken for an empty value.
                 for kv in kvs.as_array_mut().into_iter().flatten() {
                     kv.as_object_mut().map(|kv| kv.shift_remove("value"));
                 }
@@ -188,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_limit_that_leaves_keys_out_is_told() {
+    fn truncated_list_has_a_hint() {
         assert_eq!(not_all(None, 5), None);
         assert_eq!(not_all(Some(5), 5), None);
         assert!(not_all(Some(2), 5).is_some_and(|hint| hint.starts_with("2 of 5 keys")));

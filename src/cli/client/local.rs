@@ -1,4 +1,4 @@
-//! `--local`: the member on this machine, as its configuration says.
+//! `--local`: finds the local member from its configuration.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -8,19 +8,19 @@ use crate::cli::CliError;
 use crate::config::{self, Sources};
 use crate::datadir::ADMIN_TOKEN;
 
-/// Where packages put the configuration.
+/// Path of the packaged configuration file.
 const INSTALLED: &str = "/etc/metcd/metcd.toml";
 
-/// Where a member is reached from its own machine.
+/// Connection settings for the local member.
 pub(super) struct Local {
     pub(super) url: String,
-    /// The file of its certificate, if it speaks TLS.
+    /// The server certificate, if TLS is enabled.
     pub(super) certificate: Option<PathBuf>,
-    /// That it wrote for whoever can read its data directory.
+    /// The admin token from the data directory.
     pub(super) token: Option<String>,
 }
 
-/// Reads `file`, or the one that is installed, and the environment as `metcd serve` does.
+/// Loads the configuration like `metcd serve`, from `file` or the packaged file, and the environment.
 pub(super) fn find(file: Option<&Path>) -> Result<Local, CliError> {
     let installed = || Some(Path::new(INSTALLED)).filter(|path| path.exists());
     let sources = Sources {
@@ -33,7 +33,8 @@ pub(super) fn find(file: Option<&Path>) -> Result<Local, CliError> {
     if data_dir.is_relative() && matches!(data_dir.try_exists(), Ok(false)) {
         let data_dir = data_dir.display();
         hint(&format!(
-            "warning: no {data_dir} is here (node.data_dir), and so no token: ask from where the server was started"
+            "warning: no admin token, because {data_dir} (node.data_dir) does not exist: run the command in the working directory \
+             of the server"
         ));
     }
     let scheme = if config.tls_client.cert.is_some() { "https" } else { "http" };

@@ -1,8 +1,8 @@
-//! `metcd lock` and `metcd elect`: one holder at a time, in the order in which they asked.
+//! `metcd lock` and `metcd elect`: mutual exclusion in first-come, first-served order.
 //!
-//! Each candidate puts a key of its own under a common prefix, attached to a lease. The one whose key is oldest holds; every other one
-//! watches the key just before its own, so that one release wakes one candidate. The revision that made a key is its **fencing token**:
-//! it grows from holder to holder, so that whatever the holder writes to can refuse an earlier one that does not know yet that it lost.
+//! Each candidate puts a leased key under a common prefix. The candidate with the oldest key is the holder. Every other candidate watches
+//! its predecessor, so a release wakes only one candidate. The create revision of the key is the **fencing token**. It increases with each
+//! holder, so a protected resource can reject a former holder.
 
 use std::ffi::OsString;
 use std::pin::pin;
@@ -21,21 +21,21 @@ use crate::cli::CliError;
 use crate::client::watch::{EventKind, Message, WatchOptions};
 use crate::client::{Client, ClientError, Condition, KeyValue, Lease, ListOptions, PutOptions, Range};
 
-/// The lease ends for its holder after this part of its time without a keepalive, before it can end for anybody else.
+/// The holder gives up after this fraction of the TTL without a renewal, before the lease can expire on the server.
 const CAUTION: f64 = 0.9;
-/// Failed keepalives are repeated after this.
+/// Delay before a failed keepalive is retried.
 const RETRY: Duration = Duration::from_millis(200);
 
-const ENVIRONMENT: &str = "The command gets METCD_FENCING_TOKEN (a number that grows from holder to holder), METCD_LOCK_KEY and \
-                           METCD_LEASE_ID in its environment. It gets SIGTERM, and SIGKILL 5 s later, if the lease is lost: exit code 1. \
-                           A signal to metcd (SIGTERM, SIGINT, SIGQUIT, SIGHUP) is passed on to it, with SIGKILL 5 s later as well. Its exit code is \
-                           passed on; of a command that a signal ended it is 128 and the signal's number.";
+const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING_TOKEN (increases with each holder), METCD_LOCK_KEY and METCD_LEASE_ID. If \
+ the lease is lost, the command gets SIGTERM, then SIGKILL after 5 s, and metcd exits with code 1. SIGTERM, SIGINT, SIGQUIT and \
+ SIGHUP are forwarded. If the command keeps running, it gets SIGTERM after 2.5 s and SIGKILL after 5 s in total. metcd exits with \
+ the exit code of the command, or with 128 plus the number of the signal that killed it.";
 
 /// `metcd lock`
 #[derive(Debug, Args)]
 #[command(after_help = format!("Examples:\n  metcd lock backup -- ./backup.sh\n  metcd lock backup --wait 10s -- ./backup.sh\n  metcd lock backup    # hold it until Ctrl-C\n\n{ENVIRONMENT}"))]
 pub struct LockArgs {
-    /// The lock.
+    /// Lock name.
     name: OsString,
     #[command(flatten)]
     hold: HoldArgs,
@@ -43,11 +43,11 @@ pub struct LockArgs {
 
 /// `metcd elect`
 #[derive(Debug, Args)]
-#[command(after_help = format!("Examples:\n  metcd elect scheduler node-7 -- ./scheduler\n  metcd elect scheduler    # who leads?\n\n{ENVIRONMENT}"))]
+#[command(after_help = format!("Examples:\n  metcd elect scheduler node-7 -- ./scheduler\n  metcd elect scheduler    # print the leader\n\n{ENVIRONMENT}"))]
 pub struct ElectArgs {
-    /// The election.
+    /// Election name.
     name: OsString,
-    /// What the leader is known by; left out, the present leader is printed.
+    /// Value that identifies this candidate. If omitted, prints the value of the current leader.
     value: Option<OsString>,
     #[command(flatten)]
     hold: HoldArgs,
@@ -55,21 +55,21 @@ pub struct ElectArgs {
 
 #[derive(Debug, Args)]
 struct HoldArgs {
-    /// How long it stays held if this process dies.
+    /// TTL of the lease. If this process crashes, the lock or leadership is released after this time.
     #[arg(long, value_parser = duration, default_value = "10s", value_name = "TIME")]
     ttl: Duration,
-    /// Give up, with exit code 3, if it is not had in this time.
+    /// Exit with code 3 if the lock or leadership is not acquired in time. 0s tries once.
     #[arg(long, value_parser = duration, value_name = "TIME")]
     wait: Option<Duration>,
-    /// Run this while it is held.
+    /// Command to run while the lock or leadership is held.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
 
-/// A place in the queue.
+/// An entry in the queue.
 struct Claim {
     key: Vec<u8>,
-    /// The revision that made it.
+    /// Create revision of the key.
     token: u64,
     lease: String,
 }
@@ -85,7 +85,7 @@ pub(super) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), Cli
         None if args.hold.command.is_empty() => {
             let kvs = candidates(&session.client, &queue).await?.1;
             let leader = kvs.into_iter().min_by_key(|kv| kv.create_revision);
-            let leader = leader.ok_or_else(|| CliError::NotMet("nobody leads".to_owned()))?;
+            let leader = leader.ok_or_else(|| CliError::NotMet("the election has no leader".to_owned()))?;
             match session.format {
                 Format::Json => output::json(&leader),
                 Format::Plain => output::value(&leader.value),
@@ -106,8 +106,8 @@ fn queue(kind: &str, name: &OsString) -> Result<Vec<u8>, CliError> {
     Ok([kind.as_bytes(), b"/", key(name)?, b"/"].concat())
 }
 
-/// Whether a key that hangs on a lease is a place in a queue. Without the lease it would be held by nobody, for ever.
-pub(super) fn is_place(key: &[u8]) -> bool {
+/// Returns whether a leased key is an entry of a lock or election queue. Without its lease, the entry would block the queue permanently.
+pub(super) fn is_queue_entry(key: &[u8]) -> bool {
     let mut parts = key.split(|byte| *byte == b'/');
     let is_queue = parts
         .next()
@@ -123,7 +123,7 @@ async fn compete(session: &Session, queue: &[u8], value: &[u8], args: &HoldArgs)
     let keepalive = tokio::spawn(keep(client.clone(), lease.clone(), lost_tx));
     let result = hold(session, queue, value, args, &lease, &mut lost).await;
     keepalive.abort();
-    // At worst the lease ends by itself: whoever does not want to wait for the answer need not.
+    // The revocation can be interrupted, because the lease expires anyway.
     tokio::select! {
         _ = client.revoke_lease(&lease.id) => {}
         _ = interrupted() => {}
@@ -139,7 +139,7 @@ async fn hold(
     lease: &Lease,
     lost: &mut oneshot::Receiver<String>,
 ) -> Result<(), CliError> {
-    // Listened to from here on without a pause, in which one would be lost.
+    // Use one listener for the entire function, so that no signal is lost.
     let mut stop = pin!(interrupted());
     let acquired = acquire(&session.client, queue, value, lease);
     let claim = tokio::select! {
@@ -186,14 +186,14 @@ fn passed_on(ended: Ended) -> Result<(), CliError> {
 }
 
 fn lease_lost(why: Result<String, oneshot::error::RecvError>) -> CliError {
-    let why = why.unwrap_or_else(|_| "its keepalive ended".to_owned());
-    CliError::Failed(format!("the lease is lost ({why}): somebody else may hold it now"))
+    let why = why.unwrap_or_else(|_| "the keepalive task stopped".to_owned());
+    CliError::Failed(format!("the lease is lost ({why}): another client may be the holder now"))
 }
 
 fn deleted(claim: &Claim) -> CliError {
     let key = output::visible(&claim.key, false);
     CliError::Failed(format!(
-        "the lease is lost, or somebody deleted the key {key}: somebody else may hold it now"
+        "the lease is lost, or the key {key} was deleted: another client may be the holder now"
     ))
 }
 
@@ -202,7 +202,7 @@ fn announce(format: Format, claim: &Claim) -> Result<(), CliError> {
         Format::Json => output::json(&serde_json::json!({
             "key": output::visible(&claim.key, false), "fencing_token": claim.token, "lease": claim.lease,
         })),
-        Format::Plain => print(&format!("held, fencing token {}\n", claim.token)),
+        Format::Plain => print(&format!("acquired, fencing token {}\n", claim.token)),
         Format::Table => output::row(
             ["KEY", "FENCING TOKEN", "LEASE"],
             [output::visible(&claim.key, false), claim.token.to_string(), claim.lease.clone()],
@@ -233,9 +233,7 @@ async fn acquire(client: &Client, queue: &[u8], value: &[u8], lease: &Lease) -> 
     loop {
         let (revision, kvs) = candidates(client, queue).await?;
         if !kvs.iter().any(|kv| kv.key == key) {
-            return Err(CliError::Failed(
-                "the key of this candidate is gone: somebody deleted it".to_owned(),
-            ));
+            return Err(CliError::Failed("the key of this candidate was deleted while waiting".to_owned()));
         }
         let before = kvs
             .into_iter()
@@ -257,7 +255,7 @@ async fn candidates(client: &Client, queue: &[u8]) -> Result<(u64, Vec<KeyValue>
     let mut all = Vec::new();
     loop {
         let page = client.list(&range, &options).await?;
-        // Behind another slash are those of another name.
+        // Keys with a further slash belong to another lock.
         let is_own = |kv: &KeyValue| kv.key.get(queue.len()..).is_some_and(|lease| !lease.contains(&b'/'));
         all.extend(page.kvs.into_iter().filter(is_own));
         if page.next.is_none() {
@@ -283,13 +281,13 @@ async fn wait_for_end(client: &Client, key: &[u8], revision: u64) -> Result<(), 
     };
     match message.await {
         Ok(()) => Ok(()),
-        // The queue is read anew.
+        // The caller reads the queue again.
         Err(error) if ClientError::code(&error) == Some("compacted") => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Returns when the key of this claim has been deleted, which lets the next one in. While nothing can be reached, the lease decides.
+/// Returns when the key of the claim is deleted, which admits the next candidate. During an outage, the lease deadline applies instead.
 async fn taken_away(client: &Client, claim: &Claim) {
     let mut seen = claim.token;
     loop {
@@ -308,7 +306,7 @@ async fn taken_away(client: &Client, claim: &Claim) {
     }
 }
 
-/// Keeps a lease alive until that fails for too long; then it says why.
+/// Renews the lease. Sends the reason to `lost` if the lease cannot be renewed in time.
 async fn keep(client: Client, lease: Lease, lost: oneshot::Sender<String>) {
     let ttl = Duration::try_from_secs_f64(lease.ttl * CAUTION).unwrap_or(Duration::from_secs(1));
     let client = client.with_timeout((ttl / 3).max(Duration::from_millis(100)));
@@ -317,16 +315,16 @@ async fn keep(client: Client, lease: Lease, lost: oneshot::Sender<String>) {
         let asked = Instant::now();
         match timeout_at(valid_until, client.keep_lease_alive(&lease.id)).await {
             Ok(Ok(lease)) => {
-                // The server's time begins after the request was sent, ours before.
+                // Count from before the request, so that the local deadline precedes the server's.
                 valid_until = asked + ttl;
                 sleep(renewal(&lease)).await;
             }
             Ok(Err(error)) if error.is_not_met() => break error.to_string(),
             Ok(Err(error)) if Instant::now() + RETRY >= valid_until => break error.to_string(),
             Ok(Err(_)) => sleep(RETRY).await,
-            Err(_elapsed) => break "no keepalive was answered in time".to_owned(),
+            Err(_elapsed) => break "the keepalive timed out".to_owned(),
         }
     };
-    // Nobody waits for it any more if the command has ended.
+    // The receiver is dropped when the command exits.
     let _ = lost.send(why);
 }

@@ -14,32 +14,32 @@ pub enum MemberCommand {
     /// List the members.
     #[command(after_help = "Example:\n  metcd member list --output table")]
     List,
-    /// Add a member; it joins as a learner and becomes a voter by itself.
+    /// Add a member. It joins as a learner and is promoted automatically.
     Add(AddArgs),
-    /// Remove a member for ever; its id is not used again.
+    /// Remove a member permanently. Its ID cannot be reused.
     Remove(RemoveArgs),
-    /// Make a learner a voter.
+    /// Promote a learner to a voter.
     #[command(after_help = "Example:\n  metcd member promote 4")]
     Promote {
-        /// The member.
+        /// Member ID.
         id: u64,
     },
     /// Change a member's address or name.
     Update(UpdateArgs),
-    /// Replace a member by another one, which is caught up first.
+    /// Replace a member. The new member catches up before the old member is removed.
     Replace(ReplaceArgs),
 }
 
 /// `metcd leader …`
 #[derive(Debug, Subcommand)]
 pub enum LeaderCommand {
-    /// Print the leader.
+    /// Print the ID of the leader.
     #[command(after_help = "Example:\n  metcd leader show")]
     Show,
-    /// Hand leadership to a member.
+    /// Transfer leadership to a member.
     #[command(after_help = "Example:\n  metcd leader transfer 2")]
     Transfer {
-        /// The member that is to lead.
+        /// ID of the new leader.
         id: u64,
     },
 }
@@ -52,41 +52,41 @@ pub enum LeaderCommand {
 pub struct AddArgs {
     #[command(flatten)]
     address: Address,
-    /// Its id; the cluster assigns one if it is left out.
+    /// ID of the new member [default: assigned by the cluster].
     #[arg(long)]
     id: Option<u64>,
     #[command(flatten)]
     described: Described,
-    /// It stays a learner: it gets everything and does not vote.
+    /// Keep the member a learner, which replicates all data but does not vote.
     #[arg(long)]
     learner: bool,
 }
 
-/// Where the other members will reach the new one: by itself, or as `member update` takes it.
+/// Peer URL of a new member, as a positional argument or as a flag.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 struct Address {
-    /// Where the other members will reach it.
+    /// Peer URL of the new member.
     #[arg(value_name = "PEER_URL")]
     positional: Option<String>,
-    /// The same as PEER_URL.
+    /// Alternative to PEER_URL.
     #[arg(long = "peer-url", value_name = "URL")]
     flag: Option<String>,
 }
 
 impl Address {
     fn url(&self) -> &str {
-        // One of them is there: the group is required.
+        // The argument group guarantees that one is set.
         self.positional.as_deref().or(self.flag.as_deref()).unwrap_or_default()
     }
 }
 
 #[derive(Debug, Args)]
 struct Described {
-    /// Where clients reach it.
+    /// Client URL of the member.
     #[arg(long, value_name = "URL")]
     client_url: Option<String>,
-    /// What people call it.
+    /// Name of the member.
     #[arg(long)]
     name: Option<String>,
 }
@@ -95,9 +95,9 @@ struct Described {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  metcd member remove 3")]
 pub struct RemoveArgs {
-    /// The member.
+    /// Member ID.
     id: u64,
-    /// Although the rest has no healthy quorum.
+    /// Remove even if the remaining members have no healthy quorum.
     #[arg(long)]
     force: bool,
 }
@@ -106,9 +106,9 @@ pub struct RemoveArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd member update 3 --peer-url http://10.0.0.3:3380\n  metcd member update 3 --name alpha")]
 pub struct UpdateArgs {
-    /// The member.
+    /// Member ID.
     id: u64,
-    /// Where the other members reach it.
+    /// Peer URL of the member.
     #[arg(long, value_name = "URL")]
     peer_url: Option<String>,
     #[command(flatten)]
@@ -119,18 +119,18 @@ pub struct UpdateArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  metcd member replace 2 http://127.0.0.1:6380 --id 4")]
 pub struct ReplaceArgs {
-    /// The member that goes.
+    /// ID of the member to remove.
     remove: u64,
     #[command(flatten)]
     address: Address,
-    /// Its id; the cluster assigns one if it is left out.
+    /// ID of the new member [default: assigned by the cluster].
     #[arg(long)]
     id: Option<u64>,
     #[command(flatten)]
     described: Described,
 }
 
-/// With `http://`, if that was left out; what is no address the server refuses.
+/// Adds a missing scheme. The server validates the URL.
 fn peer_url(typed: &str) -> String {
     peer_spelled_out(typed).unwrap_or_else(|| typed.to_owned())
 }
@@ -159,7 +159,7 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<()
         MemberCommand::Add(args) => {
             let member = new_member(args.id, args.address.url(), &args.described, args.learner);
             let (member, is_new) = client.add_member(&member).await?;
-            let what = if is_new { "added" } else { "was there already, with this address" };
+            let what = if is_new { "added" } else { "already exists with this peer URL" };
             show(session, what, &member)
         }
         MemberCommand::Remove(args) => {
@@ -183,7 +183,7 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<()
             let fields = fields.collect::<Map<_, _>>();
             if fields.is_empty() {
                 return Err(CliError::Usage(
-                    "nothing is to be changed: give at least one of --peer-url, --client-url and --name".to_owned(),
+                    "nothing to update: specify at least one of --peer-url, --client-url and --name".to_owned(),
                 ));
             }
             let fields = Value::Object(fields);
@@ -193,9 +193,9 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<()
             let add = new_member(args.id, args.address.url(), &args.described, false);
             let (member, done) = client.replace_member(args.remove, &add).await?;
             let what = if done {
-                "in place"
+                "has replaced the old member"
             } else {
-                "is catching up; `metcd member list` shows when it has replaced the other"
+                "is catching up: follow the replacement with `metcd member list`"
             };
             show(session, what, &member)
         }
@@ -210,7 +210,6 @@ fn show(session: &Session, what: &str, member: &Member) -> Result<(), CliError> 
     }
 }
 
-/// Prints members for the shell too.
 pub(super) fn list(session: &Session, members: &Members) -> Result<(), CliError> {
     match session.format {
         Format::Json => output::json(members),
@@ -222,7 +221,7 @@ fn table(leader: Option<u64>, members: &[Member]) -> Result<(), CliError> {
     let mut table = Table::new(&["ID", "NAME", "ROLE", "HEALTHY", "CLIENT", "PEER"]);
     for member in members {
         let role = match &member.wanted_role {
-            Some(wanted) => format!("{}, to be {wanted}", member.role),
+            Some(wanted) => format!("{}, becoming {wanted}", member.role),
             None if Some(member.id) == leader => format!("{}, leader", member.role),
             None => member.role.clone(),
         };

@@ -1,6 +1,7 @@
-//! The commands that speak to a cluster.
+//! The client commands.
 
 mod args;
+mod atomic_file;
 mod auth;
 mod bench;
 mod history;
@@ -21,7 +22,6 @@ mod transfer;
 mod txn;
 mod undo;
 mod watch;
-mod whole_file;
 
 use std::time::Duration;
 
@@ -34,123 +34,123 @@ use self::snapshot::SnapshotCommand;
 use super::{CliError, print, print_bytes};
 use crate::client::{Client, ClientError};
 
-/// One command for a cluster.
+/// A client command.
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
     /// Set a key.
     Put(kv::PutArgs),
     /// Print the value of a key.
     Get(kv::GetArgs),
-    /// Delete a key, or all keys that begin so.
+    /// Delete a key, or all keys with a prefix.
     Del(kv::DelArgs),
     /// List keys.
     Ls(list::LsArgs),
-    /// Print changes as they come, or run a command for each.
+    /// Print changes as they happen, or run a command for each change.
     Watch(watch::WatchArgs),
-    /// What changed, newest first.
+    /// Show the history of a key or prefix, newest first.
     Log(history::LogArgs),
-    /// How a key differs between two revisions.
+    /// Compare the values of a key at two revisions.
     Diff(history::DiffArgs),
-    /// Set a key to what it was.
+    /// Restore the value of a key from an earlier revision.
     Restore(history::RestoreArgs),
-    /// Compare, then one of two branches, in one revision.
+    /// Run an atomic transaction.
     Txn(txn::TxnArgs),
-    /// Leases: keys that live as long as somebody says so.
+    /// Manage leases. Attached keys expire unless their lease is renewed.
     #[command(
         subcommand,
         after_help = "Examples:\n  metcd lease grant 30s\n  metcd lease list\n  metcd lease revoke 7"
     )]
     Lease(lease::LeaseCommand),
-    /// Hold a lock, and run a command while it is held.
+    /// Acquire a lock and run a command while holding it.
     Lock(lock::LockArgs),
-    /// Stand for leader, and run a command while leading.
+    /// Campaign in an election and run a command as the leader.
     Elect(lock::ElectArgs),
-    /// The members of the cluster, and changes to them.
+    /// List, add, remove and replace members.
     #[command(
         subcommand,
         after_help = "Examples:\n  metcd member list\n  metcd member add http://127.0.0.1:6380\n  metcd member remove 3"
     )]
     Member(member::MemberCommand),
-    /// The leader.
+    /// Show the leader or transfer leadership.
     #[command(subcommand, after_help = "Examples:\n  metcd leader show\n  metcd leader transfer 2")]
     Leader(member::LeaderCommand),
-    /// Get a token for your password: it is printed, and signs in as METCD_TOKEN.
+    /// Log in with a password and print a token for METCD_TOKEN.
     #[command(after_help = "Example:\n  export METCD_TOKEN=$(metcd login alice)")]
     Login {
-        /// Your name.
+        /// User name.
         user: String,
     },
-    /// End the token in METCD_TOKEN.
+    /// Revoke the token in METCD_TOKEN.
     #[command(after_help = "Example:\n  metcd logout; unset METCD_TOKEN")]
     Logout,
-    /// Users on or off.
+    /// Enable or disable authentication, and check permissions.
     #[command(subcommand, after_help = "Examples:\n  metcd auth enable\n  metcd auth status")]
     Auth(auth::AuthCommand),
-    /// Users, and their roles.
+    /// Manage users and their roles.
     #[command(subcommand, after_help = "Examples:\n  metcd user add alice --role app\n  metcd user list")]
     User(auth::UserCommand),
-    /// Roles, and what they permit.
+    /// Manage roles and their permissions.
     #[command(
         subcommand,
         after_help = "Examples:\n  metcd role add app\n  metcd role grant app readwrite --prefix app/\n  metcd role list"
     )]
     Role(auth::RoleCommand),
-    /// Tokens, which users sign in with (METCD_TOKEN).
+    /// Manage authentication tokens.
     #[command(
         subcommand,
         after_help = "Examples:\n  metcd token new alice --label laptop\n  metcd token list\n  metcd token remove 7"
     )]
     Token(auth::TokenCommand),
-    /// How every member is, as a table.
+    /// Show the status of all members.
     #[command(after_help = "Examples:\n  metcd status\n  metcd status --output json")]
     Status,
-    /// Whether a linearizable read works.
+    /// Check that a linearizable read succeeds.
     Health(ops::HealthArgs),
-    /// Drop history before a revision.
+    /// Delete the history before a revision.
     Compact(ops::CompactArgs),
-    /// The digest of the store's content, equal on all healthy members.
+    /// Print the hash of the store, for comparing members.
     Hash(ops::HashArgs),
-    /// Write all keys as JSON lines.
+    /// Export keys as JSON lines.
     Export(transfer::ExportArgs),
-    /// Set the keys of a file: an export, or what etcd, Consul and others write.
+    /// Import keys from a file or from a running etcd.
     Import(import::ImportArgs),
-    /// Backups: save one, check one, begin a new cluster from one.
+    /// Save, verify and restore backups.
     #[command(
         subcommand,
         after_help = "Examples:\n  metcd snapshot save backup.metcd\n  metcd snapshot status backup.metcd\n  metcd snapshot restore backup.metcd --data-dir new"
     )]
     Snapshot(snapshot::SnapshotCommand),
-    /// An interactive console with history and completion; reads commands from a pipe too.
+    /// Start an interactive shell, or run commands from standard input.
     #[command(after_help = "Examples:\n  metcd shell\n  printf 'set a hello-world\\nget a\\n' | metcd shell")]
     Shell,
-    /// Put load on a server and measure it.
+    /// Run a benchmark.
     #[command(subcommand)]
     Bench(Box<bench::BenchCommand>),
 }
 
 impl ClientCommand {
-    /// Whether it sends a password, which is as secret as a token.
+    /// Returns whether the command sends a password, which needs the same protection as a token.
     fn sends_password(&self) -> bool {
         let is_of_user = |command: &ClientCommand| matches!(command, ClientCommand::User(command) if command.sends_password());
         matches!(self, ClientCommand::Login { .. }) || is_of_user(self)
     }
 }
 
-/// What every command works with.
+/// The client and the options of a command.
 #[derive(Debug, Clone)]
 struct Session {
     client: Client,
     format: Format,
-    /// None if the user gave none: some commands have a better default.
+    /// The value of `--timeout`. Some commands have their own default.
     timeout: Option<Duration>,
-    /// The flags that name the cluster, as they are typed behind another command; nothing if the environment does.
+    /// The flags that select the cluster, for use in suggested commands.
     flags: String,
-    /// Lines are typed in `metcd shell`, whose quotes are not those of others.
+    /// Set in `metcd shell`, which has its own quoting rules.
     is_shell: bool,
 }
 
 impl Session {
-    /// A key as it can be typed where this command was.
+    /// Quotes a key for the shell in which the command was entered.
     fn key_as_typed(&self, key: &[u8]) -> String {
         match self.is_shell {
             true => shell::quoted(key, false),
@@ -159,10 +159,10 @@ impl Session {
     }
 }
 
-/// Runs a command.
+/// Runs a client command.
 ///
 /// # Errors
-/// What goes wrong, with its exit code.
+/// The command failed. The error determines the exit code.
 pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     let mut args = args.located()?;
     args.sends_password = command.sends_password();
@@ -181,7 +181,7 @@ pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     }
     let runtime = runtime()?;
     let result = runtime.block_on(dispatch(&args.session()?, command));
-    // Whoever interrupts a command does not wait for what it was still reading or writing.
+    // After an interrupt, exit without waiting for blocking I/O.
     runtime.shutdown_background();
     result
 }
@@ -215,12 +215,12 @@ async fn dispatch(session: &Session, command: &ClientCommand) -> Result<(), CliE
         ClientCommand::Export(args) => transfer::export(session, args).await,
         ClientCommand::Import(args) => import::run(session, args).await,
         ClientCommand::Snapshot(SnapshotCommand::Save(args)) => snapshot::save(session, args).await,
-        // These need no session, or make their own: see `run`.
+        // Handled in `run`.
         ClientCommand::Bench(_) | ClientCommand::Shell | ClientCommand::Snapshot(_) => Ok(()),
     }
 }
 
-/// One thread is enough for a client, and starts fastest.
+/// Creates a single-threaded runtime, which starts fastest and is sufficient for a client.
 pub fn runtime() -> Result<tokio::runtime::Runtime, CliError> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -245,11 +245,11 @@ impl From<ClientError> for CliError {
     }
 }
 
-/// What the server advises to those who speak HTTP, and how it is typed here.
+/// Remedies in server errors, with their command line equivalents.
 const ADVICE: [(&str, &str); 7] = [
     (
         "there is nothing here; the API is described at `/openapi.json`",
-        "the server does not know what this command asks for: is its release an older one?",
+        "the server does not support this command: check whether it runs an older release",
     ),
     ("`?timeout=`", "--timeout"),
     ("`?consistency=serializable`", "--serializable"),
@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_put_in_other_words_is_what_the_server_says() {
+    fn translated_remedies_occur_in_server_errors() {
         let said = include_str!("../../http/detail.rs");
         for (http, _) in ADVICE {
             assert!(said.contains(http), "{http}");

@@ -11,10 +11,10 @@ use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::{Client, ClientError, Member};
 
-/// A member that does not answer within this time is shown as unreachable, unless `--timeout` says otherwise.
+/// Default time after which a member is shown as unreachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Of the time that is given, this much is left for members that were heard of late.
+/// Minimum timeout for members that are discovered shortly before the deadline.
 const LEAST_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// `metcd health`
@@ -24,10 +24,10 @@ Examples:
   metcd health --timeout 2s && echo fine
   metcd health --live --local               # for a container's health check: the process runs")]
 pub struct HealthArgs {
-    /// Whether the process runs, and no more: to restart it if not.
+    /// Liveness check: the process responds.
     #[arg(long, conflicts_with = "ready")]
     live: bool,
-    /// Whether it has a leader and is caught up: to send it requests.
+    /// Readiness check: the member has a leader and is caught up.
     #[arg(long)]
     ready: bool,
 }
@@ -36,7 +36,7 @@ pub struct HealthArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  metcd compact 12000")]
 pub struct CompactArgs {
-    /// History before this revision goes.
+    /// Oldest revision to keep.
     revision: u64,
 }
 
@@ -44,7 +44,7 @@ pub struct CompactArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  for n in 3379 4379 5379; do metcd hash --revision 12000 --endpoints http://127.0.0.1:$n; done")]
 pub struct HashArgs {
-    /// At this revision; now if left out.
+    /// Revision to hash [default: the current revision].
     #[arg(long, value_name = "N")]
     revision: Option<u64>,
 }
@@ -53,7 +53,7 @@ pub struct HashArgs {
 struct Seen {
     url: String,
     status: Result<Value, ClientError>,
-    /// What the others say of one that does not answer.
+    /// The entry in the member list, if the status request failed.
     known: Option<Member>,
 }
 
@@ -62,7 +62,7 @@ pub(super) async fn status(session: &Session) -> Result<(), CliError> {
     if seen.iter().all(|seen| seen.status.is_err()) {
         let reasons: Vec<String> = seen.iter().map(|seen| reason(&seen.status)).collect();
         return Err(CliError::Failed(format!(
-            "no member answers ({}): is the server running? Name others with --endpoints",
+            "no member responds ({}): check that the server is running, or set --endpoints",
             reasons.join("; ")
         )));
     }
@@ -90,12 +90,12 @@ fn reason(status: &Result<Value, ClientError>) -> String {
     }
 }
 
-/// Asks the endpoints given, then the members they know of that were not among them.
+/// Queries the endpoints and the other members in their member list.
 async fn look_at_all(session: &Session) -> Result<Vec<Seen>, CliError> {
     let timeout = session.timeout.unwrap_or(STATUS_TIMEOUT);
     let deadline = Instant::now() + timeout;
     let given: Vec<String> = session.client.endpoints().map(str::to_owned).collect();
-    // All at once: one that does not answer uses up no more than its own time.
+    // Query concurrently, so that an unresponsive member does not delay other requests.
     let (seen, rest) = tokio::join!(look_at(&session.client, given.clone(), timeout), async {
         let client = session.client.clone().with_serializable_reads(true).with_timeout(timeout);
         let members = client.members().await.map(|known| known.members).unwrap_or_default();
@@ -112,7 +112,7 @@ async fn look_at_all(session: &Session) -> Result<Vec<Seen>, CliError> {
         .iter()
         .filter_map(|seen| seen.status.as_ref().ok()?.get("id")?.as_u64())
         .collect();
-    // Those that answered by another URL are there already.
+    // Skip members that already responded at another URL.
     seen.extend(others.filter(|(id, _)| !answered.contains(id)).map(|(_, seen)| seen));
     for seen in seen.iter_mut().filter(|seen| seen.status.is_err()) {
         seen.known = members.iter().find(|member| is_at(member, &seen.url)).cloned();
@@ -122,7 +122,7 @@ async fn look_at_all(session: &Session) -> Result<Vec<Seen>, CliError> {
         .filter(|member| member.client_url.is_empty() && !answered.contains(&member.id));
     seen.extend(silent.map(|member| Seen {
         url: format!("member {}", member.id),
-        status: Err(ClientError::Unreachable("it has not told its client URL yet".to_owned())),
+        status: Err(ClientError::Unreachable("no client URL is registered yet".to_owned())),
         known: Some(member),
     }));
     seen.sort_by_key(|seen| {
@@ -136,7 +136,7 @@ fn is_at(member: &Member, url: &str) -> bool {
     member.client_url.trim_end_matches('/') == url.trim_end_matches('/')
 }
 
-/// It has told where it is, and that is none of these.
+/// Returns whether the member has a client URL that is not in `urls`.
 fn is_elsewhere(member: &Member, urls: &[String]) -> bool {
     !member.client_url.is_empty() && !urls.iter().any(|url| is_at(member, url))
 }
@@ -200,7 +200,7 @@ fn table(seen: &[Seen]) -> Result<(), CliError> {
     table.print()
 }
 
-/// What is wrong with a member that answers.
+/// Returns the problem that a member reports, if any.
 fn note(status: &Value) -> String {
     let text = |name: &str| status.get(name).and_then(Value::as_str);
     match (text("quarantined"), text("not_ready_reason")) {
@@ -227,7 +227,7 @@ pub(super) async fn health(session: &Session, args: &HealthArgs) -> Result<(), C
 pub(super) async fn compact(session: &Session, args: &CompactArgs) -> Result<(), CliError> {
     let (answer, already) = match session.client.compact(args.revision).await {
         Ok(answer) => (answer, ""),
-        // The history that was to go is gone: what was asked is so.
+        // The history is already compacted, which is the requested result.
         Err(error) if error.code() == Some("compacted") => {
             let known = error.problem().and_then(|problem| problem.compacted_revision);
             (json!({"compacted_revision": known.unwrap_or(args.revision)}), " already")

@@ -1,4 +1,4 @@
-//! How answers are printed: plain for pipes and people, JSON for programs, tables for eyes.
+//! Output formats: plain, JSON and table.
 
 use std::io::{self, IsTerminal as _, Write as _};
 
@@ -10,11 +10,11 @@ use crate::cli::{CliError, print, print_bytes};
 /// `--output`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Values and keys as they are, one line for the rest.
+    /// Raw keys and values, and one line for other results.
     Plain,
     /// JSON.
     Json,
-    /// A table.
+    /// Aligned columns.
     Table,
 }
 
@@ -24,7 +24,7 @@ pub fn json(value: &impl Serialize) -> Result<(), CliError> {
     print(&format!("{text}\n"))
 }
 
-/// Bytes as they are; on a terminal made harmless, and with a line's end.
+/// Prints a raw value. On a terminal, escapes control characters and appends a newline.
 pub(super) fn value(bytes: &[u8]) -> Result<(), CliError> {
     if !io::stdout().is_terminal() {
         return print_bytes(bytes);
@@ -33,7 +33,7 @@ pub(super) fn value(bytes: &[u8]) -> Result<(), CliError> {
     print(&if text.ends_with('\n') { text } else { format!("{text}\n") })
 }
 
-/// A key on a line of its own.
+/// Appends a key and a newline. On a terminal, escapes control characters.
 pub(super) fn push_key(out: &mut Vec<u8>, key: &[u8]) {
     if io::stdout().is_terminal() {
         out.extend_from_slice(visible(key, false).as_bytes());
@@ -43,7 +43,7 @@ pub(super) fn push_key(out: &mut Vec<u8>, key: &[u8]) {
     out.push(b'\n');
 }
 
-/// Text that cannot move the cursor: what is not printable is shown as an escape.
+/// Escapes control characters and invalid UTF-8, so that the text is safe to print on a terminal.
 pub(super) fn visible(bytes: &[u8], keep_lines: bool) -> String {
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -60,7 +60,7 @@ pub(super) fn visible(bytes: &[u8], keep_lines: bool) -> String {
     out
 }
 
-/// Bytes as an argument that can be typed again: as they are, in quotes, or as `$'…'` (bash, zsh, ksh) if something in them cannot be seen.
+/// Quotes bytes as a shell argument. Uses `$'…'` (bash, zsh, ksh) for invisible characters.
 pub(super) fn argument(bytes: &[u8]) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-._/:@%+=,".contains(c);
     let is_seen = |c: char| !c.is_control() && !is_unseen(c);
@@ -85,7 +85,7 @@ pub(super) fn argument(bytes: &[u8]) -> String {
     out
 }
 
-/// Nobody sees these, or not as what they are.
+/// Returns whether the character is invisible or looks like an ASCII space.
 pub(super) fn is_unseen(c: char) -> bool {
     c.is_whitespace() && !c.is_ascii() && !c.is_control()
         || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
@@ -101,7 +101,7 @@ pub(super) fn colours() -> bool {
     io::stdout().is_terminal() && !refused && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
-/// Text in bold, where that is seen.
+/// Formats text in bold if colours are enabled.
 pub(super) fn bold(text: &str) -> String {
     if colours() {
         format!("\x1b[1m{text}\x1b[0m")
@@ -110,20 +110,20 @@ pub(super) fn bold(text: &str) -> String {
     }
 }
 
-/// A line on stderr.
+/// Prints a line on stderr.
 pub fn warn(text: &str) {
-    // Nobody is left to tell if stderr is gone.
+    // A failure to write to stderr cannot be reported.
     let _ = writeln!(io::stderr(), "metcd: {text}");
 }
 
-/// A line for people: on stderr, if that is a terminal. A script knows what it asked for.
+/// Prints a line on stderr only if stderr is a terminal.
 pub(super) fn hint(text: &str) {
     if io::stderr().is_terminal() {
         warn(text);
     }
 }
 
-/// One row.
+/// Prints a table with one row.
 pub fn row<const N: usize>(columns: [&'static str; N], cells: [String; N]) -> Result<(), CliError> {
     let mut table = Table::new(&columns);
     table.row(cells);
@@ -176,7 +176,7 @@ impl Table {
     }
 }
 
-/// Cells in columns of these widths; a cell that is wider moves the rest of its line.
+/// Pads cells to the column widths. A wider cell shifts the following cells.
 pub(super) fn aligned(cells: &[String], widths: &[usize]) -> String {
     let mut text = String::new();
     for (cell, column) in cells.iter().zip(widths) {
@@ -230,14 +230,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_printed_on_a_terminal_can_move_its_cursor() {
+    fn control_characters_are_escaped() {
         assert_eq!(visible(b"a\x1b[2J\xff\n", false), "a\\x1b[2J\\xff\\n");
         assert_eq!(visible("\0\t\r\u{85}".as_bytes(), false), "\\x00\\t\\r\\xc2\\x85");
         assert_eq!(visible("ä\n".as_bytes(), true), "ä\n");
     }
 
     #[test]
-    fn a_key_is_shown_as_it_can_be_typed() {
+    fn keys_are_quoted_for_the_shell() {
         for (key, shown) in [
             (&b"a/b"[..], "a/b"),
             (b"", "''"),
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_and_ages_read_well() {
+    fn sizes_and_ages_have_units() {
         assert_eq!(
             (size(1023), size(1536), size(5 << 40)),
             ("1023 B".into(), "1.5 KiB".into(), "5.0 TiB".into())

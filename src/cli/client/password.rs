@@ -1,4 +1,4 @@
-//! `metcd login` and `logout`, and where passwords come from: never from the command line, which others can see.
+//! `metcd login`, `metcd logout` and password input. Passwords are never arguments, because other users can see command lines.
 
 use std::io::{self, IsTerminal as _};
 
@@ -17,34 +17,35 @@ pub(super) async fn login(session: &Session, user: &str) -> Result<(), CliError>
 pub(super) async fn logout(session: &Session) -> Result<(), CliError> {
     let ended = session.client.logout().await;
     if matches!(ended, Err(ClientError::Invalid(_))) {
-        return Err(CliError::Usage("METCD_TOKEN holds no token that could end".to_owned()));
+        return Err(CliError::Usage("METCD_TOKEN contains no token to revoke".to_owned()));
     }
     let id = ended?;
-    say(session, &format!("token {id} ended"), &json!({"id": id, "removed": true}))
+    say(session, &format!("token {id} revoked"), &json!({"id": id, "removed": true}))
 }
 
-/// Sets the password of a user, or one's own, for which the old one is needed.
+/// Sets the password of `name`, or of the current user. The current user must enter the old password.
 pub(super) async fn set(session: &Session, name: Option<&str>) -> Result<User, CliError> {
     let client = &session.client;
     if let Some(name) = name {
         return Ok(client.set_password(name, None, &read_new(name)?).await?);
     }
     let own = client.own_name().await?;
-    let own = own.ok_or_else(|| CliError::Usage("whose password? Users are off, so you have no name".to_owned()))?;
+    let own =
+        own.ok_or_else(|| CliError::Usage("specify a user name: there is no current user because authentication is disabled".to_owned()))?;
     let old = read(&format!("Old password of {own}: "))?;
     Ok(client.set_password(&own, Some(&old), &read_new(&own)?).await?)
 }
 
-/// A new password; at a terminal, where nobody sees what is typed, twice.
+/// Reads a new password. A terminal prompts twice, because the input is hidden.
 pub(super) fn read_new(user: &str) -> Result<String, CliError> {
     let password = read(&format!("New password of {user}: "))?;
-    if io::stdin().is_terminal() && read("Once more: ")? != password {
-        return Err(CliError::Failed("these were two different passwords".to_owned()));
+    if io::stdin().is_terminal() && read("Repeat the password: ")? != password {
+        return Err(CliError::Failed("the passwords do not match".to_owned()));
     }
     Ok(password)
 }
 
-/// Typed at the terminal, or the next line of standard input.
+/// Reads a password from the terminal or from the next line of standard input.
 pub(super) fn read(prompt: &str) -> Result<String, CliError> {
     let read = if io::stdin().is_terminal() {
         rpassword::prompt_password(prompt)
@@ -55,7 +56,7 @@ pub(super) fn read(prompt: &str) -> Result<String, CliError> {
     let password = read.map_err(|error| CliError::Failed(format!("the password cannot be read: {error}")))?;
     match password.trim_end_matches(['\r', '\n']) {
         "" => Err(CliError::Usage(
-            "a password is typed at the terminal, or is a line of standard input".to_owned(),
+            "the password is empty: enter it at the terminal or as a line of standard input".to_owned(),
         )),
         password => Ok(password.to_owned()),
     }

@@ -1,4 +1,4 @@
-//! Commands that are run for a user, and stopped when they must be; the signals that say so.
+//! Child processes of `lock`, `elect` and `watch`, and signal handling.
 
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal as _, Write as _};
@@ -13,35 +13,34 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::cli::CliError;
 use crate::cli::signals::{is_ignored, is_in_foreground};
 
-/// How often a command is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// From the polite signal to the other one.
+/// Interval for polling the exit status.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time from the first signal to SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// A command before it runs.
 pub(super) struct Command {
     name: OsString,
     inner: std::process::Command,
 }
 
-/// A command that runs. Dropping it kills it.
+/// A child process, killed on drop.
 pub(super) struct Running {
     name: OsString,
     child: Child,
     ended: bool,
-    /// It leads a process group of its own, and what it started is in it.
+    /// The child leads its own process group, which includes its descendants.
     leads_group: bool,
 }
 
-/// How a command ended.
+/// The exit status of a child process.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ended(ExitStatus);
 
 fn cannot_run(name: &OsStr, error: &std::io::Error) -> CliError {
     let name = name.to_string_lossy();
     CliError::Failed(match name.split_once(char::is_whitespace) {
-        // A whole command line in quotes, which may have a password in it.
-        Some((program, _)) => format!("cannot run {program}…: {error}: write the command and its arguments as words of their own"),
+        // A quoted command line can contain a password, so only the program is shown.
+        Some((program, _)) => format!("cannot run {program}…: {error}: pass the command and its arguments as separate words"),
         None => format!("cannot run {name}: {error}"),
     })
 }
@@ -64,8 +63,8 @@ impl Command {
         self.inner.stdin(stdin);
     }
 
-    /// Starts it: in a process group of its own, so that what it starts is stopped with it. At a terminal it stays in the user's, which alone
-    /// may read the terminal and is what Ctrl-C goes to.
+    /// Starts the command in a new process group, so that its descendants can be stopped too. At a terminal, the command stays in the
+    /// foreground group, which can read the terminal and receives Ctrl-C.
     pub(super) fn spawn(mut self) -> Result<Running, CliError> {
         let leads_group = !std::io::stdin().is_terminal();
         if leads_group {
@@ -82,7 +81,7 @@ impl Command {
 }
 
 impl Running {
-    /// Writes its standard input in the background. A command that does not read it is its own business.
+    /// Writes standard input in the background. The command is not required to read it.
     pub(super) fn feed(mut self, input: Vec<u8>) -> Running {
         if let Some(mut stdin) = self.child.stdin.take() {
             std::thread::spawn(move || {
@@ -92,7 +91,7 @@ impl Running {
         self
     }
 
-    /// Waits for its end. May be cancelled and called again.
+    /// Waits for the process to exit. Cancel safe.
     pub(super) async fn wait(&mut self) -> Result<Ended, CliError> {
         loop {
             match self.child.try_wait() {
@@ -100,21 +99,21 @@ impl Running {
                     self.ended = true;
                     return Ok(Ended(status));
                 }
-                Ok(None) => sleep(LOOK_EVERY).await,
-                Err(error) => return Err(CliError::Failed(format!("lost sight of {}: {error}", self.name.display()))),
+                Ok(None) => sleep(POLL_INTERVAL).await,
+                Err(error) => return Err(CliError::Failed(format!("cannot wait for {}: {error}", self.name.display()))),
             }
         }
     }
 
-    /// Sends SIGTERM, and SIGKILL if that does not help in time; returns when it has ended.
+    /// Sends SIGTERM, then SIGKILL after [`GRACE`]. Returns when the process has exited.
     pub(super) async fn stop(&mut self) -> Result<Ended, CliError> {
         self.stop_with(SignalKind::terminate().as_raw_value()).await
     }
 
-    /// The same with the signal of this number first. A command may take another one than SIGTERM for something else than its end: half of
-    /// its time later it gets that one as well.
+    /// Like [`Self::stop`], but sends signal `number` first. SIGTERM follows after half of the grace period, because the command may not
+    /// exit on other signals.
     pub(super) async fn stop_with(&mut self, number: i32) -> Result<Ended, CliError> {
-        // Ctrl-C at a terminal goes to everybody there, and a second one tells many programs to drop everything.
+        // The terminal already sent the signal to the foreground group. Many programs skip their cleanup on a second one.
         let is_from_terminal = [SignalKind::interrupt(), SignalKind::quit()]
             .map(|kind| kind.as_raw_value())
             .contains(&number);
@@ -142,7 +141,7 @@ impl Running {
         Ok(ended)
     }
 
-    /// What the command started and left behind: the group is there as long as one of them is.
+    /// Waits for the remaining processes of the group, and kills them at the deadline.
     async fn stop_group(&self, deadline: Instant) {
         let Some(group) = self.pid().filter(|_| self.leads_group) else {
             return;
@@ -152,7 +151,7 @@ impl Running {
                 let _ = kill_process_group(group, Signal::KILL);
                 return;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -161,7 +160,7 @@ impl Running {
     }
 
     fn signal(&self, signal: Signal) {
-        // The child is not reaped before `ended` is set, so its id is its own. It may have ended by itself.
+        // The PID cannot be reused, because the child is not reaped until `ended` is set. The child may have exited already.
         if let Some(pid) = self.pid().filter(|_| !self.ended) {
             let _ = if self.leads_group {
                 kill_process_group(pid, signal)
@@ -172,8 +171,7 @@ impl Running {
     }
 }
 
-/// Resolves at SIGINT, SIGTERM, SIGQUIT or SIGHUP, to the signal's number. From when it is first polled, they do not end the process by
-/// themselves.
+/// Resolves to the signal number on SIGINT, SIGTERM, SIGQUIT or SIGHUP. The first poll disables the default action of these signals.
 pub(super) async fn interrupted() -> u8 {
     tokio::select! {
         number = arrival(SignalKind::interrupt()) => number,
@@ -183,10 +181,10 @@ pub(super) async fn interrupted() -> u8 {
     }
 }
 
-/// Works, unless a signal comes first: then what has been begun is dropped, and with it what cleans up after it.
+/// Runs `work` until a signal arrives. The future is then dropped, which runs its cleanup.
 pub(super) async fn unless_interrupted<T>(work: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
     tokio::select! {
-        // The signals first: they are listened to before anything begins.
+        // Install the signal handlers before the work starts.
         biased;
         number = interrupted() => Err(CliError::Interrupted(number)),
         done = work => done,
@@ -200,13 +198,13 @@ async fn unless_ignored(kind: SignalKind) -> u8 {
     arrival(kind).await
 }
 
-/// The same for SIGINT alone.
+/// Like [`interrupted`], but only for SIGINT.
 pub(super) async fn ctrl_c() -> u8 {
     arrival(SignalKind::interrupt()).await
 }
 
 async fn arrival(kind: SignalKind) -> u8 {
-    // If it cannot be listened to, it does what it always did.
+    // If no handler can be installed, the default action applies.
     let Ok(mut arrivals) = signal(kind) else {
         return std::future::pending().await;
     };
@@ -221,20 +219,20 @@ impl Drop for Running {
 }
 
 impl Ended {
-    /// As a shell would tell it: 128 and the signal's number for a command that was ended by one.
+    /// Returns the exit code, or 128 plus the signal number if the process was killed.
     pub(super) fn code(self) -> u8 {
         use std::os::unix::process::ExitStatusExt as _;
         let code = self.0.code().or_else(|| self.0.signal().map(|signal| 128 + signal));
         code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
     }
 
-    /// What to say if it did not go well.
+    /// Describes an unsuccessful exit.
     pub(super) fn trouble(self) -> Option<String> {
         use std::os::unix::process::ExitStatusExt as _;
         match (self.0.code(), self.0.signal()) {
             (Some(0), _) => None,
-            (Some(code), _) => Some(format!("ended with exit code {code}")),
-            (None, signal) => Some(format!("was ended by signal {}", signal.unwrap_or(0))),
+            (Some(code), _) => Some(format!("failed with exit code {code}")),
+            (None, signal) => Some(format!("was killed by signal {}", signal.unwrap_or(0))),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `metcd snapshot save`: a backup from a running cluster.
+//! `metcd snapshot save`, `status` and `restore`.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 
+use super::atomic_file::AtomicFile;
 use super::output::{self, Format};
 use super::process::unless_interrupted;
 use super::transfer::{Unit, progress};
-use super::whole_file::WholeFile;
 use super::{Session, print};
 use crate::cli::{CliError, backup};
 use crate::client::ByteStream;
@@ -18,15 +18,15 @@ use crate::snapshot::{SnapshotMeta, tally_file, verify_file};
 /// `metcd snapshot …`
 #[derive(Debug, Subcommand)]
 pub enum SnapshotCommand {
-    /// Write a consistent backup of the whole store.
+    /// Save a consistent backup of the store.
     Save(SaveArgs),
-    /// Check a backup to its last byte and say what is in it.
+    /// Verify a backup and show its metadata.
     #[command(after_help = "Example:\n  metcd snapshot status backup.snap")]
     Status {
-        /// The backup.
+        /// Backup file.
         file: PathBuf,
     },
-    /// Make the data directory of a member of a new cluster from a backup.
+    /// Restore a backup into the data directory of a member of a new cluster.
     Restore(Box<backup::RestoreArgs>),
 }
 
@@ -34,15 +34,15 @@ pub enum SnapshotCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  metcd snapshot save backup-$(date +%F).snap")]
 pub struct SaveArgs {
-    /// The file; it is there whole or not at all.
+    /// Output file, written atomically.
     file: PathBuf,
 }
 
 pub(super) async fn save(session: &Session, args: &SaveArgs) -> Result<(), CliError> {
     if args.file.as_os_str() == "-" {
         return Err(CliError::Usage(
-            "a backup is checked before it is kept, so it needs a file: name one (./- if that is its name), or pipe \
-             `curl -f http://…/v1/snapshot` and check what arrives with `metcd snapshot status`"
+            "a backup needs a file, because it is verified after the download: specify a file (./- for the name -), or pipe `curl \
+             -f http://…/v1/snapshot` and verify the result with `metcd snapshot status`"
                 .to_owned(),
         ));
     }
@@ -60,17 +60,16 @@ pub(super) async fn save(session: &Session, args: &SaveArgs) -> Result<(), CliEr
 }
 
 async fn write(session: &Session, file: &Path) -> Result<SnapshotMeta, CliError> {
-    let output = WholeFile::create(file, "name a file, which is written whole or not at all")?;
+    let output = AtomicFile::create(file, "specify a regular file")?;
     let mut stream = session.client.snapshot().await?;
     copy(&mut stream, &mut output.file())
         .await?
         .map_err(|error| output.unwritable(&error))?;
-    // The stream carries its own checksums: what is kept under the name asked for has passed them. To read it all takes its time, and
-    // whoever interrupts it shall not wait.
+    // Verify the checksums before the file gets its final name. Use another thread, so that a signal can interrupt the verification.
     let partial = output.partial().to_owned();
     let verified = tokio::task::spawn_blocking(move || verify_file(&partial)).await;
-    let verified = verified.map_err(|error| CliError::Failed(format!("the backup could not be checked: {error}")))?;
-    let meta = verified.map_err(|error| CliError::Failed(format!("what arrived is not whole: {error}")))?;
+    let verified = verified.map_err(|error| CliError::Failed(format!("the backup could not be verified: {error}")))?;
+    let meta = verified.map_err(|error| CliError::Failed(format!("the downloaded backup is corrupted: {error}")))?;
     output.keep().await?;
     Ok(meta)
 }
@@ -80,17 +79,17 @@ async fn copy(stream: &mut ByteStream, output: &mut impl Write) -> Result<io::Re
         Some(bytes) => progress("save", Unit::Bytes, bytes),
         None => progress("save", Unit::EstimatedBytes, stream.estimated_bytes().unwrap_or(0)),
     };
-    while let Some(piece) = stream.next().await? {
-        if let Err(error) = output.write_all(&piece) {
+    while let Some(chunk) = stream.next().await? {
+        if let Err(error) = output.write_all(&chunk) {
             return Ok(Err(error));
         }
-        advance(&bar, piece.len() as u64);
+        advance(&bar, chunk.len() as u64);
     }
     bar.finish_and_clear();
     Ok(Ok(()))
 }
 
-/// So many more bytes have arrived. The total may have been estimated too low; no more than all of it is ever shown.
+/// Advances the progress bar, and raises its total if the estimate was too low.
 fn advance(bar: &ProgressBar, bytes: u64) {
     let arrived = bar.position() + bytes;
     if bar.length().is_some_and(|length| length < arrived) {
@@ -99,7 +98,7 @@ fn advance(bar: &ProgressBar, bytes: u64) {
     bar.set_position(arrived);
 }
 
-/// Checks a file and says what is in it.
+/// Verifies a backup and prints its metadata.
 pub(super) fn status(file: &Path, format: Format) -> Result<(), CliError> {
     let (meta, content) = tally_file(file).map_err(|error| backup::unusable(file, &error))?;
     let (keys, hash) = (content.keys(), format!("{:032x}", content.hash()));
@@ -112,7 +111,7 @@ pub(super) fn status(file: &Path, format: Format) -> Result<(), CliError> {
             "keys": keys, "hash": hash, "applied_index": index, "voters": voters, "records": meta.records, "bytes": meta.bytes, "blake3": digest,
         })),
         Format::Plain => print(&format!(
-            "whole\ncluster   {cluster}\nrevision  {}, history from {}\nkeys      {keys}, hash {hash}\n\
+            "OK\ncluster   {cluster}\nrevision  {}, history from {}\nkeys      {keys}, hash {hash}\n\
              index     {index}, members {voters:?}\nrecords   {} in {} bytes\nblake3    {digest}\n",
             meta.revision, meta.compacted_revision, meta.records, meta.bytes,
         )),
@@ -145,7 +144,7 @@ pub(super) fn status(file: &Path, format: Format) -> Result<(), CliError> {
     }
 }
 
-/// Makes the data directory of a member of a new cluster.
+/// Restores a backup and prints the identity of the new member.
 pub(super) fn restore(args: &backup::RestoreArgs, format: Format) -> Result<(), CliError> {
     let (dir, restored) = backup::restore(args)?;
     let cluster = format!("{:016x}", restored.cluster_id);
@@ -176,7 +175,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bar_is_never_over_its_total_however_low_that_was_estimated() {
+    fn progress_never_exceeds_an_underestimated_total() {
         let bar = progress("save", Unit::EstimatedBytes, 100);
         let mut seen = Vec::new();
         for bytes in [60, 30, 30, 5] {

@@ -1,6 +1,7 @@
-//! `export`: key-values as JSON lines, the form of `GET /v1/kv` with `Accept: application/x-ndjson`. And the progress bars.
+//! `metcd export` and the progress bars.
 //!
-//! The last line says how many there were, so that a file that was cut off is known as one.
+//! An export has the JSON lines format of `GET /v1/kv` with `Accept: application/x-ndjson`. The last line contains the number of keys, so
+//! that truncation can be detected.
 
 use std::ffi::OsString;
 use std::io::{self, BufWriter, IsTerminal as _, Write};
@@ -11,9 +12,9 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 
 use super::args::PrefixFlag;
+use super::atomic_file::AtomicFile;
 use super::output::{Format, json as print_json, row};
 use super::process::unless_interrupted;
-use super::whole_file::WholeFile;
 use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::ListOptions;
@@ -25,15 +26,15 @@ use crate::config::expand_home;
     after_help = "Examples:\n  metcd export > all.jsonl\n  metcd export config/ --file config.jsonl\n  metcd export --revision 12000 | gzip > then.jsonl.gz"
 )]
 pub struct ExportArgs {
-    /// How the keys begin; all keys if left out.
+    /// Key prefix [default: all keys].
     #[arg(value_name = "PREFIX")]
     begins: Option<OsString>,
     #[command(flatten)]
     prefix: PrefixFlag,
-    /// Write here, whole or not at all; standard output for - or if left out.
+    /// Output file, written atomically [default: - for standard output].
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// As it was at this revision.
+    /// Export the keys at this revision.
     #[arg(long, value_name = "N")]
     revision: Option<u64>,
 }
@@ -43,12 +44,12 @@ pub(super) async fn export(session: &Session, args: &ExportArgs) -> Result<(), C
         let mut stdout = BufWriter::new(io::stdout().lock());
         let done = write_all(session, args, &mut stdout).await;
         return match done {
-            // A reader that has gone away (`metcd export | head`) is not an error.
+            // A closed pipe (`metcd export | head`) is not an error.
             Err(Trouble::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
             other => other.map(|_| ()).map_err(|trouble| trouble.into_error(Path::new("stdout"))),
         };
     };
-    // No shell expands what stands behind `--file=`.
+    // Shells do not expand `~` after `--file=`.
     let file = &expand_home(file).map_err(CliError::Usage)?;
     let Exported { count, revision } = unless_interrupted(write_file(session, args, file)).await?;
     match session.format {
@@ -58,22 +59,20 @@ pub(super) async fn export(session: &Session, args: &ExportArgs) -> Result<(), C
     }
 }
 
-/// What was written.
 struct Exported {
     count: u64,
-    /// All of it is as it was then.
     revision: u64,
 }
 
 async fn write_file(session: &Session, args: &ExportArgs, file: &Path) -> Result<Exported, CliError> {
-    let output = WholeFile::create(file, "name a file, which is written whole or not at all, or - for standard output")?;
+    let output = AtomicFile::create(file, "specify a regular file, or - for standard output")?;
     let written = write_all(session, args, &mut BufWriter::new(output.file())).await;
     let exported = written.map_err(|trouble| trouble.into_error(file))?;
     output.keep().await?;
     Ok(exported)
 }
 
-/// Whose fault it was.
+/// Separates output errors from other errors.
 enum Trouble {
     Output(io::Error),
     Other(CliError),
@@ -134,7 +133,7 @@ async fn write_all(session: &Session, args: &ExportArgs, out: &mut impl Write) -
     Ok(Exported { count, revision })
 }
 
-/// What a progress bar counts.
+/// The unit of a progress bar.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
     Bytes,
@@ -157,7 +156,7 @@ impl Unit {
     }
 }
 
-/// A bar on stderr, if that is a terminal. Nothing to count (0) is a spinner.
+/// Creates a progress bar that is shown if stderr is a terminal. A total of 0 gives a spinner.
 pub(super) fn progress(name: &str, unit: Unit, total: u64) -> ProgressBar {
     let target = if io::stderr().is_terminal() {
         ProgressDrawTarget::stderr()

@@ -22,16 +22,16 @@ use crate::text::to_utf8;
    "else": [{"get": {"key": "a"}}]}
   END
 
-Exit code 3: the comparison failed, and the else branch was carried out."#)]
+Exit code 3: the comparison failed, and the else branch was executed."#)]
 pub struct TxnArgs {
-    /// A file with the transaction, or the JSON itself; standard input if left out.
+    /// The transaction as a file or inline JSON [default: standard input].
     #[arg(default_value = "-", hide_default_value = true, value_name = "FILE|JSON")]
     source: OsString,
 }
 
 pub(super) async fn run(session: &Session, args: &TxnArgs) -> Result<(), CliError> {
     let source = bytes(&args.source);
-    // No file is called so; and an error that names the file would show what is in it.
+    // Treat even invalid JSON as inline, because a "file not found" error would print its values.
     let is_json = source.contains(&b'{') && !Path::new(&args.source).exists();
     let text = if is_json {
         source.to_vec()
@@ -41,7 +41,6 @@ pub(super) async fn run(session: &Session, args: &TxnArgs) -> Result<(), CliErro
     commit(session, &parse(&text)?).await
 }
 
-/// A transaction from its JSON.
 pub(super) fn parse(text: &[u8]) -> Result<Value, CliError> {
     let wrong = |error: &dyn std::fmt::Display| CliError::Usage(format!("the transaction is not JSON: {error}"));
     let text = to_utf8(text).map_err(|error| wrong(&error))?;
@@ -49,7 +48,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Value, CliError> {
     match txn.is_object() {
         true => Ok(txn),
         false => Err(CliError::Usage(
-            "a transaction is an object: {\"compare\": […], \"then\": […], \"else\": […]}".to_owned(),
+            "a transaction must be an object: {\"compare\": […], \"then\": […], \"else\": […]}".to_owned(),
         )),
     }
 }
@@ -58,7 +57,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Value, CliError> {
 pub(super) async fn commit(session: &Session, txn: &Value) -> Result<(), CliError> {
     let everything = Range::Prefix(Vec::new());
     if deletes(txn, "then") || deletes(txn, "else") {
-        undo::ask_before(session, &everything).await?;
+        undo::confirm(session, &everything).await?;
     }
     let answer = session.client.txn(txn).await?;
     let succeeded = answer.get("succeeded").and_then(Value::as_bool).unwrap_or(false);
@@ -66,13 +65,11 @@ pub(super) async fn commit(session: &Session, txn: &Value) -> Result<(), CliErro
     if deletes(txn, if succeeded { "then" } else { "else" })
         && let Some(revision) = answer.get("revision").and_then(Value::as_u64)
     {
-        undo::say_how(session, b"", revision);
+        undo::print_hint(session, b"", revision);
     }
     match succeeded {
         true => Ok(()),
-        false => Err(CliError::NotMet(
-            "the comparison failed: the else branch was carried out".to_owned(),
-        )),
+        false => Err(CliError::NotMet("the comparison failed: the else branch was executed".to_owned())),
     }
 }
 

@@ -19,29 +19,29 @@ use crate::client::watch::{Event, EventKind, Message, WatchOptions};
 /// `metcd watch`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  metcd watch greeting\n  metcd watch --prefix session/ --output json\n  metcd watch --prefix config/ -- ./reload.sh\n\n\
-                        The command is run once for each change of a key, one after another, with METCD_EVENT (put or delete), METCD_KEY and \
-                        METCD_REVISION in its environment and the value on its standard input. A watch with --count ends with 1 if it failed \
-                        for one of them. A watch that is interrupted stops the command first: SIGTERM, 5 s later SIGKILL."
+    after_help = "Examples:\n  metcd watch greeting\n  metcd watch --prefix session/ --output json\n  metcd watch --prefix config/ -- \
+     ./reload.sh\n\nThe command runs once per event, sequentially, with METCD_EVENT (put or delete), METCD_KEY and METCD_REVISION \
+     in its environment and the value on standard input. With --count, the exit code is 1 if any run failed. If the watch is \
+     interrupted, the command gets SIGTERM, then SIGKILL after 5 s."
 )]
 pub struct WatchArgs {
     /// The key.
     key: Option<OsString>,
     #[command(flatten)]
     prefix: PrefixFlag,
-    /// Begin with the changes of this revision.
+    /// Start with the events of this revision.
     #[arg(long, value_name = "N")]
     from_revision: Option<u64>,
-    /// Tell what was there before.
+    /// Include the previous value.
     #[arg(long)]
     prev: bool,
-    /// Only puts (put), or only deletions (delete).
+    /// Show only events of this type: put or delete.
     #[arg(long, value_name = "KIND", value_parser = PossibleValuesParser::new([PUT, DELETE]).map(|name| kind(&name)), hide_possible_values = true)]
     only: Option<EventKind>,
-    /// End after so many changed keys.
+    /// Exit after N events.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Run this for each change.
+    /// Command to run for each event.
     #[arg(last = true, value_name = "CMD")]
     command: Vec<OsString>,
 }
@@ -49,7 +49,6 @@ pub struct WatchArgs {
 const PUT: &str = "put";
 const DELETE: &str = "delete";
 
-/// Which of the two a name is.
 fn kind(name: &str) -> EventKind {
     match name {
         PUT => EventKind::Put,
@@ -58,14 +57,14 @@ fn kind(name: &str) -> EventKind {
 }
 
 impl WatchArgs {
-    /// It runs a command for each change, which must not outlive it.
+    /// Returns whether the watch starts child processes, which must not outlive it.
     pub(super) fn runs_a_command(&self) -> bool {
         !self.command.is_empty()
     }
 }
 
-/// Watches to the end. With a command, `stop` (which names a signal) ends it and what the command is doing; without one, it is not polled,
-/// and signals do what they always do.
+/// Runs the watch. With a command, `stop` interrupts the watch and the child process. Otherwise `stop` is not polled, and signals keep
+/// their default action.
 pub(super) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<Output = u8>) -> Result<(), CliError> {
     let mut stop = pin!(async {
         if args.runs_a_command() {
@@ -89,7 +88,7 @@ pub(super) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
     }
     while left > 0 {
         let message = tokio::select! {
-            // First, so that signals are listened to before a command runs, which they would leave behind.
+            // Install the signal handlers before a command starts, so that a signal cannot orphan it.
             biased;
             signal = &mut stop => return Err(CliError::Interrupted(signal)),
             message = watch.next() => message?,
@@ -97,7 +96,7 @@ pub(super) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
         let (revision, events) = match message {
             Message::Change { revision, events } => (revision, events),
             Message::Interrupted { why } => {
-                output::warn(&format!("the watch is interrupted and tries to go on: {why}"));
+                output::warn(&format!("the watch is interrupted, trying to resume: {why}"));
                 continue;
             }
             Message::Open { .. } | Message::Progress { .. } => continue,
@@ -117,16 +116,16 @@ pub(super) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
     }
 }
 
-/// Columns of a table whose rows are not known yet: revision, event, key, value, value before.
+/// Fixed column widths of the streamed table: revision, event, key, value, previous value.
 const WIDTHS: [usize; 5] = [10, 6, 24, 24, 0];
 
 fn head(prev: bool) -> Result<(), CliError> {
-    let names = ["REVISION", "EVENT", "KEY", "VALUE", "BEFORE"].map(str::to_owned);
+    let names = ["REVISION", "EVENT", "KEY", "VALUE", "PREVIOUS"].map(str::to_owned);
     let shown = names.get(..if prev { 5 } else { 4 }).unwrap_or_default();
     print(&format!("{}\n", output::bold(&output::aligned(shown, &WIDTHS))))
 }
 
-/// Prints a change: plain and table are a line for each key; JSON has the change on a line.
+/// Prints the events of one revision: one line in JSON, otherwise one line per event.
 fn show(format: Format, revision: u64, events: &[Event]) -> Result<(), CliError> {
     let lines: String = match format {
         Format::Json => {
@@ -192,7 +191,7 @@ fn event_json(event: &Event) -> Value {
     described
 }
 
-/// Runs the command for each; how often it failed.
+/// Runs the command for each event. Returns the number of failures.
 async fn run_for_each(
     command: &[OsString],
     revision: u64,
@@ -205,7 +204,7 @@ async fn run_for_each(
         let mut child = Command::new(command)?;
         child.env("METCD_EVENT", name(event.kind));
         child.env("METCD_REVISION", revision.to_string());
-        // The environment cannot hold a NUL; such a key comes percent-encoded.
+        // Environment variables cannot contain NUL, so such keys are percent-encoded.
         let key = match event.kv.key.contains(&0) {
             true => crate::client::percent_encode(&event.kv.key).into_bytes(),
             false => event.kv.key.clone(),
@@ -216,7 +215,7 @@ async fn run_for_each(
         let ended = tokio::select! {
             ended = running.wait() => ended?,
             signal = &mut stop => {
-                // It may be in a process group of its own, where no Ctrl-C reaches it.
+                // Ctrl-C does not reach a child in its own process group.
                 running.stop().await?;
                 return Err(CliError::Interrupted(signal));
             }

@@ -1,4 +1,4 @@
-//! Counting, and showing what was counted.
+//! Benchmark statistics and reports.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,12 +11,12 @@ use super::super::output::Table;
 use super::super::print;
 use crate::cli::CliError;
 
-/// What a request does.
+/// The measured operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kind {
     Put,
     Get,
-    /// The way of a change to a watcher.
+    /// Delivery of an event to a watcher.
     Watch,
 }
 
@@ -34,35 +34,35 @@ impl Kind {
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) latencies: BTreeMap<Kind, Latencies>,
-    /// By status code, or by the message of the failed connection.
+    /// Connection failures by message.
     results: BTreeMap<String, u64>,
     statuses: BTreeMap<u16, u64>,
     pub(super) succeeded: u64,
     pub(super) failed: u64,
-    /// Only where it is counted.
+    /// Recorded only by `bench watch`.
     lateness: Option<Lateness>,
 }
 
-/// How far a load fell behind its own schedule.
+/// Lag of the load generator behind its schedule.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Lateness {
-    /// Requests that began after they were due.
+    /// Requests that started late.
     pub(super) late: u64,
-    /// By how much at most.
+    /// Maximum delay.
     pub(super) most: Duration,
-    /// Those whose turn did not come at all.
+    /// Requests that never started.
     pub(super) never_begun: u64,
 }
 
 impl Lateness {
-    /// One request that began so much after it was due.
+    /// Records a delayed start.
     pub(super) fn note(&mut self, late: Duration) {
         self.late += 1;
         self.most = self.most.max(late);
     }
 }
 
-/// Microseconds: one minute and three digits, everything above counts as the highest.
+/// A histogram in microseconds with three significant digits. Saturates at one minute.
 #[derive(Debug, Clone)]
 pub(super) struct Latencies(Histogram<u64>);
 
@@ -78,7 +78,6 @@ const QUANTILES: [(&str, f64); 8] = [
     ("max", 1.0),
 ];
 
-/// Of the table: before the quantiles, and those.
 const COLUMNS: [&str; 13] = [
     "KIND",
     "REQUESTS",
@@ -111,7 +110,7 @@ impl Tally {
         Tally::default()
     }
 
-    /// One answered or failed request. Failures have no latency.
+    /// Records a request. The latency of a failed request is ignored.
     pub(super) fn note(&mut self, kind: Kind, result: Result<u16, String>, ok: bool, latency: Duration) {
         match result {
             Ok(status) => *self.statuses.entry(status).or_default() += 1,
@@ -127,7 +126,7 @@ impl Tally {
         }
     }
 
-    /// The record of the load's own lateness.
+    /// Returns the schedule lag, and includes it in the report from now on.
     pub(super) fn lateness(&mut self) -> &mut Lateness {
         self.lateness.get_or_insert_default()
     }
@@ -142,7 +141,7 @@ impl Tally {
     pub(super) fn add(&mut self, other: &Tally) {
         for (&kind, latencies) in &other.latencies {
             if let Some(own) = self.latencies_of(kind) {
-                // Both have the same bounds.
+                // Cannot fail, because both histograms have the same bounds.
                 let _ = own.0.add(&latencies.0);
             }
         }
@@ -156,7 +155,7 @@ impl Tally {
         self.failed += other.failed;
     }
 
-    /// The commonest failure.
+    /// Returns the most frequent failure.
     pub(super) fn failure(&self) -> Option<String> {
         let statuses = self
             .statuses
@@ -167,7 +166,6 @@ impl Tally {
         statuses.chain(causes).max_by_key(|(count, _)| **count).map(|(_, what)| what)
     }
 
-    /// For programs.
     pub(super) fn to_json(&self, seconds: f64) -> Value {
         let latencies: serde_json::Map<String, Value> = self
             .latencies
@@ -200,7 +198,7 @@ impl Tally {
         report
     }
 
-    /// For eyes: a row for each kind of request, and one for each kind of failure if there are any.
+    /// Prints a table of latencies and, if there were failures, a table of their causes.
     pub(super) fn print_tables(&self, seconds: f64) -> Result<(), CliError> {
         let mut table = Table::new(&COLUMNS);
         for (kind, Latencies(histogram)) in &self.latencies {
@@ -219,7 +217,7 @@ impl Tally {
         if troubles.is_empty() {
             return Ok(());
         }
-        let mut table = Table::new(&["TROUBLE", "COUNT"]);
+        let mut table = Table::new(&["PROBLEM", "COUNT"]);
         for (what, count) in troubles {
             table.row([what, count.to_string()]);
         }
@@ -227,7 +225,7 @@ impl Tally {
         table.print()
     }
 
-    /// What did not go as it should, and how often.
+    /// Returns the failures and delays with their counts.
     fn troubles(&self) -> Vec<(String, u64)> {
         let refused = self.statuses.iter().filter(|(status, _)| **status >= 400);
         let refused = refused.map(|(status, count)| (format!("status {status}"), *count));
@@ -236,16 +234,15 @@ impl Tally {
         if let Some(Lateness { late, most, never_begun }) = self.lateness {
             let most = time(most.as_micros() as f64);
             troubles.push((
-                format!("begun late, by {most} at most: too much was under way, or this machine is too slow"),
+                format!("started late by up to {most} (too many requests in flight, or this machine is too slow)"),
                 late,
             ));
-            troubles.push(("never begun".to_owned(), never_begun));
+            troubles.push(("never started".to_owned(), never_begun));
         }
         troubles.retain(|(_, count)| *count > 0);
         troubles
     }
 
-    /// For people.
     pub(super) fn to_text(&self, seconds: f64, bold: impl Fn(&str) -> String) -> String {
         let mut out = format!("{} requests in {seconds:.1} s, {} failed\n", self.succeeded, self.failed);
         out.push_str(&format!(
@@ -278,7 +275,7 @@ fn round(number: f64) -> f64 {
     (number * 1000.0).round() / 1000.0
 }
 
-/// Microseconds in the unit that reads best.
+/// Formats microseconds in a suitable unit.
 pub(super) fn time(micros: f64) -> String {
     match micros {
         m if m < 1000.0 => format!("{m:.0} µs"),
@@ -287,7 +284,7 @@ pub(super) fn time(micros: f64) -> String {
     }
 }
 
-/// Bars over latencies that grow by half, from the first to the last that occurred.
+/// Draws a bar chart. Each bucket bound is 1.5 times the previous bound.
 fn draw(histogram: &Histogram<u64>) -> String {
     const WIDTH: f64 = 50.0;
     const EIGHTHS: [&str; 8] = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"];
@@ -329,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn percentiles_are_of_what_succeeded() {
+    fn percentiles_exclude_failures() {
         let mut sum = Tally::new();
         sum.add(&tally());
         let report = sum.to_json(2.0);
@@ -366,21 +363,21 @@ mod tests {
     }
 
     #[test]
-    fn lateness_is_told_where_there_was_any() {
+    fn late_starts_are_reported() {
         let mut tally = tally();
         *tally.lateness() = Lateness::default();
-        assert!(!tally.to_text(1.0, str::to_owned).contains("begun late"));
+        assert!(!tally.to_text(1.0, str::to_owned).contains("started late"));
         assert_eq!(tally.to_json(1.0)["begun_late"], json!({"count": 0, "max_us": 0, "never_begun": 0}));
         tally.lateness().note(Duration::from_millis(340));
         let text = tally.to_text(1.0, str::to_owned);
         assert!(
-            text.contains("begun late, by 340.00 ms at most") && !text.contains("never begun"),
+            text.contains("started late by up to 340.00 ms") && !text.contains("never started"),
             "{text}"
         );
     }
 
     #[test]
-    fn times_read_well() {
+    fn times_have_suitable_units() {
         assert_eq!(
             (time(999.0), time(1500.0), time(2_500_000.0)),
             ("999 µs".into(), "1.50 ms".into(), "2.50 s".into())

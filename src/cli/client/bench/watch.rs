@@ -1,8 +1,7 @@
-//! How long a change takes from the moment it is due to those who watch.
+//! `metcd bench watch`: measures the latency from the scheduled time of a put to its watch event.
 //!
-//! The loop is open: change k is due at a fixed moment and begins then, whatever became of those before it, and every latency counts from
-//! that moment. So a server that stalls is charged with everything that had to wait (no coordinated omission). Only when [`IN_FLIGHT`]
-//! puts are under way does the next one wait for an answer; how late that made it is in its latency, and in the report.
+//! The load is an open loop, so a server stall counts for every delayed put (no coordinated omission). A put waits only if [`IN_FLIGHT`]
+//! puts are in flight. That delay is included in its latency and reported separately.
 
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -19,21 +18,20 @@ use crate::cli::CliError;
 use crate::client::Client;
 use crate::client::watch::{Message, WatchOptions};
 
-/// How long watchers may take to see the last change.
+/// Time limit for the watchers to receive the last event.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// So many puts may be under way, each on a connection of its own. `--rate` names the number in its help.
+/// Maximum number of concurrent puts, each on its own connection. The help of `--rate` repeats this number.
 const IN_FLIGHT: usize = 256;
-/// A timer has steps of a millisecond. What begins so little after its moment counts from when it began: that is not the server's.
+/// Delays up to this value come from the timer resolution of 1 ms and do not count as latency.
 const SLACK: Duration = Duration::from_millis(2);
 
-/// What was measured, and how it ended.
 pub(super) struct Measured {
     pub(super) tally: Tally,
     pub(super) took: Duration,
     pub(super) ended: Result<(), CliError>,
 }
 
-/// Runs the load until its end or a signal; the result holds one latency for each change and watcher, and the puts' own.
+/// Runs the load until it completes or a signal arrives. Records the latency of each put and of each delivered event.
 pub(super) async fn run(client: &Client, args: &WatchArgs) -> Result<Measured, CliError> {
     let tally = Arc::new(Mutex::new(Tally::new()));
     let start = OnceCell::new();
@@ -50,12 +48,12 @@ pub(super) async fn run(client: &Client, args: &WatchArgs) -> Result<Measured, C
     Ok(Measured { tally, took, ended })
 }
 
-/// Sets `start` when everybody watches and the changes begin.
+/// Sets `start` when all watches are open and the puts begin.
 async fn measure(client: &Client, args: &WatchArgs, tally: &Arc<Mutex<Tally>>, start: &OnceCell<Instant>) -> Result<(), CliError> {
     let mut watches = Vec::new();
     for _ in 0..args.watchers {
         let mut watch = client.watch(WatchOptions::key(args.key.as_bytes())).await?;
-        // Only a watch that is open sees the first change.
+        // Wait until the watch is open, so that it receives the first event.
         watch.next().await?;
         watches.push(watch);
     }
@@ -69,7 +67,7 @@ async fn measure(client: &Client, args: &WatchArgs, tally: &Arc<Mutex<Tally>>, s
     }
     let last = write(client, args, IN_FLIGHT, tally, start).await?;
     for stop in enough {
-        // A watcher that has failed does not listen any more; its error is returned below.
+        // A failed watcher has dropped its receiver. Its error is returned below.
         let _ = stop.send(last);
     }
     while let Some(ended) = watchers.join_next().await {
@@ -82,12 +80,12 @@ fn failed(error: JoinError) -> CliError {
     CliError::Failed(error.to_string())
 }
 
-/// Puts every change when it is due, at most `in_flight` at once; returns the last revision when all are answered.
+/// Sends the puts on schedule, at most `in_flight` at a time. Waits for all responses and returns the last revision.
 async fn write(client: &Client, args: &WatchArgs, in_flight: usize, tally: &Arc<Mutex<Tally>>, start: Instant) -> Result<u64, CliError> {
     let all = (args.duration.as_secs_f64() * args.rate).ceil() as u64;
     let mut puts = JoinSet::new();
     let mut last = 0;
-    // It is in the report also if there is none.
+    // Report the schedule lag even if it is zero.
     tally.lock().await.lateness();
     for number in 0..all {
         let due = start + Duration::from_secs_f64(number as f64 / args.rate);
@@ -119,7 +117,7 @@ async fn write(client: &Client, args: &WatchArgs, in_flight: usize, tally: &Arc<
     Ok(last)
 }
 
-/// It begins with the moment from which its latency counts.
+/// Builds a value that starts with the reference time for its latency.
 fn value(due: Duration, bytes: usize) -> Vec<u8> {
     let mut value = due.as_micros().to_string().into_bytes();
     value.push(b' ');
@@ -127,7 +125,7 @@ fn value(due: Duration, bytes: usize) -> Vec<u8> {
     value
 }
 
-/// The revision it made; 0 if it failed, which is counted and told in the report.
+/// Sends a put and records its result. Returns the revision, or 0 on failure.
 async fn put(client: Client, key: String, value: Vec<u8>, from: Instant, tally: Arc<Mutex<Tally>>) -> u64 {
     let answered = client.put(key.as_bytes(), value).await;
     let latency = from.elapsed();
@@ -171,7 +169,7 @@ async fn follow(
     Ok(())
 }
 
-/// Deletes the key that was written, as far as that is quickly done.
+/// Deletes the benchmark key on a best-effort basis.
 pub(super) async fn clean_up(client: &Client, args: &WatchArgs) {
     let deleted = client.delete(args.key.as_bytes(), crate::client::Condition::Always);
     tokio::select! {
@@ -190,7 +188,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers every put after `pause`; keeps the moments that came in the values.
+    /// Starts a mock server that responds after `pause` and records the timestamps in the values.
     async fn slow_server(pause: Duration) -> (String, Arc<Mutex<Vec<u64>>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -228,7 +226,7 @@ mod tests {
             sleep(pause).await;
             let revision = revision.fetch_add(1, Ordering::Relaxed) + 1;
             let answer = format!("HTTP/1.1 204 No Content\r\nmetcd-revision: {revision}\r\n\r\n");
-            // The other side may have given up.
+            // The client may have disconnected.
             let _ = stream.write_all(answer.as_bytes()).await;
         }
     }
@@ -243,7 +241,7 @@ mod tests {
         }
     }
 
-    /// The report of a load on a server that takes `pause` for each answer, how long it took, and the moments in the values.
+    /// Runs a load against a slow server. Returns the report, the elapsed time and the timestamps in the values.
     async fn load(pause: Duration, rate: f64, in_flight: usize) -> (serde_json::Value, Duration, Vec<u64>) {
         let (url, moments) = slow_server(pause).await;
         let tally = Arc::new(Mutex::new(Tally::new()));
@@ -253,16 +251,13 @@ mod tests {
         let last = write(&client, &args, in_flight, &tally, start).await.unwrap();
         let took = start.elapsed();
         let report = tally.lock().await.to_json(1.0);
-        assert_eq!(
-            report["latency_us"]["put"]["count"], last,
-            "all were answered before it returned: {report}"
-        );
+        assert_eq!(report["latency_us"]["put"]["count"], last, "all puts must have completed: {report}");
         let mut moments = moments.lock().await.clone();
         moments.sort_unstable();
         (report, took, moments)
     }
 
-    /// Every value names the moment its change was due, however late it was sent.
+    /// Asserts that each value contains its scheduled time, regardless of when it was sent.
     fn are_due_every(interval_us: u64, moments: &[u64]) {
         for (number, moment) in (0..).zip(moments) {
             let due = number * interval_us;
@@ -271,17 +266,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_put_begins_when_it_is_due_though_none_before_it_is_answered() {
+    async fn puts_start_on_schedule_without_waiting_for_responses() {
         let (report, took, moments) = load(Duration::from_secs(1), 50.0, 256).await;
         assert_eq!(moments.len(), 20);
         are_due_every(20_000, &moments);
-        assert!(took < Duration::from_secs(20), "one after another they take 20 s: {took:?}");
+        assert!(took < Duration::from_secs(20), "sequential puts would take 20 s: {took:?}");
         assert!(report["latency_us"]["put"]["min"].as_u64() >= Some(990_000), "{report}");
     }
 
     #[tokio::test]
-    async fn what_the_bound_holds_back_is_late_in_its_latency_and_in_the_report() {
-        // Far less than the time after which no put is begun any more.
+    async fn delay_from_the_concurrency_limit_is_measured_and_reported() {
+        // The total delay stays far below `TIMEOUT`, after which puts are skipped.
         let (report, took, moments) = load(Duration::from_millis(50), 50.0, 1).await;
         assert_eq!(moments.len(), 20);
         are_due_every(20_000, &moments);

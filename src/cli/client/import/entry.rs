@@ -1,4 +1,4 @@
-//! An object of the input as a key to set: ours, etcd's or Consul's, whose texts are base64.
+//! Converts a JSON object in the format of metcd, etcd or Consul to a key and value. etcd and Consul use base64.
 
 use std::time::Duration;
 
@@ -8,25 +8,25 @@ use serde_json::Value;
 
 use crate::config::units::read_duration;
 
-/// Members of an object in their order.
+/// The fields of an object in input order.
 pub(super) type Fields = Vec<(String, Value)>;
 
 /// A key to set.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) key: Vec<u8>,
-    /// None where etcd left it out: it is empty, or was not asked for.
+    /// `None` if etcd omitted the value because it is empty or was not requested.
     pub(super) value: Option<Vec<u8>>,
     pub(super) ttl: Option<Duration>,
-    /// It hung on a lease or a session of where it comes from.
+    /// The key was attached to a lease or a Consul session in the source.
     pub(super) had_lease: bool,
-    /// It had flags, which are Consul's.
+    /// The key had Consul flags.
     pub(super) had_flags: bool,
-    /// It was in a namespace or a partition of Consul's, which are none here.
+    /// The key was in a Consul namespace or partition.
     pub(super) had_namespace: bool,
 }
 
-/// Who wrote an object.
+/// The program that wrote an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Dialect {
     Metcd,
@@ -35,8 +35,8 @@ pub(super) enum Dialect {
 }
 
 impl Dialect {
-    /// Who wrote an object, by the names in it and their order: etcd writes the value last, we write it behind the key; only Consul has flags.
-    /// None if another program has sorted the fields, and the texts in them may be base64 or not.
+    /// Detects the dialect from the names and order of the fields. etcd writes the value last, metcd writes it after the key, and only
+    /// Consul has flags. Returns `None` if the fields were reordered and the strings could be base64.
     pub(super) fn of(fields: &Fields) -> Option<Dialect> {
         let at = |name: &str| fields.iter().position(|(field, _)| field == name);
         if at("flags").or(at("Flags")).is_some() {
@@ -57,7 +57,8 @@ impl Dialect {
         }
     }
 
-    /// The same, or what to do if nobody can know. A text that is no base64 tells of all that follow it: `has_text` remembers that one came.
+    /// Like [`Self::of`], but fails on ambiguous input. `has_text` records that an earlier string was not base64, which resolves the
+    /// ambiguity.
     pub(super) fn guess(fields: &Fields, has_text: &mut bool) -> Result<Dialect, String> {
         let is_text = |(name, value): &(String, Value)| {
             ["key", "value"].contains(&name.as_str()) && value.as_str().is_some_and(|text| STANDARD.decode(text).is_err())
@@ -65,11 +66,10 @@ impl Dialect {
         let dialect = Self::of(fields);
         *has_text = *has_text || dialect == Some(Self::Metcd) && fields.iter().any(is_text);
         dialect.or(has_text.then_some(Self::Metcd)).ok_or_else(|| {
-            "the key may be text or etcd's base64: say --format etcd if `etcdctl get` wrote it, and --format metcd if metcd did".to_owned()
+            "the key may be text or etcd's base64: use --format etcd for the output of `etcdctl get`, or --format metcd for text".to_owned()
         })
     }
 
-    /// Reads an object.
     pub(super) fn read(self, fields: Fields) -> Result<Entry, String> {
         match self {
             Self::Metcd => metcd(fields),
@@ -106,12 +106,12 @@ fn metcd(fields: Fields) -> Result<Entry, String> {
                 entry.had_lease = is_set(&value);
                 continue;
             }
-            // They are made anew.
+            // The server assigns new revisions and versions.
             "create_revision" | "mod_revision" | "version" => continue,
             _ => return Err(unknown(&name)),
         };
         if value.is_null() {
-            // So programs write the one of the two that they do not have.
+            // Serializers often write null for the unused field of the pair.
             is_empty |= other == "value";
             continue;
         }
@@ -147,7 +147,7 @@ fn etcd(fields: Fields) -> Result<Entry, String> {
     Ok(entry)
 }
 
-/// Of `consul kv export` or, with capitals, its HTTP API.
+/// Reads the format of `consul kv export`, or of Consul's HTTP API with its capitalized names.
 fn consul(fields: Fields) -> Result<Entry, String> {
     let mut entry = Entry {
         value: Some(Vec::new()),
@@ -156,7 +156,7 @@ fn consul(fields: Fields) -> Result<Entry, String> {
     for (name, value) in fields {
         match name.to_ascii_lowercase().as_str() {
             "key" => entry.key = text(&name, value)?.into_bytes(),
-            // An empty one is null in the API.
+            // The API represents an empty value as null.
             "value" if value.is_null() => {}
             "value" => entry.value = Some(base64(&name, value)?),
             "flags" => entry.had_flags = is_set(&value),
@@ -169,12 +169,12 @@ fn consul(fields: Fields) -> Result<Entry, String> {
     Ok(entry)
 }
 
-/// Why a name is refused: what it says would be lost in silence.
+/// Returns the error for an unknown field. Ignoring the field would lose data silently.
 fn unknown(name: &str) -> String {
     let nearest = OWN_FIELDS.iter().map(|known| (strsim::osa_distance(name, known), known)).min();
     let hint = match nearest {
         Some((slips, known)) if slips <= 2 => format!("did you mean `{known}`?"),
-        _ => "each object is a key and its value, as in {\"key\":\"a\",\"value\":\"b\"}; for one object of names and values say --format json-map"
+        _ => "expected objects like {\"key\":\"a\",\"value\":\"b\"}. For one object that maps keys to values, use --format json-map"
             .to_owned(),
     };
     format!("unknown field `{name}`: {hint}")
@@ -204,12 +204,12 @@ fn base64(name: &str, value: Value) -> Result<Vec<u8>, String> {
         .map_err(|_| format!("`{name}` is not base64 (standard alphabet, padded)"))
 }
 
-/// Whether there is something: ids and flags that are 0 or empty are none.
+/// Returns false for null, 0 and the empty string.
 fn is_set(value: &Value) -> bool {
     !(value.is_null() || value == 0 || value == "" || value == "0")
 }
 
-/// Seconds, or a text like `30s`.
+/// Parses a number of seconds or a duration such as `30s`.
 fn ttl(value: &Value) -> Result<Option<Duration>, String> {
     let read = match value {
         Value::Null => return Ok(None),
@@ -220,7 +220,7 @@ fn ttl(value: &Value) -> Result<Option<Duration>, String> {
     };
     read.filter(|ttl| !ttl.is_zero())
         .map(Some)
-        .ok_or_else(|| format!("`ttl` is {value}: write seconds, or a text like \"30s\""))
+        .ok_or_else(|| format!("`ttl` is {value}: expected seconds or a duration such as \"30s\""))
 }
 
 #[cfg(test)]
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn each_dialect_is_known_by_its_fields() {
+    fn dialect_is_detected_from_the_fields() {
         let own = json!({"key": "Zm9v", "value": "YmFy", "create_revision": 2, "mod_revision": 2, "version": 1, "lease": "7"});
         let leased = Entry {
             had_lease: true,
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn sorted_fields_are_not_guessed_at() {
+    fn sorted_fields_can_be_ambiguous() {
         let sorted = |key: &str, value: &str| {
             let object = json!({"create_revision": 2, "key": key, "mod_revision": 2, "value": value, "version": 1});
             Dialect::of(&object.as_object().unwrap().clone().into_iter().collect())
@@ -278,7 +278,7 @@ mod tests {
         for (key, value) in [("foo", "YmFy"), ("Zm9v", "bar"), ("test", "YmFy")] {
             assert_eq!(sorted(key, value), Some(Dialect::Metcd), "{key}");
         }
-        // In etcd's order, but not what etcd writes.
+        // These objects have the field order of etcd, but are not valid etcd output.
         for own in [
             json!({"key": "foo", "create_revision": 2, "mod_revision": 2, "version": 1, "value": "true"}),
             json!({"key": "name", "version": 1, "value": "true"}),
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn null_is_what_is_not_there() {
+    fn null_fields_are_treated_as_missing() {
         for (object, value) in [
             (
                 json!({"key": "a", "key_base64": null, "value": null, "value_base64": "YWI=", "lease": null}),
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_meant_is_named() {
+    fn errors_name_the_invalid_field() {
         for (object, why) in [
             (
                 json!({"key": "a", "value": "b", "tll": 3}),

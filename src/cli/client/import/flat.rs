@@ -1,14 +1,13 @@
-//! Flat files: `.env` as shells and dotenv read it, and Java's `.properties`.
+//! Parsers for `.env` files and Java `.properties` files.
 
 use std::collections::VecDeque;
 use std::io::{self, BufRead};
 
-use super::json::Wrong;
+use super::json::InputError;
 
-/// A longer entry is refused: a quote that is never closed would otherwise take the whole file.
+/// Maximum size of an entry. Prevents an unclosed quote from buffering the entire file.
 const MAX_ENTRY: usize = 64 << 20;
 
-/// Which syntax a flat file has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Syntax {
     Env,
@@ -21,7 +20,7 @@ pub(super) struct Flat<R> {
     syntax: Syntax,
     /// Lines read so far.
     line: u64,
-    /// The lines that follow in what was read last: some files have only carriage returns.
+    /// Buffered lines of a file that uses only CR as its line ending.
     ahead: VecDeque<Vec<u8>>,
 }
 
@@ -35,8 +34,8 @@ impl<R: BufRead> Flat<R> {
         }
     }
 
-    /// The next name with its value, and the line it begins in.
-    pub(super) fn next(&mut self) -> Result<Option<(u64, String, String)>, Wrong> {
+    /// Returns the line number, name and value of the next entry.
+    pub(super) fn next(&mut self) -> Result<Option<(u64, String, String)>, InputError> {
         while let Some(line) = self.read_line()? {
             let number = self.line;
             let text = line.trim_start();
@@ -46,10 +45,10 @@ impl<R: BufRead> Flat<R> {
             }
             if text.starts_with('[') && text.trim_end().ends_with(']') {
                 let why = format!(
-                    "{:?} is a section, which these files have not: put its name before those of its keys",
+                    "{:?} is a section header, which is not supported: add the section name to each key instead",
                     text.trim_end()
                 );
-                return Err(Wrong::new(number, why));
+                return Err(InputError::new(number, why));
             }
             let pair = match self.syntax {
                 Syntax::Env => self.env(text)?,
@@ -60,8 +59,8 @@ impl<R: BufRead> Flat<R> {
         Ok(None)
     }
 
-    /// A line without its end.
-    fn read_line(&mut self) -> Result<Option<String>, Wrong> {
+    /// Reads a line and strips the line ending.
+    fn read_line(&mut self) -> Result<Option<String>, InputError> {
         if self.ahead.is_empty() {
             let mut read = Vec::new();
             let result = io::Read::take(&mut self.input, MAX_ENTRY as u64).read_until(b'\n', &mut read);
@@ -78,20 +77,20 @@ impl<R: BufRead> Flat<R> {
         }
         self.line += 1;
         let text = String::from_utf8(self.ahead.pop_front().unwrap_or_default());
-        let text = text.map_err(|_| self.wrong("not UTF-8: save the file so, or convert it with iconv -f WINDOWS-1252 -t UTF-8"))?;
+        let text = text.map_err(|_| self.wrong("not UTF-8: save the file as UTF-8, or convert it with iconv -f WINDOWS-1252 -t UTF-8"))?;
         Ok(Some(text))
     }
 
-    fn wrong(&self, why: impl Into<String>) -> Wrong {
-        Wrong::new(self.line, why)
+    fn wrong(&self, why: impl Into<String>) -> InputError {
+        InputError::new(self.line, why)
     }
 
-    fn too_long(&self) -> Wrong {
+    fn too_long(&self) -> InputError {
         self.wrong(format!("longer than {} MiB: is a quote missing?", MAX_ENTRY >> 20))
     }
 
-    /// `NAME=value`, `export NAME="value"`; a value in quotes may go over several lines.
-    fn env(&mut self, text: &str) -> Result<(String, String), Wrong> {
+    /// Parses `NAME=value` or `export NAME="value"`. A quoted value can span several lines.
+    fn env(&mut self, text: &str) -> Result<(String, String), InputError> {
         let text = text.strip_prefix("export ").unwrap_or(text);
         let (name, value) = text.split_once('=').ok_or_else(|| self.wrong("expected NAME=VALUE"))?;
         let (name, value) = (name.trim().to_owned(), value.trim_start());
@@ -115,13 +114,13 @@ impl<R: BufRead> Flat<R> {
             read.push('\n');
             rest = match self.read_line()? {
                 Some(next) => next,
-                None => return Err(Wrong::new(began, "the closing quote is missing")),
+                None => return Err(InputError::new(began, "the closing quote is missing")),
             };
         }
     }
 
-    /// `name=value`, `name: value`, `name value`, with backslashes as Java has them.
-    fn properties(&mut self, text: &str) -> Result<(String, String), Wrong> {
+    /// Parses `name=value`, `name: value` or `name value`, with Java escapes.
+    fn properties(&mut self, text: &str) -> Result<(String, String), InputError> {
         let mut logical = text.to_owned();
         while logical.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
             logical.pop();
@@ -140,12 +139,12 @@ impl<R: BufRead> Flat<R> {
         let (name, rest) = logical.split_at(name_end.unwrap_or(logical.len()));
         let rest = rest.trim_start();
         let value = rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start();
-        let unescaped = |text| unescape(text).ok_or_else(|| self.wrong("\\u needs four hexadecimal digits that are a character"));
+        let unescaped = |text| unescape(text).ok_or_else(|| self.wrong("\\u requires four hexadecimal digits that encode a character"));
         Ok((unescaped(name)?, unescaped(value)?))
     }
 }
 
-/// An unquoted value ends before a comment, which has a blank before it.
+/// Strips a trailing comment, which must follow whitespace, from an unquoted value.
 fn without_comment(value: &str) -> &str {
     if value.starts_with('#') {
         return "";
@@ -154,7 +153,7 @@ fn without_comment(value: &str) -> &str {
     value.get(..comment.unwrap_or(value.len())).unwrap_or(value).trim_end()
 }
 
-/// Appends the text up to the closing quote, behind which the answer is; none if it is not in this line.
+/// Appends the text before the closing quote to `read`. Returns the offset after the quote, or `None` if the line has no closing quote.
 fn take_quoted(text: &str, quote: char, read: &mut String) -> Option<usize> {
     let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
@@ -176,7 +175,7 @@ fn take_quoted(text: &str, quote: char, read: &mut String) -> Option<usize> {
     None
 }
 
-/// What Java makes of backslashes. It has texts as UTF-16, in which two escapes may be one character.
+/// Resolves Java escapes. Two `\u` escapes can form a UTF-16 surrogate pair.
 fn unescape(text: &str) -> Option<String> {
     let mut units: Vec<u16> = Vec::with_capacity(text.len());
     let mut chars = text.chars();
@@ -207,7 +206,7 @@ fn unescape(text: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn read(text: &str, syntax: Syntax) -> Result<Vec<(u64, String, String)>, Wrong> {
+    fn read(text: &str, syntax: Syntax) -> Result<Vec<(u64, String, String)>, InputError> {
         let mut flat = Flat::new(text.as_bytes(), syntax);
         std::iter::from_fn(|| flat.next().transpose()).collect()
     }
@@ -258,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_end_in_every_way() {
+    fn all_line_endings_are_accepted() {
         for end in ["\n", "\r\n", "\r"] {
             for syntax in [Syntax::Env, Syntax::Properties] {
                 let text = ["# c", "A=1", "", "B=2", ""].join(end);
@@ -269,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_line() {
+    fn errors_include_the_line_number() {
         for (text, syntax, line, why) in [
             ("A=1\nB\n", Syntax::Env, 2, "NAME=VALUE"),
             ("A='1\nB=2\n", Syntax::Env, 1, "closing quote is missing"),

@@ -1,29 +1,28 @@
-//! JSON in pieces: values one after another, with the line of each, and never more of the text in memory than one of them.
+//! A streaming JSON reader that tracks line numbers and buffers one value at a time.
 
 use std::io::{self, BufRead};
 
-/// A longer piece is refused: the largest value that any server takes, every byte of it written as an escape, is shorter.
-const MAX_PIECE: usize = 256 << 20;
+/// Maximum size of a JSON value. Exceeds the largest value that a server accepts, even if every byte is escaped.
+const MAX_VALUE_BYTES: usize = 256 << 20;
 
-/// What is wrong, and in which line.
+/// An input error with its line number.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Wrong {
+pub(super) struct InputError {
     pub(super) line: u64,
     pub(super) why: String,
 }
 
-impl Wrong {
-    pub(super) fn new(line: u64, why: impl Into<String>) -> Wrong {
-        Wrong { line, why: why.into() }
+impl InputError {
+    pub(super) fn new(line: u64, why: impl Into<String>) -> InputError {
+        InputError { line, why: why.into() }
     }
 }
 
-/// A text that is taken apart from its beginning to its end.
 pub(super) struct Json<R> {
     input: R,
     /// The line of the next byte.
     line: u64,
-    /// Where the value that is being read began.
+    /// The line in which the current value started.
     began: u64,
 }
 
@@ -37,21 +36,21 @@ impl<R: BufRead> Json<R> {
         self.line
     }
 
-    fn unreadable(&self, error: &io::Error) -> Wrong {
-        Wrong::new(self.line, format!("cannot be read: {error}"))
+    fn unreadable(&self, error: &io::Error) -> InputError {
+        InputError::new(self.line, format!("cannot be read: {error}"))
     }
 
-    fn not_json(&self, why: &str) -> Wrong {
-        Wrong::new(self.line, format!("not JSON: {why}"))
+    fn not_json(&self, why: &str) -> InputError {
+        InputError::new(self.line, format!("not JSON: {why}"))
     }
 
-    /// The end in the middle of something is told where that began.
-    fn cut_off(&self) -> Wrong {
-        Wrong::new(self.began, "not JSON: the input ends before what begins here does")
+    /// Reports a truncated value at the line where it started.
+    fn truncated(&self) -> InputError {
+        InputError::new(self.began, "not JSON: the input ends before this value is complete")
     }
 
-    /// The next byte that is no blank, which stays; none at the end.
-    pub(super) fn peek(&mut self) -> Result<Option<u8>, Wrong> {
+    /// Skips whitespace and returns the next byte without consuming it.
+    pub(super) fn peek(&mut self) -> Result<Option<u8>, InputError> {
         loop {
             let Some(byte) = self.next_byte()? else { return Ok(None) };
             match byte {
@@ -63,7 +62,7 @@ impl<R: BufRead> Json<R> {
         }
     }
 
-    fn next_byte(&mut self) -> Result<Option<u8>, Wrong> {
+    fn next_byte(&mut self) -> Result<Option<u8>, InputError> {
         loop {
             match self.input.fill_buf() {
                 Ok(buffer) => return Ok(buffer.first().copied()),
@@ -73,15 +72,15 @@ impl<R: BufRead> Json<R> {
         }
     }
 
-    /// Takes the bracket that [`peek`](Json::peek) saw: a value begins.
+    /// Consumes the opening bracket that [`peek`](Json::peek) returned.
     pub(super) fn open(&mut self) {
         self.began = self.line;
         self.input.consume(1);
     }
 
-    /// Goes to the next item of an object or array, behind the comma; false at its end, which is taken.
-    fn next_item(&mut self, is_first: bool, end: u8) -> Result<bool, Wrong> {
-        let next = self.peek()?.ok_or_else(|| self.cut_off())?;
+    /// Advances to the next item of an object or array. At the closing bracket, consumes it and returns false.
+    fn next_item(&mut self, is_first: bool, end: u8) -> Result<bool, InputError> {
+        let next = self.peek()?.ok_or_else(|| self.truncated())?;
         if next == end {
             self.input.consume(1);
             return Ok(false);
@@ -94,19 +93,19 @@ impl<R: BufRead> Json<R> {
         }
         self.input.consume(1);
         match self.peek()? {
-            None => Err(self.cut_off()),
-            Some(next) if next == end => Err(self.not_json("a comma too many")),
+            None => Err(self.truncated()),
+            Some(next) if next == end => Err(self.not_json("trailing comma")),
             Some(_) => Ok(true),
         }
     }
 
-    /// Goes to the next element of an array; false at its end.
-    pub(super) fn element(&mut self, is_first: bool) -> Result<bool, Wrong> {
+    /// Advances to the next array element. Returns false at the end of the array.
+    pub(super) fn element(&mut self, is_first: bool) -> Result<bool, InputError> {
         self.next_item(is_first, b']')
     }
 
-    /// The name of the next member of an object, whose value follows; none at its end.
-    pub(super) fn member(&mut self, is_first: bool) -> Result<Option<String>, Wrong> {
+    /// Reads the name of the next field and stops before its value. Returns `None` at the end of the object.
+    pub(super) fn member(&mut self, is_first: bool) -> Result<Option<String>, InputError> {
         if !self.next_item(is_first, b'}')? {
             return Ok(None);
         }
@@ -115,59 +114,58 @@ impl<R: BufRead> Json<R> {
         }
         let name = self.value()?;
         let serde_json::Value::String(name) = name else {
-            return Err(self.not_json("a name is text"));
+            return Err(self.not_json("a field name must be a string"));
         };
         match self.peek()? {
             Some(b':') => self.input.consume(1),
-            Some(_) => return Err(self.not_json(&format!("expected `:` behind {name:?}"))),
-            None => return Err(self.cut_off()),
+            Some(_) => return Err(self.not_json(&format!("expected `:` after {name:?}"))),
+            None => return Err(self.truncated()),
         }
-        self.peek()?.ok_or_else(|| self.cut_off())?;
+        self.peek()?.ok_or_else(|| self.truncated())?;
         Ok(Some(name))
     }
 
-    /// The next value.
-    pub(super) fn value(&mut self) -> Result<serde_json::Value, Wrong> {
+    pub(super) fn value(&mut self) -> Result<serde_json::Value, InputError> {
         let text = self.text()?;
         self.parse(&text)
     }
 
-    /// The next value and, of one that is no string, how it is written.
-    pub(super) fn value_as_written(&mut self) -> Result<(serde_json::Value, String), Wrong> {
+    /// Returns the next value and, unless it is a string, its source text.
+    pub(super) fn value_as_written(&mut self) -> Result<(serde_json::Value, String), InputError> {
         let text = self.text()?;
         let value = self.parse(&text)?;
         let written = if value.is_string() { Vec::new() } else { text };
         Ok((value, String::from_utf8_lossy(&written).into_owned()))
     }
 
-    fn parse(&self, text: &[u8]) -> Result<serde_json::Value, Wrong> {
+    fn parse(&self, text: &[u8]) -> Result<serde_json::Value, InputError> {
         if text.is_empty() {
             return Err(self.not_json("a value is missing"));
         }
         if std::str::from_utf8(text).is_err() {
-            return Err(self.not_json("there are bytes that are not UTF-8: save the file so"));
+            return Err(self.not_json("the input is not UTF-8: save the file as UTF-8"));
         }
         serde_json::from_slice(text).map_err(|error| {
             let message = error.to_string();
-            // Its lines and columns are those of this piece.
+            // Remove the position, which is relative to this value.
             self.not_json(message.split(" at line ").next().unwrap_or_default())
         })
     }
 
-    /// The text of the next value: up to the quote, bracket or blank that ends it.
-    fn text(&mut self) -> Result<Vec<u8>, Wrong> {
-        self.peek()?.ok_or_else(|| self.cut_off())?;
+    /// Reads the source text of the next value.
+    fn text(&mut self) -> Result<Vec<u8>, InputError> {
+        self.peek()?.ok_or_else(|| self.truncated())?;
         let mut text = Vec::new();
         let mut extent = Extent::default();
         loop {
             let buffer = match self.input.fill_buf() {
                 Ok(buffer) => buffer,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(Wrong::new(self.line, format!("cannot be read: {error}"))),
+                Err(error) => return Err(InputError::new(self.line, format!("cannot be read: {error}"))),
             };
             if buffer.is_empty() {
-                // A number may be the last thing there is.
-                return if extent.is_scalar() { Ok(text) } else { Err(self.cut_off()) };
+                // The end of the input terminates a number.
+                return if extent.is_scalar() { Ok(text) } else { Err(self.truncated()) };
             }
             let end = buffer.iter().position(|byte| extent.ends_before(*byte));
             let taken = buffer.get(..end.unwrap_or(buffer.len())).unwrap_or_default();
@@ -176,24 +174,22 @@ impl<R: BufRead> Json<R> {
             let count = taken.len();
             self.input.consume(count);
             if extent.is_broken {
-                return Err(
-                    self.not_json("the line ends within a text: its closing quote is missing, or a newline in it is not written as \\n")
-                );
+                return Err(self.not_json("unterminated string: add the closing quote, or write a newline as \\n"));
             }
             if end.is_some() {
                 return Ok(text);
             }
-            if text.len() > MAX_PIECE {
-                return Err(Wrong::new(
+            if text.len() > MAX_VALUE_BYTES {
+                return Err(InputError::new(
                     self.began,
-                    format!("what begins here is longer than {} MiB", MAX_PIECE >> 20),
+                    format!("the value is longer than {} MiB", MAX_VALUE_BYTES >> 20),
                 ));
             }
         }
     }
 }
 
-/// How far a value goes.
+/// Finds the end of a value.
 #[derive(Debug, Default)]
 struct Extent {
     depth: usize,
@@ -205,7 +201,7 @@ struct Extent {
 }
 
 impl Extent {
-    /// Whether the value has ended before this byte; otherwise the byte is part of it.
+    /// Returns true if `byte` follows the end of the value. Otherwise consumes the byte.
     fn ends_before(&mut self, byte: u8) -> bool {
         if self.is_over {
             return true;
@@ -234,7 +230,7 @@ impl Extent {
         false
     }
 
-    /// A number or a word, which nothing but what follows ends; or something that is over.
+    /// Returns whether the value is complete, or is a number or literal that can end here.
     fn is_scalar(&self) -> bool {
         self.is_over || (self.has_begun && self.depth == 0 && !self.in_string)
     }
@@ -249,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_taken_one_by_one_however_they_come() {
+    fn values_are_read_with_any_buffer_size() {
         let text = "{\"a\":1}\n [1, \"]\\\"\"]\n\n\"x\" {\n\t\"b\": [{}, \"}\"]\n}true null -1.5e3";
         let wanted = [
             (1, json!({"a": 1})),
@@ -286,10 +282,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_json_is_told_with_its_line() {
+    fn errors_include_the_line_number() {
         for (text, line, why) in [
             ("\n{\"a\":\n", 2, "ends before"),
-            ("\n\"abc\n", 2, "the line ends within a text"),
+            ("\n\"abc\n", 2, "unterminated string"),
             ("\n\n01", 3, "not JSON: invalid number"),
             ("nul", 1, "not JSON"),
             ("\"\\x\"", 1, "invalid escape"),

@@ -1,33 +1,31 @@
-//! The JSON that `import` takes, as keys: lines, objects over several lines, arrays, and lists with something around them, which is what
-//! `etcdctl -w json` and `metcd ls -o json` print.
+//! Reads keys from JSON: a sequence of objects, an array, or a list response as printed by `etcdctl -w json` and `metcd ls -o json`.
 
 use std::io::BufRead;
 
 use serde_json::Value;
 
 use super::entry::{Dialect, Entry, Fields};
-use super::json::{Json, Wrong};
+use super::json::{InputError, Json};
 
-/// What comes next in the input.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Item {
     Entry(Entry),
     /// The end line of an export, with the number of keys if it has one.
     End(Option<u64>),
-    /// The end of an array or list, which says by itself that it is one. None are missing, or so many are there of so many.
+    /// The end of an array or list response. For an incomplete list, contains the number of keys read and the total.
     ListEnd(Option<(u64, u64)>),
 }
 
-/// Where in the input the next item is.
+/// The container that is being read.
 enum Within {
     Nothing,
     Array { is_first: bool },
     List(List),
 }
 
-/// An object with keys in its `kvs`.
+/// A list response: an object with a `kvs` array.
 struct List {
-    /// Everything else in it.
+    /// The fields other than `kvs`.
     fields: Fields,
     dialect: Option<Dialect>,
     read: u64,
@@ -37,11 +35,11 @@ struct List {
 pub(super) struct Lists<R> {
     json: Json<R>,
     within: Within,
-    /// What the user says of it.
+    /// Set by `--format`.
     dialect: Option<Dialect>,
-    /// A text came that is no base64.
+    /// See [`Dialect::guess`].
     has_text: bool,
-    /// Read in lists that were the first pages of something.
+    /// Keys in the preceding pages of a paginated list.
     paged: u64,
 }
 
@@ -57,7 +55,7 @@ impl<R: BufRead> Lists<R> {
     }
 
     /// The next item and its line.
-    pub(super) fn next(&mut self) -> Result<Option<(u64, Item)>, Wrong> {
+    pub(super) fn next(&mut self) -> Result<Option<(u64, Item)>, InputError> {
         match std::mem::replace(&mut self.within, Within::Nothing) {
             Within::Nothing => {
                 let Some(first) = self.json.peek()? else { return Ok(None) };
@@ -69,9 +67,9 @@ impl<R: BufRead> Lists<R> {
                         self.within = Within::Array { is_first: true };
                         self.next()
                     }
-                    other => Err(Wrong::new(
+                    other => Err(InputError::new(
                         line,
-                        format!("not JSON: nothing begins with {:?}; {NO_JSON}", char::from(other)),
+                        format!("not JSON (unexpected {:?}): {NO_JSON}", char::from(other)),
                     )),
                 }
             }
@@ -83,7 +81,10 @@ impl<R: BufRead> Lists<R> {
                 let line = self.json.line();
                 let item = self.object()?;
                 if let Within::List(_) = self.within {
-                    return Err(Wrong::new(line, "a list within an array: give the lists one after another"));
+                    return Err(InputError::new(
+                        line,
+                        "a list response inside an array is not supported: concatenate the lists instead",
+                    ));
                 }
                 self.within = Within::Array { is_first: false };
                 Ok(Some((line, item)))
@@ -92,17 +93,20 @@ impl<R: BufRead> Lists<R> {
         }
     }
 
-    /// An object that is a key, the end line, or the beginning of a list, whose first item it is then.
-    fn object(&mut self) -> Result<Item, Wrong> {
+    /// Reads a key or the end line. For a list response, returns its first item.
+    fn object(&mut self) -> Result<Item, InputError> {
         let line = self.json.line();
         if self.json.peek()? != Some(b'{') {
-            return Err(Wrong::new(line, "each key is an object, as in {\"key\":\"a\",\"value\":\"b\"}"));
+            return Err(InputError::new(
+                line,
+                "each key must be an object, as in {\"key\":\"a\",\"value\":\"b\"}",
+            ));
         }
         self.json.open();
         let mut fields = Fields::new();
         while let Some(name) = self.json.member(fields.is_empty())? {
             if fields.iter().any(|(other, _)| *other == name) {
-                return Err(Wrong::new(self.json.line(), format!("`{name}` is given twice")));
+                return Err(InputError::new(self.json.line(), format!("`{name}` is given twice")));
             }
             if name == "kvs" && self.json.peek()? == Some(b'[') {
                 self.json.open();
@@ -117,7 +121,7 @@ impl<R: BufRead> Lists<R> {
             }
             fields.push((name, self.json.value()?));
         }
-        self.whole(fields).map_err(|why| Wrong::new(line, why))
+        self.whole(fields).map_err(|why| InputError::new(line, why))
     }
 
     fn whole(&mut self, fields: Fields) -> Result<Item, String> {
@@ -128,7 +132,7 @@ impl<R: BufRead> Lists<R> {
                 None => Ok(Item::End(field("count").and_then(number))),
             };
         }
-        // etcd leaves out what is empty.
+        // etcd omits an empty `kvs`.
         if field("header").is_some() {
             return self.end_of_list(&fields, 0);
         }
@@ -137,19 +141,19 @@ impl<R: BufRead> Lists<R> {
     }
 
     /// The next key of a list, or its end.
-    fn next_in(&mut self, mut list: List) -> Result<(u64, Item), Wrong> {
+    fn next_in(&mut self, mut list: List) -> Result<(u64, Item), InputError> {
         if self.json.element(list.read == 0)? {
             self.json.peek()?;
             let line = self.json.line();
             let Value::Object(fields) = self.json.value()? else {
-                return Err(Wrong::new(line, "what is in `kvs` are objects"));
+                return Err(InputError::new(line, "the elements of `kvs` must be objects"));
             };
             let fields: Fields = fields.into_iter().collect();
             let known = self.dialect.or(list.dialect);
             let dialect = known.map_or_else(|| Dialect::guess(&fields, &mut self.has_text), Ok);
             let entry = dialect
                 .and_then(|dialect| dialect.read(fields))
-                .map_err(|why| Wrong::new(line, why))?;
+                .map_err(|why| InputError::new(line, why))?;
             list.read += 1;
             self.within = Within::List(list);
             return Ok((line, Item::Entry(entry)));
@@ -160,10 +164,10 @@ impl<R: BufRead> Lists<R> {
         }
         let line = self.json.line();
         let end = self.end_of_list(&list.fields, list.read);
-        end.map(|end| (line, end)).map_err(|why| Wrong::new(line, why))
+        end.map(|end| (line, end)).map_err(|why| InputError::new(line, why))
     }
 
-    /// Looks at what stands around the keys of a list: whether they are all.
+    /// Checks the metadata of a list response for missing keys.
     fn end_of_list(&mut self, fields: &Fields, read: u64) -> Result<Item, String> {
         let mut count = None;
         let mut has_more = false;
@@ -172,10 +176,10 @@ impl<R: BufRead> Lists<R> {
                 "count" => count = number(value),
                 "more" => has_more = *value == Value::Bool(true),
                 "folders" if value.as_array().is_some_and(|folders| !folders.is_empty()) => {
-                    return Err("what is in `folders` is not in this list: ask for it without a delimiter".to_owned());
+                    return Err("the list omits the keys in `folders`: request it without a delimiter".to_owned());
                 }
                 "header" | "revision" | "next" | "folders" => {}
-                _ => return Err(format!("unknown field `{name}` beside `kvs`")),
+                _ => return Err(format!("unknown field `{name}` next to `kvs`")),
             }
         }
         self.paged += read;
@@ -188,10 +192,10 @@ impl<R: BufRead> Lists<R> {
     }
 }
 
-const NO_JSON: &str = "for lines like NAME=VALUE say --format env or --format properties; a table (CSV) has to become JSON first, for which \
-                       docs/cli.md has a command; etcd writes JSON with `etcdctl get --prefix \"\" -w json`, Consul with `consul kv export`";
+const NO_JSON: &str = "use --format env or --format properties for NAME=VALUE lines, and --format csv for a table (CSV). Export etcd with `etcdctl get \
+ --prefix \"\" -w json`, and Consul with `consul kv export`";
 
-/// A number, also as text: etcd's gateway has it so.
+/// Accepts a string too, because etcd's JSON gateway quotes 64-bit numbers.
 fn number(value: &Value) -> Option<u64> {
     value.as_u64().or_else(|| value.as_str()?.parse().ok())
 }
@@ -199,7 +203,7 @@ fn number(value: &Value) -> Option<u64> {
 /// The names and values of flat JSON objects.
 pub(super) struct JsonMap<R> {
     json: Json<R>,
-    /// Whether it is within an object, and at its first member.
+    /// `Some` inside an object, and true before its first field.
     within: Option<bool>,
     is_empty: bool,
 }
@@ -214,15 +218,20 @@ impl<R: BufRead> JsonMap<R> {
     }
 
     /// The next name with its value, and its line.
-    pub(super) fn next(&mut self) -> Result<Option<(u64, Item)>, Wrong> {
+    pub(super) fn next(&mut self) -> Result<Option<(u64, Item)>, InputError> {
         loop {
             let Some(is_first) = self.within else {
                 match self.json.peek()? {
-                    // A program that failed leaves nothing.
-                    None if self.is_empty => return Err(Wrong::new(1, "the input is empty: no names at all are {}")),
+                    // Empty input usually comes from a failed program.
+                    None if self.is_empty => return Err(InputError::new(1, "the input is empty: use {} to import no keys")),
                     None => return Ok(None),
                     Some(b'{') => self.json.open(),
-                    Some(_) => return Err(Wrong::new(self.json.line(), "expected an object, as in {\"a\":\"1\",\"b\":\"2\"}")),
+                    Some(_) => {
+                        return Err(InputError::new(
+                            self.json.line(),
+                            "expected an object, as in {\"a\":\"1\",\"b\":\"2\"}",
+                        ));
+                    }
                 }
                 (self.within, self.is_empty) = (Some(true), false);
                 continue;
@@ -239,10 +248,10 @@ impl<R: BufRead> JsonMap<R> {
                 Value::Number(_) | Value::Bool(_) => written,
                 Value::Null | Value::Array(_) | Value::Object(_) => {
                     let why = format!(
-                        "`{name}` is {}: a flat file has a text or a number for each name",
+                        "`{name}` is {}: each value must be a string, a number or a boolean",
                         super::entry::kind(&value)
                     );
-                    return Err(Wrong::new(line, why));
+                    return Err(InputError::new(line, why));
                 }
             };
             let entry = Entry {

@@ -25,11 +25,11 @@ use serde_json::{Map, Value, json};
 
 use self::entry::{Dialect, Entry};
 use self::flat::{Flat, Syntax};
-use self::json::Wrong;
+use self::json::InputError;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
 use super::kv::shortened;
-use super::lock::is_place;
+use super::lock::is_queue_entry;
 use super::output::{Format, hint, json as print_json, row, warn};
 use super::transfer::{Unit, progress};
 use super::{Session, print};
@@ -39,11 +39,11 @@ use crate::client::{Client, PutOptions, put_operation};
 use crate::config::units::format_duration;
 use crate::text::Utf8Reader;
 
-/// Keys written at once, below the server's default of 128 operations in a transaction.
+/// Keys per transaction, below the server's default limit of 128 operations.
 const BATCH_KEYS: usize = 100;
-/// About the bytes of a transaction, well below the server's limit even as base64.
+/// Approximate size of a transaction, well below the server's limit even as base64.
 const BATCH_BYTES: usize = 1 << 20;
-/// What is read from the file at once.
+/// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 
 /// `metcd import`
@@ -60,34 +60,33 @@ It takes what metcd export writes, JSON lists of metcd, etcdctl and consul, and 
 after another or in an array. Keys that are there already are overwritten; leases are not restored. Lines end with {\"end\":true}, without \
 which the input counts as cut off: exit code 1.")]
 pub struct ImportArgs {
-    /// The file; standard input if left out.
+    /// Input file [default: standard input].
     #[arg(default_value = "-", hide_default_value = true)]
     file: PathBuf,
-    /// What is in it [default: json].
+    /// Input format [default: json].
     #[arg(long, value_enum, value_name = "FORMAT", default_value = "json", hide_default_value = true)]
     format: FileFormat,
     #[command(flatten)]
     live: LiveArgs,
 }
 
-/// What a file has in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum FileFormat {
-    /// Keys and values as metcd, etcdctl or consul write them.
+    /// JSON from metcd, etcdctl or consul, detected automatically.
     Json,
-    /// The same, and it is etcd's base64: where its fields were sorted, or all values are empty.
+    /// JSON with etcd's base64 strings. Needed if the fields were sorted or all values are empty.
     Etcd,
-    /// The same, and it is text.
+    /// JSON with text strings.
     Metcd,
-    /// Lines like NAME=VALUE, as for a shell.
+    /// NAME=VALUE lines, as in a .env file.
     Env,
-    /// Java's properties.
+    /// Java properties.
     Properties,
-    /// One object of names and values.
+    /// A JSON object that maps keys to values.
     JsonMap,
 }
 
-/// The keys of a file, one after another.
+/// The parser for the input format.
 enum Source<R> {
     Lists(Lists<R>),
     Map(JsonMap<R>),
@@ -106,7 +105,7 @@ impl<R: io::BufRead> Source<R> {
         }
     }
 
-    fn next(&mut self) -> Result<Option<(u64, Item)>, Wrong> {
+    fn next(&mut self) -> Result<Option<(u64, Item)>, InputError> {
         match self {
             Self::Lists(lists) => lists.next(),
             Self::Map(map) => map.next(),
@@ -135,13 +134,9 @@ pub(super) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         true => "standard input".to_owned(),
         false => args.file.display().to_string(),
     };
-    let unreadable = |error: io::Error| {
-        CliError::Failed(format!(
-            "cannot read {name}: {error}: name a file that metcd export wrote, or - for standard input"
-        ))
-    };
+    let unreadable = |error: io::Error| CliError::Failed(format!("cannot read {name}: {error}: specify a file, or - for standard input"));
     if args.file == Path::new("-") && io::stdin().is_terminal() {
-        hint("keys are read from the terminal: Ctrl-D ends them");
+        hint("reading keys from the terminal: finish with Ctrl-D");
     }
     let (input, bytes) = open(&args.file).map_err(unreadable)?;
     let bar = progress("import", Unit::Bytes, bytes);
@@ -162,7 +157,7 @@ pub(super) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         warn(&lost);
     }
     if let Some(why) = import.end.missing(source.needs_an_end(), import.imported) {
-        // Whoever restores from it in a script would take half for the whole.
+        // Fail, so that a script does not mistake a partial restore for a complete one.
         return Err(CliError::Failed(format!("{name} {why}")));
     }
     match session.format {
@@ -172,7 +167,7 @@ pub(super) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     }
 }
 
-/// The file, or standard input for `-`, and how long it is if that is known.
+/// Opens a file, or standard input for `-`. Also returns the size, or 0 if it is unknown.
 fn open(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
     if path == Path::new("-") {
         return Ok((Box::new(io::stdin()), 0));
@@ -180,49 +175,49 @@ fn open(path: &Path) -> io::Result<(Box<dyn Read>, u64)> {
     let file = File::open(path)?;
     let found = file.metadata()?;
     if found.is_dir() {
-        // It can be opened, and fails at the first line.
+        // Opening a directory succeeds, but reading it fails.
         return Err(io::ErrorKind::IsADirectory.into());
     }
     Ok((Box::new(file), found.len()))
 }
 
-/// How the input ended so far.
+/// The last item read, which determines whether the input is complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// After a key.
+    /// A key.
     Open,
-    /// With an end line; nothing may follow.
+    /// An end line, which must be the last item.
     Line,
-    /// With the bracket of a list.
+    /// The end of a complete list.
     List,
-    /// With a list that has so many keys of so many.
+    /// The end of an incomplete list, with the number of keys read and the total.
     Part(u64, u64),
 }
 
 impl End {
-    /// What is missing.
+    /// Returns an error message if the input is incomplete.
     fn missing(self, needs_an_end: bool, imported: u64) -> Option<String> {
         match self {
             Self::Line | Self::List => None,
             Self::Open if !needs_an_end => None,
-            // An export that was cut off between two lines looks like this.
+            // The export may be truncated at a line boundary.
             Self::Open => Some(format!(
-                "has no end line, so it may have been cut off: the {imported} keys in it were imported; if that is all of them, end it with \
+                "has no end line and may be a truncated export. Its {imported} keys were imported. If it is complete, append \
                  {{\"end\":true}}"
             )),
             Self::Part(read, count) => Some(format!(
-                "is a list with {read} of {count} keys: the {imported} keys in it were imported; metcd export writes all, and so does etcdctl get \
-                 without --limit"
+                "is a list with {read} of {count} keys. Its {imported} keys were imported. To get all keys, use metcd export, or \
+                 etcdctl get without --limit"
             )),
         }
     }
 }
 
-/// Keys of which something could not be kept.
+/// Counts the keys with attributes that cannot be imported.
 #[derive(Debug, Default)]
 struct Lost {
     leases: u64,
-    /// Places in the queue for a lock or an election, which are left out.
+    /// Skipped entries of lock and election queues.
     locks: u64,
     flags: u64,
     namespaces: u64,
@@ -249,14 +244,14 @@ impl Lost {
         let parts: Vec<String> = self
             .parts()
             .map(|(what, count)| match what {
-                "locks" => format!("keys of locks and elections are not imported, since nobody would hold them: {count}"),
-                _ => format!("{what} are not imported; keys that had one: {count}"),
+                "locks" => format!("keys of locks and elections are not imported, because they would have no holder: {count}"),
+                _ => format!("{what} are not imported, affected keys: {count}"),
             })
             .collect();
         (!parts.is_empty()).then(|| parts.join("; "))
     }
 
-    /// The summary for programs, with what was lost if something was.
+    /// Adds the non-zero counts to the JSON summary.
     fn with(&self, mut summary: Value) -> Value {
         let lost: Map<String, Value> = self.parts().map(|(what, count)| (what.to_owned(), count.into())).collect();
         if let (Value::Object(summary), false) = (&mut summary, lost.is_empty()) {
@@ -266,20 +261,20 @@ impl Lost {
     }
 }
 
-/// Where a key of the batch comes from.
+/// The input line of a batched key.
 struct Line {
     number: u64,
     key: Vec<u8>,
     value_bytes: usize,
 }
 
-/// Keys on their way into transactions.
+/// Batches keys into transactions.
 struct Import<'a> {
     client: &'a Client,
     batch: Vec<Value>,
-    /// Where the operations of the batch come from.
+    /// One element per operation in `batch`.
     lines: Vec<Line>,
-    /// Keys with a time to live of their own, which no transaction can give them.
+    /// Keys with a TTL, which transactions do not support.
     expiring: Vec<(u64, Entry)>,
     keys: HashSet<Vec<u8>>,
     bytes: usize,
@@ -287,9 +282,9 @@ struct Import<'a> {
     imported: u64,
     lost: Lost,
     end: End,
-    /// Whether it is an error that no key has a value.
+    /// Reject input in which no key has a value. Cleared by the first value.
     needs_values: bool,
-    /// Keys that came without one, while none has come with one.
+    /// Number of keys without a value.
     without_value: u64,
 }
 
@@ -312,7 +307,7 @@ impl Import<'_> {
     }
 
     async fn read<R: io::BufRead>(&mut self, source: &mut Source<R>) -> Result<(), CliError> {
-        let wrong = |Wrong { line, why }| CliError::Failed(format!("line {line}: {why}"));
+        let wrong = |InputError { line, why }| CliError::Failed(format!("line {line}: {why}"));
         while let Some((line, item)) = source.next().map_err(wrong)? {
             self.take(line, item).await?;
         }
@@ -323,8 +318,8 @@ impl Import<'_> {
         let wrong = |why: String| Err(CliError::Failed(format!("line {line}: {why}")));
         match item {
             Item::ListEnd(_) if self.end == End::Line => Ok(()),
-            _ if self.end == End::Line => wrong("something follows the end line".to_owned()),
-            Item::End(Some(count)) if count != self.read => wrong(format!("there should be {count} keys, and there are {}", self.read)),
+            _ if self.end == End::Line => wrong("unexpected input after the end line".to_owned()),
+            Item::End(Some(count)) if count != self.read => wrong(format!("expected {count} keys, found {}", self.read)),
             Item::End(_) => {
                 self.end = End::Line;
                 Ok(())
@@ -343,7 +338,7 @@ impl Import<'_> {
 
     async fn add(&mut self, number: u64, entry: Entry) -> Result<(), CliError> {
         self.read += 1;
-        if entry.had_lease && is_place(&entry.key) {
+        if entry.had_lease && is_queue_entry(&entry.key) {
             self.lost.locks += 1;
             return Ok(());
         }
@@ -351,7 +346,7 @@ impl Import<'_> {
         let value_bytes = entry.value.as_ref().map_or(0, Vec::len);
         let size = entry.key.len() + value_bytes;
         let is_full = self.keys.len() >= BATCH_KEYS || self.bytes + size > BATCH_BYTES;
-        // A transaction puts a key once.
+        // A transaction cannot put the same key twice.
         if is_full || self.keys.contains(&entry.key) {
             self.flush().await?;
         }
@@ -378,9 +373,7 @@ impl Import<'_> {
     async fn flush(&mut self) -> Result<(), CliError> {
         if self.needs_values && self.without_value > 0 {
             return Err(CliError::Failed(
-                "no key has a value: etcdctl leaves values out with --keys-only, and where they are empty: get them without it, or say \
-                 --format etcd if they are empty"
-                    .to_owned(),
+                "no key has a value: run etcdctl without --keys-only, or use --format etcd if all values are empty".to_owned(),
             ));
         }
         self.keys.clear();
@@ -404,7 +397,7 @@ impl Import<'_> {
         }
     }
 
-    /// Each gets a lease that belongs to it, as `put --ttl` gives one.
+    /// Writes each key with its own lease, like `put --ttl`.
     async fn flush_expiring(&mut self) -> Result<(), CliError> {
         let entries = std::mem::take(&mut self.expiring);
         let client = self.client;
@@ -425,8 +418,7 @@ impl Import<'_> {
     }
 }
 
-/// The line that a refusal with this code is about, or else all of the transaction's. The server names no line, but what is too large for
-/// it is surely the largest.
+/// Describes the input lines of a rejected transaction. A size error is attributed to the largest key or value.
 fn blame(lines: &[Line], code: Option<&str>) -> String {
     let culprit = match code {
         Some("value_too_large" | "request_too_large") => lines.iter().max_by_key(|line| line.value_bytes),
@@ -451,7 +443,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_names_the_line_it_is_about() {
+    fn server_error_is_attributed_to_an_input_line() {
         let line = |number, key: &str, value_bytes| Line {
             number,
             key: key.as_bytes().to_vec(),

@@ -1,4 +1,4 @@
-//! Completion: commands first, then keys.
+//! Tab completion of commands and keys.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -10,14 +10,14 @@ use tokio::runtime::Runtime;
 use super::words::{quoted, unfinished};
 use crate::client::{Client, ListOptions, Range};
 
-/// A key that takes longer to find is typed faster.
+/// Slower completions would interrupt typing.
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// More are no help.
+/// Maximum number of suggested keys.
 const MOST_KEYS: u64 = 50;
-/// Their first argument is a key.
+/// Commands whose first argument is a key.
 const TAKE_KEYS: [&str; 6] = ["set", "put", "get", "del", "ls", "watch"];
 
-/// What the line editor asks.
+/// The completion helper of the line editor.
 #[derive(Helper, Highlighter, Hinter, Validator)]
 pub(super) struct Assistant {
     commands: Vec<String>,
@@ -40,7 +40,7 @@ impl Assistant {
         }
     }
 
-    /// Keys that begin so, as they are typed: all in quotes if one has to be, so that what they have in common is common.
+    /// Returns the keys with this prefix. If any key needs quotes, all are quoted, so that they keep a common prefix.
     fn keys(&self, prefix: &[u8], in_quotes: bool) -> Vec<String> {
         let options = ListOptions {
             limit: Some(MOST_KEYS),

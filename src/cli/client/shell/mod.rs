@@ -1,4 +1,4 @@
-//! `metcd shell`: the commands without their program, at a prompt or from a pipe.
+//! `metcd shell`: runs client commands from a prompt or from a pipe.
 
 mod complete;
 mod words;
@@ -37,7 +37,7 @@ const HISTORY_LINES: usize = 1000;
     name = "metcd",
     no_binary_name = true,
     disable_version_flag = true,
-    help_template = "{subcommands}\n\nWords with blanks go in quotes; COMMAND --help says more; Ctrl-C ends a watch, Ctrl-D the shell.\n"
+    help_template = "{subcommands}\n\nQuote words that contain spaces. COMMAND --help shows details. Ctrl-C stops a watch, and Ctrl-D exits.\n"
 )]
 struct ShellLine {
     #[command(flatten)]
@@ -46,16 +46,16 @@ struct ShellLine {
     command: ShellCommand,
 }
 
-/// What one line may have otherwise than the shell was started with.
+/// Client options that one line can override.
 #[derive(Debug, Default, Args)]
 struct How {
-    /// How to print this line's answer.
+    /// Output format of this command.
     #[arg(long, short = 'o', global = true, value_enum, value_name = "FORMAT", help_heading = CLIENT_OPTIONS)]
     output: Option<Format>,
-    /// How long to try.
+    /// Time limit including retries.
     #[arg(long, global = true, value_parser = duration, value_name = "TIME", help_heading = CLIENT_OPTIONS)]
     timeout: Option<Duration>,
-    /// Read the answering member's own state: needs no quorum, may be stale.
+    /// Read the local state of the member. Works without a quorum, but the result can be stale.
     #[arg(long, global = true, help_heading = CLIENT_OPTIONS)]
     serializable: bool,
 }
@@ -88,39 +88,39 @@ enum ShellCommand {
     Ls(list::LsArgs),
     /// Print changes until Ctrl-C: watch a, watch --prefix session/
     Watch(watch::WatchArgs),
-    /// A transaction: txn {"then":[{"put":{"key":"a","value":"b"}}]}
+    /// Run a transaction: txn {"then":[{"put":{"key":"a","value":"b"}}]}
     Txn {
-        /// JSON.
+        /// The transaction as JSON.
         #[arg(required = true)]
         json: Vec<OsString>,
     },
-    /// Leases: lease grant 30s, lease list
+    /// Manage leases: lease grant 30s, lease list
     #[command(subcommand)]
     Lease(lease::LeaseCommand),
-    /// The members.
+    /// List the members.
     Members,
-    /// The same, and changes to them: member add http://127.0.0.1:6380
+    /// Manage members: member add http://127.0.0.1:6380
     #[command(subcommand)]
     Member(member::MemberCommand),
-    /// The leader; leader transfer 2
+    /// Show the leader or transfer leadership: leader, leader transfer 2
     Leader {
         #[command(subcommand)]
         command: Option<member::LeaderCommand>,
     },
-    /// How every member is.
+    /// Show the status of all members.
     Status,
-    /// Whether a linearizable read works.
+    /// Check that a linearizable read succeeds.
     Health,
-    /// The digest of the store's content: hash, hash --revision 12
+    /// Print the hash of the store: hash, hash --revision 12
     Hash(ops::HashArgs),
-    /// Drop history before a revision: compact 12
+    /// Delete the history before a revision: compact 12
     Compact(ops::CompactArgs),
-    /// Leave.
+    /// Exit the shell.
     #[command(alias = "quit")]
     Exit,
 }
 
-/// The commands, with help that can be typed here: examples without the program's name, and none for another shell.
+/// Builds the parser. Help examples lose the program name, and examples that need a system shell are removed.
 fn command() -> clap::Command {
     let mut command = ShellLine::command();
     command.build();
@@ -138,7 +138,7 @@ fn typed_here(command: clap::Command) -> clap::Command {
     command.after_help(help).mut_subcommands(typed_here)
 }
 
-/// The help as it is here. `name` is the command's, which for `put` is another one.
+/// Adapts the examples in `help` to the shell, where `put` is called `name`.
 fn help_here(name: &str, help: &str) -> String {
     let lines = help.lines().filter_map(|line| match line.strip_prefix("  ") {
         Some(example) if example.contains(['<', '|', '&', '$', ';']) => None,
@@ -156,14 +156,12 @@ fn help_here(name: &str, help: &str) -> String {
     }
 }
 
-/// Whether the shell goes on.
 #[derive(Debug, PartialEq, Eq)]
 enum Next {
     Line,
     Exit,
 }
 
-/// Runs the shell until its end.
 pub(super) fn run(args: &ClientArgs) -> Result<(), CliError> {
     let session = Session {
         is_shell: true,
@@ -171,27 +169,27 @@ pub(super) fn run(args: &ClientArgs) -> Result<(), CliError> {
     };
     let runtime = Rc::new(runtime()?);
     if io::stdin().is_terminal() {
-        converse(&session, &runtime)
+        run_interactive(&session, &runtime)
     } else {
-        carry_out(&session, &runtime)
+        run_script(&session, &runtime)
     }
 }
 
-/// At a terminal: what fails is said, and the next line asked for.
-fn converse(session: &Session, runtime: &Rc<Runtime>) -> Result<(), CliError> {
+/// Runs the interactive shell. Errors are printed and do not stop it.
+fn run_interactive(session: &Session, runtime: &Rc<Runtime>) -> Result<(), CliError> {
     let broken = |error: ReadlineError| CliError::Failed(format!("the terminal cannot be read: {error}"));
     let config = Config::builder()
         .completion_type(CompletionType::List)
         .max_history_size(HISTORY_LINES)
         .map_err(broken)?
-        // As in other shells: for a line that has a password in it.
+        // A leading space keeps a line with a secret out of the history.
         .history_ignore_space(true)
         .build();
     let mut editor: Editor<Assistant, DefaultHistory> = Editor::with_config(config).map_err(broken)?;
     editor.set_helper(Some(Assistant::new(&session.client, runtime.clone())));
     let history = history_file();
     if let Some(history) = &history {
-        // The first time there is none.
+        // The file does not exist on first use.
         let _ = editor.load_history(history);
     }
     loop {
@@ -204,9 +202,9 @@ fn converse(session: &Session, runtime: &Rc<Runtime>) -> Result<(), CliError> {
         if line.trim().is_empty() {
             continue;
         }
-        // The history is a convenience: a shell without it still works.
+        // The shell works without a history.
         let _ = editor.add_history_entry(line.as_str());
-        // Ctrl-C ends the command, not the shell.
+        // Ctrl-C interrupts only the command.
         match execute(session, runtime, &line, ctrl_c()) {
             Ok(Next::Line) => {}
             Ok(Next::Exit) => break,
@@ -219,9 +217,9 @@ fn converse(session: &Session, runtime: &Rc<Runtime>) -> Result<(), CliError> {
     Ok(())
 }
 
-/// From a pipe: every line is carried out; the exit code is that of the first one that failed. A signal ends the whole script, also while
-/// it waits for a line: so lines are read in a thread, and signals are listened to from the beginning to the end.
-fn carry_out(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
+/// Runs every line of standard input. The first failure determines the exit code. A separate thread reads the lines, so that a signal also
+/// stops the script while it waits for input.
+fn run_script(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
     let mut first = None;
     let mut lines = read_ahead();
     let mut stop = pin!(interrupted());
@@ -236,9 +234,9 @@ fn carry_out(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
         let line = line.map_err(|error| CliError::Failed(format!("cannot read standard input: {error}")))?;
         let done = match String::from_utf8(line) {
             Ok(line) => execute(session, runtime, &line, stop.as_mut()),
-            // It may have a password in it.
+            // The line is not shown, because it may contain a secret.
             Err(_) => Err(CliError::Usage(format!(
-                "line {number} is not UTF-8 and was passed over: in double quotes \\xff is such a byte"
+                "line {number} is not UTF-8 and was skipped: write raw bytes like \\xff in double quotes"
             ))),
         };
         match done {
@@ -255,12 +253,12 @@ fn carry_out(session: &Session, runtime: &Runtime) -> Result<(), CliError> {
     first.map_or(Ok(()), |code| Err(CliError::Reported(code)))
 }
 
-/// The lines of standard input, read one ahead of the one that is carried out; the reader waits while there are more.
+/// Reads lines of standard input in a thread, which blocks while one line is queued.
 fn read_ahead() -> mpsc::Receiver<io::Result<Vec<u8>>> {
     let (line_tx, line_rx) = mpsc::channel(1);
     std::thread::spawn(move || {
         for line in BufReader::new(Utf8Reader::new(io::stdin().lock())).split(b'\n') {
-            // Nobody waits for more after `exit`.
+            // The receiver is dropped after `exit`.
             if line_tx.blocking_send(line).is_err() {
                 break;
             }
@@ -269,7 +267,7 @@ fn read_ahead() -> mpsc::Receiver<io::Result<Vec<u8>>> {
     line_rx
 }
 
-/// Carries out a line; `stop` ends its command.
+/// Executes a line. `stop` interrupts the command.
 fn execute(session: &Session, runtime: &Runtime, line: &str, stop: impl Future<Output = u8>) -> Result<Next, CliError> {
     let (session, command) = match parse(line)? {
         Parsed::Nothing => return Ok(Next::Line),
@@ -283,7 +281,6 @@ fn execute(session: &Session, runtime: &Runtime, line: &str, stop: impl Future<O
     runtime.block_on(until(stop, &session, &command)).map(|()| Next::Line)
 }
 
-/// What a line says.
 enum Parsed {
     Nothing,
     Help(String),
@@ -301,18 +298,18 @@ fn parse(line: &str) -> Result<Parsed, CliError> {
         Ok(line) => Ok(Parsed::Line(line)),
         Err(error) if error.kind() == ErrorKind::DisplayHelp => Ok(Parsed::Help(error.to_string())),
         Err(_) if words.iter().any(|word| word.as_encoded_bytes().starts_with(b"--endpoints")) => Err(CliError::Usage(
-            "the shell has its endpoints from its start: leave it, and start it with --endpoints URL".to_owned(),
+            "endpoints cannot be changed in the shell: exit and start it with --endpoints URL".to_owned(),
         )),
         Err(error) => usage::explain(error, &command, &words).map(|()| Parsed::Nothing),
     }
 }
 
-/// Carries out a command, unless `stop` comes first.
+/// Executes a command until it completes or `stop` resolves.
 async fn until(stop: impl Future<Output = u8>, session: &Session, command: &ShellCommand) -> Result<(), CliError> {
     if let ShellCommand::Watch(args) = command
         && args.runs_a_command()
     {
-        // It has a command of its own to stop before it ends.
+        // The watch handles the signal, because it must stop its child process.
         return watch::run(session, args, stop).await;
     }
     tokio::select! {
@@ -323,7 +320,9 @@ async fn until(stop: impl Future<Output = u8>, session: &Session, command: &Shel
 
 async fn dispatch(session: &Session, command: &ShellCommand) -> Result<(), CliError> {
     match command {
-        ShellCommand::Set(args) if args.reads_stdin() => Err(CliError::Usage("write the value itself here, not -".to_owned())),
+        ShellCommand::Set(args) if args.reads_stdin() => Err(CliError::Usage(
+            "the shell cannot read a value from standard input: enter the value itself, or -- - for a dash".to_owned(),
+        )),
         ShellCommand::Set(args) => kv::put(session, args).await,
         ShellCommand::Get(args) if args.is_of_one() => kv::get(session, args).await.and_then(|()| end_line(session)),
         ShellCommand::Get(args) => kv::get(session, args).await,
@@ -331,7 +330,7 @@ async fn dispatch(session: &Session, command: &ShellCommand) -> Result<(), CliEr
         ShellCommand::Ls(args) => list::ls(session, args).await,
         ShellCommand::Watch(args) => watch::run(session, args, pending()).await,
         ShellCommand::Txn { json } => {
-            // What is JSON is one word.
+            // Valid JSON is already a single word.
             let text = json.join(&OsString::from(" "));
             txn::commit(session, &txn::parse(text.as_encoded_bytes())?).await
         }
@@ -347,7 +346,7 @@ async fn dispatch(session: &Session, command: &ShellCommand) -> Result<(), CliEr
     }
 }
 
-/// A value goes into a pipe as it is. Here the output of the next line follows it, so that it needs an end.
+/// Terminates a raw value in a pipe with a newline, to separate it from the output of the next command.
 fn end_line(session: &Session) -> Result<(), CliError> {
     match session.format {
         Format::Plain if !io::stdout().is_terminal() => print("\n"),
@@ -394,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn the_examples_of_every_command_can_be_typed_here() {
+    fn help_examples_are_valid_shell_lines() {
         fn examples(command: &clap::Command, found: &mut Vec<String>) {
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             assert!(!help.contains("metcd "), "{help}");

@@ -1,7 +1,7 @@
-//! A line cut into words: blanks separate, quotes and backslashes keep together, `\xNN` in double quotes is a byte.
+//! Splits a line into words, with quotes and backslash escapes. In double quotes, `\xNN` is a byte.
 //!
-//! What is stored is what was typed: JSON keeps its quotes, and a backslash before a letter or a digit is one. The crates for shell words know
-//! neither that, nor bytes that are no text, nor where a word begins that is still being typed.
+//! JSON keeps its quotes, and a backslash before a letter or digit is literal. The existing crates for shell words do not support this, raw
+//! bytes, or locating an unfinished word for completion.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -11,10 +11,10 @@ use serde::de::IgnoredAny;
 
 use crate::cli::client::output::is_unseen;
 
-/// The words of a line.
+/// Splits a line into words.
 ///
 /// # Errors
-/// A quote is not closed, or nothing follows a backslash.
+/// A quote is not closed, or an escape is invalid.
 pub(super) fn split(line: &str) -> Result<Vec<OsString>, String> {
     let Cut {
         mut words, open, trouble, ..
@@ -29,15 +29,15 @@ pub(super) fn split(line: &str) -> Result<Vec<OsString>, String> {
 /// The word at the end of a line that is still being typed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Unfinished {
-    /// The words before it.
+    /// The preceding words.
     pub(super) before: Vec<OsString>,
-    /// Where it begins, its quote included.
+    /// Offset of the word, including its opening quote.
     pub(super) start: usize,
-    /// What it stands for so far; nothing after a blank.
+    /// The unescaped text so far. Empty after a space.
     pub(super) bytes: Vec<u8>,
 }
 
-/// What is being typed at the end of `line`; none in a comment, or where it went wrong before.
+/// Returns the word being typed at the end of `line`, or `None` in a comment or after a syntax error.
 pub(super) fn unfinished(line: &str) -> Option<Unfinished> {
     let cut = cut(line);
     if !cut.is_whole {
@@ -52,7 +52,7 @@ pub(super) fn unfinished(line: &str) -> Option<Unfinished> {
     Some(Unfinished { before, start, bytes })
 }
 
-/// A word as it must be typed; `always` in quotes, or only if it has to be.
+/// Quotes a word if necessary, or unconditionally if `always` is set.
 pub(in crate::cli::client) fn quoted(word: &[u8], always: bool) -> String {
     let is_plain = |c: char| !c.is_whitespace() && !c.is_control() && !is_unseen(c) && !"'\"\\#".contains(c);
     if let Ok(text) = std::str::from_utf8(word)
@@ -86,13 +86,13 @@ fn push_byte(out: &mut String, byte: u8) {
 }
 
 struct Cut {
-    /// Those that a blank ended.
+    /// Completed words.
     words: Vec<Vec<u8>>,
-    /// The last one, as far as it goes.
+    /// The last word, which may be incomplete.
     open: Option<Open>,
-    /// Why the last one is not whole.
+    /// The syntax error in the last word.
     trouble: Option<String>,
-    /// The line was looked at to its end, rather than to a comment or a mistake.
+    /// False if parsing stopped early at a comment or an error.
     is_whole: bool,
 }
 
@@ -148,7 +148,7 @@ fn cut(line: &str) -> Cut {
     cut
 }
 
-/// A word that begins with a bracket, as it stands: JSON to its end, and what is nearly JSON to the next blank outside of its quotes.
+/// Returns a word that starts with a bracket, verbatim. Valid JSON extends to its end, and JSON-like text to the next unquoted space.
 fn structured(text: &str) -> Option<&str> {
     let ends = |end: usize| {
         text.get(end..)
@@ -208,13 +208,13 @@ fn double_quoted(rest: &mut CharIndices<'_>, word: &mut Vec<u8>) -> Result<(), S
                 Some('r') => word.push(b'\r'),
                 Some('x') => {
                     let digits: String = rest.by_ref().take(2).map(|(_, c)| c).collect();
-                    let byte = u8::from_str_radix(&digits, 16).map_err(|_| "two digits from 0 to f follow \\x")?;
+                    let byte = u8::from_str_radix(&digits, 16).map_err(|_| "\\x requires two hexadecimal digits")?;
                     word.push(byte);
                 }
                 Some('u') if rest.as_str().starts_with('{') => {
                     let digits: String = rest.by_ref().skip(1).map(|(_, c)| c).take_while(|c| *c != '}').collect();
                     let c = u32::from_str_radix(&digits, 16).ok().and_then(char::from_u32);
-                    push(word, c.ok_or("the number of a character follows \\u, as in \\u{feff}")?);
+                    push(word, c.ok_or("\\u requires a code point, as in \\u{feff}")?);
                 }
                 Some(c) if c.is_alphanumeric() => {
                     word.push(b'\\');
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_one_word_as_it_stands() {
+    fn json_is_one_verbatim_word() {
         for json in [
             r#"{"a": "b \" c"}"#,
             "[1, [2, 3]]",
@@ -265,20 +265,20 @@ mod tests {
             );
             assert_eq!(words(&format!("set a {json}\r")).last().unwrap(), json.as_bytes());
         }
-        // No quotes, no JSON: words as ever.
+        // Without quotes, invalid JSON is split normally.
         assert_eq!(words("get [a b]"), [&b"get"[..], b"[a", b"b]"]);
         assert_eq!(words(r"get {a\ b"), [&b"get"[..], b"{a b"]);
     }
 
     #[test]
-    fn what_is_not_closed_is_refused() {
+    fn unclosed_quotes_and_invalid_escapes_are_rejected() {
         for bad in ["set 'a", "set \"a", "set a\\", r#"set "\xg1""#] {
             assert!(split(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn what_is_quoted_is_one_word_again() {
+    fn quoting_round_trips() {
         assert_eq!(quoted(b"some/key-1", false), "some/key-1");
         assert_eq!(quoted(b"a b", false), r#""a b""#);
         assert_eq!(quoted(b"plain", true), r#""plain""#);
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_word_that_is_being_typed_is_known_in_its_quotes() {
+    fn unfinished_word_is_found_inside_quotes() {
         let typed = |line: &str| unfinished(line).map(|word| (word.before.len(), word.start, word.bytes));
         assert_eq!(typed(""), Some((0, 0, b"".to_vec())));
         assert_eq!(typed("ge"), Some((0, 0, b"ge".to_vec())));

@@ -1,4 +1,4 @@
-//! The leases of the source: each is in the target under its own id, and lives there as long as it does in the source.
+//! Mirrors leases. Each lease keeps its ID and is renewed in the target while it exists in the source.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -15,39 +15,39 @@ use super::target::{LeaseState, Target};
 use crate::cli::CliError;
 use crate::etcd::client::Trouble;
 
-/// How often those are looked for that are to be renewed.
+/// Interval for checking which leases need renewal.
 const TICK: Duration = Duration::from_millis(200);
-/// How often leases without a key are looked for.
+/// Interval for listing the leases of the source, which finds leases without keys.
 const LIST_EVERY: Duration = Duration::from_secs(10);
-/// How long etcd is asked for what is left of a lease. Without an answer the lease is renewed: nobody knows that it ended.
+/// Timeout for querying a remaining TTL. After a timeout, the lease is assumed to exist and is renewed.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// Leases that are granted or renewed at a time.
+/// Maximum number of concurrent grants or renewals.
 const AT_ONCE: usize = 32;
 
-/// What became of leases that are needed.
+/// The result of [`Leases::ensure`].
 #[derive(Default)]
 pub(super) struct Ensured {
-    /// These have ended in the source.
+    /// Leases that no longer exist in the source.
     pub(super) ended: BTreeSet<i64>,
-    /// The target lacked one.
+    /// At least one lease was granted in the target.
     pub(super) is_any_new: bool,
 }
 
-/// The leases that are in the target. Clones share them.
+/// The mirrored leases, shared between clones.
 #[derive(Clone, Default)]
 pub(super) struct Leases(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
     held: Mutex<BTreeMap<i64, Held>>,
-    /// One ended in the target alone, and its keys with it.
+    /// A lease expired only in the target, which deleted its keys.
     is_lost: AtomicBool,
 }
 
 #[derive(Clone, Copy)]
 struct Held {
     granted: Duration,
-    /// When it is to be renewed.
+    /// Time of the next renewal.
     due: Instant,
 }
 
@@ -61,22 +61,21 @@ impl Held {
 }
 
 impl Leases {
-    /// How many there are.
     pub(super) fn count(&self) -> usize {
         self.0.held.lock().len()
     }
 
-    /// Whether keys are gone from the target with a lease that lives in the source, since the last call.
+    /// Returns whether a lease expired only in the target since the last call.
     pub(super) fn take_lost(&self) -> bool {
         self.0.is_lost.swap(false, Ordering::Relaxed)
     }
 
-    /// These may not be in the target any more.
+    /// Removes leases from the cache, because they may have expired in the target.
     pub(super) fn forget(&self, ids: &BTreeSet<i64>) {
         self.0.held.lock().retain(|id, _| !ids.contains(id));
     }
 
-    /// Sees to it that the target has these leases, if the source still does.
+    /// Grants the leases in the target if they still exist in the source.
     pub(super) async fn ensure(&self, ids: &BTreeSet<i64>, source: &mut Source, target: &Target) -> Result<Ensured, Fault> {
         let missing: Vec<i64> = {
             let held = self.0.held.lock();
@@ -100,14 +99,14 @@ impl Leases {
         })
     }
 
-    /// Renews them in the target for as long as they live in the source, and takes over new ones.
+    /// Renews the mirrored leases and copies new leases, indefinitely.
     pub(super) async fn keep(self, mut source: Source, target: Target) -> Infallible {
         (source.timeout, source.is_quiet) = (Some(TIMEOUT), true);
         let mut next_list = Instant::now();
         loop {
             if Instant::now() >= next_list {
                 next_list = Instant::now() + LIST_EVERY;
-                // Whoever may not list them copies those that keys have.
+                // Without permission to list leases, only leases with attached keys are copied.
                 self.take_over(&mut source, &target).await;
             }
             let now = Instant::now();
@@ -119,10 +118,10 @@ impl Leases {
         }
     }
 
-    /// For the last time: each lease gets what is left of it in the source.
+    /// Sets each lease to its remaining TTL in the source, at the end of the import.
     pub(super) async fn settle(&self, source: &mut Source, target: &Target) {
         self.take_over(source, target).await;
-        // Whole seconds are told, rounded down, and no lease may end early.
+        // etcd rounds down to seconds, and a lease must not expire early.
         let left = |time: Option<LeaseTime>, held: Held| {
             time.map_or(held.granted, |time| time.left + Duration::from_secs(1))
                 .min(held.granted)
@@ -132,7 +131,7 @@ impl Leases {
 
     async fn take_over(&self, source: &mut Source, target: &Target) {
         if let Ok(ids) = source.leases().await {
-            // What goes wrong with one that has no keys is tried again, and an error with the first key.
+            // Failures are retried. They become errors only when a key needs the lease.
             let _ = self.ensure(&ids.into_iter().collect(), source, target).await;
         }
     }
@@ -141,7 +140,7 @@ impl Leases {
         self.0.held.lock().iter().map(|(id, held)| (*id, *held)).collect()
     }
 
-    /// Renews leases for what `left` says, and ends those that have ended in the source.
+    /// Renews leases for the duration that `left` returns. Revokes leases that no longer exist in the source.
     async fn renew(
         &self,
         leases: Vec<(i64, Held)>,
@@ -157,7 +156,7 @@ impl Leases {
             async move {
                 if time == Some(None) {
                     self.0.held.lock().remove(&id);
-                    // If nobody answers it ends by itself.
+                    // If the request fails, the lease expires.
                     let _ = target.revoke(id).await;
                     return;
                 }
@@ -167,7 +166,7 @@ impl Leases {
                         self.0.held.lock().remove(&id);
                         self.0.is_lost.store(true, Ordering::Relaxed);
                     }
-                    // It is still due.
+                    // Retried at the next tick.
                     Err(_) => {}
                 }
             }
@@ -176,7 +175,7 @@ impl Leases {
     }
 }
 
-/// Who could not do something.
+/// An error of the source or the target.
 #[derive(Debug)]
 pub(super) enum Fault {
     Source(Trouble),
@@ -187,7 +186,7 @@ impl From<Fault> for CliError {
     fn from(fault: Fault) -> CliError {
         match fault {
             Fault::Source(Trouble::Lost(cause)) => CliError::Failed(format!(
-                "etcd does not answer ({}): does it run there, and speak TLS if and only if its URL begins with https?",
+                "etcd does not respond ({}): check that it is running and that the URL has the right scheme (http or https)",
                 cause.replace("--cacert", "--etcd-cacert")
             )),
             Fault::Source(trouble) => CliError::Failed(format!("etcd: {trouble}")),

@@ -1,12 +1,12 @@
-//! A copy that ends up equal, however long it takes and whatever is written meanwhile.
+//! Copies a key range while it is being modified.
 //!
-//! A watch is open before the first key is read. Each page of keys is read as it is at that moment, not as all were at the beginning: so
-//! compaction does not matter. A change that the watch tells is made if it is newer than the page that its key was on; where no page was read
-//! yet, one will be, and has it. When the watch has come to the revision of the last page, the target is what the source was then, and follows.
+//! A watch is opened before the first key is read. Each page is read at the latest revision, so compaction cannot fail a read. An event is
+//! applied if it is newer than the page of its key. Puts to unread keys are skipped, because a later page contains them. When the watch
+//! reaches the revision of the last page, the target equals the source at that revision.
 //!
 //! *Invariants*
-//! - One page and one portion of changes are in memory, however much there is.
-//! - Each step may be dropped and begun again: what was taken from the watch stays in `pending` until it is written.
+//! - At most one page and one batch of changes are in memory.
+//! - Every step is cancel safe: events stay in `pending` until they are written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::leases::{Ensured, Fault, Leases};
 use super::report::Report;
-use super::source::{News, Page, Source, Span, Watch};
+use super::source::{Page, Source, Span, Watch, WatchMessage};
 use super::target::{Change, Changes, Target, Written};
 use crate::cli::CliError;
 use crate::cli::client::kv::shortened;
@@ -26,41 +26,41 @@ use crate::etcd::client::{Code, Trouble};
 use crate::etcd::proto::mvccpb::event::EventType;
 use crate::etcd::proto::mvccpb::{Event, KeyValue};
 
-/// Changes that are written together, and about their bytes.
+/// Limits of a batch of changes.
 const MAX_PENDING: usize = 1000;
 const MAX_PENDING_BYTES: usize = 4 << 20;
-/// How often a watch that has nothing to tell is asked how far it is.
+/// Interval for requesting progress notifications from an idle watch.
 const ASK_EVERY: Duration = Duration::from_millis(200);
-/// Keys that are too large, after which it is the wrong target.
+/// The import fails if more keys than this are too large for the target.
 const MAX_REFUSED: usize = 1000;
-/// Of which so many are named one by one.
+/// Number of oversized keys that are reported individually.
 const NAMED: usize = 10;
 
-const LOST: &str = "a lease ended in metcd alone, and its keys with it";
+const LOST: &str = "a lease and its keys expired only in metcd";
 
-/// A span of keys in the target, which becomes and stays what it is in the source.
+/// Keeps a key range in the target equal to the source.
 pub(super) struct Mirror {
     pub(super) source: Source,
     pub(super) target: Target,
     pub(super) leases: Leases,
     report: Report,
     span: Span,
-    /// Whether the target is to have no other keys.
+    /// Delete keys that exist only in the target.
     deletes: bool,
-    /// The target's revision before the first change was made there.
+    /// Revision of the target before the import.
     begun: u64,
     watch: Option<Watch>,
     pass: Option<Pass>,
-    /// Told by the watch, and not written yet.
+    /// Events that are not written yet.
     pending: Changes,
     pending_bytes: usize,
-    /// The watch has told everything up to this revision; 0: there was none yet.
-    told: i64,
+    /// All events up to this revision were received. 0 before the first watch.
+    received: i64,
     /// Everything up to this revision is written.
     pub(super) position: i64,
-    /// Where it is to come to.
+    /// The revision to reach.
     goal: i64,
-    /// Changes that were made since all keys were there.
+    /// Changes applied since the last full pass.
     changes: u64,
     /// Keys that only the target has.
     pub(super) others: u64,
@@ -68,21 +68,21 @@ pub(super) struct Mirror {
     pub(super) refused: BTreeMap<Bytes, String>,
 }
 
-/// All keys, read page by page.
+/// One paginated pass over all keys.
 struct Pass {
-    /// The first key that was not read; `None`: all were.
+    /// Start of the next page, or `None` after the last page.
     next: Option<Bytes>,
-    /// The revisions that keys were read at, each for those before a bound; without one for the rest.
+    /// Exclusive upper bound and revision of each page read. The last page has no bound.
     read: Vec<(Option<Bytes>, i64)>,
-    /// The target may have some already, and if so, this copy may have made them.
+    /// Set if the target may already contain keys, so that pages must be compared.
     compares: Option<Ours>,
 }
 
-/// Which keys that only the target has came with this copy.
+/// Identifies keys that this import created. They are deleted if the source no longer has them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ours {
     None,
-    /// Those that changed after this revision.
+    /// Keys modified after this revision of the target.
     After(u64),
 }
 
@@ -95,8 +95,8 @@ impl Pass {
         }
     }
 
-    /// Whether a change is newer than the page that its key was on. Before that is read only deletions matter: the target may have the key from an
-    /// earlier copy, and nobody could tell it from one of its own then.
+    /// Returns whether an event must be applied, because it is newer than the page of its key. For an unread page, only deletions are
+    /// applied. A key from an earlier import could otherwise be mistaken for a key that belongs to the target.
     fn lacks(&self, key: &[u8], revision: i64, is_delete: bool) -> bool {
         let page = self
             .read
@@ -115,16 +115,16 @@ impl Pass {
         self.next = end;
     }
 
-    /// The revision from which on the target has all there is, if all keys were read.
-    fn whole_at(&self) -> Option<i64> {
+    /// Returns the revision of the last page, once all pages are read.
+    fn complete_at(&self) -> Option<i64> {
         self.read.last().filter(|_| self.next.is_none()).map(|&(_, revision)| revision)
     }
 }
 
 impl Mirror {
-    /// One that begins. `there` is how many keys the target has in the span, `begun` its revision.
+    /// Creates a mirror. `there` is the number of keys in the target's range, and `begun` is the target's revision.
     pub(super) fn new(source: Source, target: Target, report: Report, span: Span, deletes: bool, (there, begun): (u64, u64)) -> Mirror {
-        // What is only there is left alone, unless nothing but the source's content is to be there.
+        // Keys that exist only in the target are kept unless `--delete` is set.
         let first = if deletes { Ours::After(0) } else { Ours::None };
         Mirror {
             pass: Some(Pass::new(&span, (there > 0).then_some(first))),
@@ -138,7 +138,7 @@ impl Mirror {
             watch: None,
             pending: Changes::new(),
             pending_bytes: 0,
-            told: 0,
+            received: 0,
             position: 0,
             goal: 0,
             changes: 0,
@@ -147,12 +147,12 @@ impl Mirror {
         }
     }
 
-    /// What is copied.
+    /// Returns the key range in the format of etcd.
     pub(super) fn span(&self) -> &Span {
         &self.span
     }
 
-    /// The same in the target.
+    /// Returns the key range in the format of the metcd client.
     pub(super) fn range(&self) -> Range {
         Range::Between {
             start: Some(self.span.start.to_vec()),
@@ -160,7 +160,7 @@ impl Mirror {
         }
     }
 
-    /// Goes on until the target has everything up to `revision`.
+    /// Runs until the target has all changes up to `revision`.
     pub(super) async fn reach(&mut self, revision: i64) -> Result<(), CliError> {
         self.goal = revision;
         while self.pass.is_some() || self.position < self.goal {
@@ -169,7 +169,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Makes every change as it comes.
+    /// Applies changes indefinitely.
     pub(super) async fn follow(&mut self) -> Result<(), CliError> {
         loop {
             self.step().await?;
@@ -186,24 +186,24 @@ impl Mirror {
         let reads = self.pass.as_ref().is_some_and(|pass| pass.next.is_some());
         if !reads && let Some(watch) = &mut self.watch {
             match timeout(ASK_EVERY, watch.next()).await {
-                Ok(news) => self.take(news),
+                Ok(message) => self.take(message),
                 Err(_elapsed) if self.pass.is_some() || self.position < self.goal => watch.ask_progress(),
                 Err(_elapsed) => {}
             }
         }
-        // What is there already is written together.
+        // Batch the events that have already arrived.
         while self.pending.len() < MAX_PENDING && self.pending_bytes < MAX_PENDING_BYTES {
-            let Some(news) = self.watch.as_mut().and_then(|watch| watch.next().now_or_never()) else {
+            let Some(message) = self.watch.as_mut().and_then(|watch| watch.next().now_or_never()) else {
                 break;
             };
-            self.take(news);
+            self.take(message);
         }
         self.write().await?;
-        // Without a watch a change could fall between two pages.
+        // Without a watch, a change between two pages could be missed.
         if reads && self.watch.is_some() { self.read().await } else { Ok(()) }
     }
 
-    /// Whether keys are gone from the target with their lease: then all are compared again.
+    /// Starts a new pass and returns true if a lease expired only in the target.
     pub(super) fn look_for_lost_keys(&mut self) -> bool {
         let is_lost = self.leases.take_lost();
         if is_lost {
@@ -212,9 +212,9 @@ impl Mirror {
         is_lost
     }
 
-    /// Watches from where the last watch stopped.
+    /// Opens or resumes the watch.
     async fn open(&mut self) -> Result<(), CliError> {
-        let from = if self.told == 0 { 0 } else { self.told + 1 };
+        let from = if self.received == 0 { 0 } else { self.received + 1 };
         let watch = match self.source.watch(&self.span, from).await {
             Err(Trouble::Refused(status)) if status.code == Code::OutOfRange => {
                 self.begin_again("etcd has compacted changes that were not copied yet");
@@ -222,22 +222,22 @@ impl Mirror {
             }
             watch => watch.map_err(Fault::Source)?,
         };
-        if watch.revision < self.told {
-            // It may only lag.
+        if watch.revision < self.received {
+            // The member may be lagging, so confirm with a linearizable read.
             let (_, revision) = self.source.count(&self.one_key()).await.map_err(Fault::Source)?;
-            if revision < self.told {
-                self.begin_again("etcd has an older content than before");
+            if revision < self.received {
+                self.begin_again("the revision of etcd has decreased");
                 return Ok(());
             }
         }
         if from == 0 {
-            (self.told, self.position) = (watch.revision, watch.revision);
+            (self.received, self.position) = (watch.revision, watch.revision);
         }
         self.watch = Some(watch);
         Ok(())
     }
 
-    /// The cheapest thing to ask for that whoever may read the span may read.
+    /// Returns a single-key range that is covered by the read permission for the mirrored range.
     fn one_key(&self) -> Span {
         Span {
             start: self.span.start.clone(),
@@ -245,34 +245,34 @@ impl Mirror {
         }
     }
 
-    /// What the watch told is of no use any more.
+    /// Discards the watch and its events, and starts a new pass.
     fn begin_again(&mut self, why: &str) {
         self.watch = None;
         self.pending.clear();
         self.pending_bytes = 0;
-        (self.told, self.position) = (0, 0);
+        (self.received, self.position) = (0, 0);
         self.compare_again(why);
     }
 
     fn compare_again(&mut self, why: &str) {
-        self.report.say(&format!("{why}: all keys are compared again"));
+        self.report.say(&format!("{why}: comparing all keys again"));
         let ours = Ours::After(if self.deletes { 0 } else { self.begun });
         self.pass = Some(Pass::new(&self.span, Some(ours)));
         self.others = 0;
     }
 
-    fn take(&mut self, news: Result<News, Trouble>) {
-        match news {
-            Ok(News::Changes { events, is_part }) => {
+    fn take(&mut self, message: Result<WatchMessage, Trouble>) {
+        match message {
+            Ok(WatchMessage::Changes { events, is_part }) => {
                 let last = events.last().and_then(|event| event.kv.as_ref()).map_or(0, |kv| kv.mod_revision);
                 for event in events {
                     self.note(event);
                 }
-                self.told = self.told.max(last - i64::from(is_part));
+                self.received = self.received.max(last - i64::from(is_part));
             }
-            Ok(News::Progress(revision)) => self.told = self.told.max(revision),
-            Ok(News::Compacted) => self.begin_again("etcd has compacted changes that were not copied yet"),
-            // The next one begins where it stopped.
+            Ok(WatchMessage::Progress(revision)) => self.received = self.received.max(revision),
+            Ok(WatchMessage::Compacted) => self.begin_again("etcd has compacted changes that were not copied yet"),
+            // The next step resumes the watch.
             Err(_) => self.watch = None,
         }
     }
@@ -294,7 +294,7 @@ impl Mirror {
         self.changes += 1;
     }
 
-    /// Writes what is pending.
+    /// Writes the pending changes.
     async fn write(&mut self) -> Result<(), CliError> {
         if !self.pending.is_empty() {
             let changes = self.pending.clone();
@@ -302,9 +302,9 @@ impl Mirror {
             self.pending.clear();
             self.pending_bytes = 0;
         }
-        self.position = self.told;
+        self.position = self.received;
         if let Some(pass) = &self.pass {
-            if pass.whole_at().is_some_and(|revision| revision <= self.position) {
+            if pass.complete_at().is_some_and(|revision| revision <= self.position) {
                 self.pass = None;
                 self.changes = 0;
             }
@@ -314,7 +314,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Reads a page, and makes the target the same.
+    /// Reads a page and applies it to the target.
     async fn read(&mut self) -> Result<(), CliError> {
         let Some(pass) = &self.pass else { return Ok(()) };
         let (Some(next), compares) = (pass.next.clone(), pass.compares) else {
@@ -339,7 +339,7 @@ impl Mirror {
             kvs.into_iter().map(|kv| (kv.key.clone(), put(kv))).collect()
         };
         self.make(changes).await?;
-        // Meanwhile another pass may have begun.
+        // `make` may have started a new pass.
         if let Some(pass) = self.pass.as_mut().filter(|pass| pass.next.as_ref() == Some(&next)) {
             pass.add(end, revision);
             self.others += others;
@@ -348,7 +348,7 @@ impl Mirror {
         Ok(())
     }
 
-    /// Makes changes in the target, with the leases that they need.
+    /// Applies changes to the target, after granting their leases.
     async fn make(&mut self, mut changes: Changes) -> Result<(), CliError> {
         let lease = |change: &Change| match change {
             Change::Put { lease, .. } if *lease != 0 => Some(*lease),
@@ -361,7 +361,7 @@ impl Mirror {
             if has_lacked && is_any_new {
                 self.compare_again(LOST);
             }
-            // The end of their keys follows.
+            // Skip the keys of expired leases. Their delete events follow.
             changes.retain(|_, change| lease(change).is_none_or(|lease| !ended.contains(&lease)));
             let Written { refused, lacks_lease } = self.target.write(&changes).await?;
             if !self.refused.is_empty() {
@@ -373,7 +373,7 @@ impl Mirror {
             if !lacks_lease {
                 return Ok(());
             }
-            // One has ended: in the source, too, or else its keys are to be made again.
+            // A lease expired in the target. If it still exists in the source, its keys must be copied again.
             self.leases.forget(&leases);
             has_lacked = true;
         }
@@ -383,7 +383,7 @@ impl Mirror {
         if self.refused.len() < NAMED {
             self.report.say(&format!("not copied: key {}: {why}", shortened(&key)));
         }
-        // A copy: the key is a part of the page it came with.
+        // Copy the key, so that it does not keep the page buffer alive.
         self.refused.insert(Bytes::copy_from_slice(&key), why);
         if self.refused.len() > MAX_REFUSED {
             return Err(CliError::Failed(format!(
@@ -401,14 +401,14 @@ fn put(kv: KeyValue) -> Change {
     }
 }
 
-/// What makes a part of the target the same.
+/// The changes that make a range of the target equal to a page.
 struct Difference {
     changes: Changes,
-    /// Keys that only the target has, and keeps.
+    /// Number of retained keys that exist only in the target.
     others: u64,
 }
 
-/// How the target differs from a page. Keys that only it has are to go if they came with this copy.
+/// Compares the target with a page. Keys that exist only in the target are deleted if they match `ours`.
 async fn difference(target: &Target, range: &Range, page: &[KeyValue], ours: Ours) -> Result<Difference, ClientError> {
     let mut scan = target.scan(range).await?;
     let mut difference = Difference {
@@ -435,16 +435,16 @@ async fn difference(target: &Target, range: &Range, page: &[KeyValue], ours: Our
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::behind;
+    use super::super::source::successor;
     use super::*;
 
     #[test]
-    fn a_change_counts_if_it_is_newer_than_the_page_of_its_key() {
+    fn event_is_applied_if_newer_than_its_page() {
         let mut pass = Pass::new(&Span::prefix(b""), None);
         assert!(!pass.lacks(b"a", 9, false), "it is read later");
-        pass.add(Some(behind(b"f")), 10);
-        pass.add(Some(behind(b"m")), 10);
-        pass.add(Some(behind(b"p")), 12);
+        pass.add(Some(successor(b"f")), 10);
+        pass.add(Some(successor(b"m")), 10);
+        pass.add(Some(successor(b"p")), 12);
         for (key, revision, lacks) in [
             (&b"f"[..], 10, false),
             (b"f", 11, true),
@@ -456,18 +456,18 @@ mod tests {
         ] {
             assert_eq!(pass.lacks(key, revision, true), lacks, "{key:?} at {revision}");
         }
-        assert_eq!(pass.read.len(), 2, "pages of one revision are one");
-        assert_eq!(pass.whole_at(), None);
+        assert_eq!(pass.read.len(), 2, "pages of the same revision are merged");
+        assert_eq!(pass.complete_at(), None);
         pass.add(None, 14);
         assert_eq!(
-            (pass.whole_at(), pass.lacks(b"q", 15, true), pass.lacks(b"q", 14, true)),
+            (pass.complete_at(), pass.lacks(b"q", 15, true), pass.lacks(b"q", 14, true)),
             (Some(14), true, false)
         );
     }
     #[test]
-    fn what_is_deleted_before_its_page_is_read_is_deleted_from_an_earlier_copy() {
+    fn deletion_in_an_unread_page_is_applied_to_an_earlier_import() {
         let mut pass = Pass::new(&Span::prefix(b""), Some(Ours::None));
-        pass.add(Some(behind(b"f")), 10);
+        pass.add(Some(successor(b"f")), 10);
         assert!(pass.lacks(b"g", 9, true) && !pass.lacks(b"g", 9, false));
         assert!(!pass.lacks(b"f", 9, true), "its page was read later");
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! source (gRPC) → mirror (pages and changes) → target (transactions)
-//!               ↘ leases, renewed beside it    ↗
+//!               ↘ leases (concurrent renewal)  ↗
 //! ```
 
 mod leases;
@@ -36,45 +36,45 @@ use crate::config::expand_home;
 use crate::member_url::{MemberUrl, without_password};
 use crate::tls::Trust;
 
-/// Nobody writes to the source any more if its revision is the same after so long.
+/// The source counts as idle if its revision is unchanged for this time.
 const QUIET: Duration = Duration::from_secs(1);
-/// So often that is looked at: the last leases of clients that were stopped may still end.
+/// Number of idle checks. The leases of stopped clients may still be expiring.
 const QUIET_TRIES: u32 = 5;
-/// How long the source may be silent at the end.
+/// Maximum outage of the source during the final synchronization.
 const LAST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The target goes on so far behind the source's last revision: whoever comes with one of the source, and be it written after the copy ended, is
-/// told to read anew instead of waiting for what it takes for the future.
-const LEAP: i64 = 1_000_000;
+/// Size of the revision jump past the last revision of the source. A client with a source revision, even from after the import, then gets
+/// `compacted` and lists again instead of waiting for a future revision.
+const REVISION_JUMP: i64 = 1_000_000;
 
-/// Under which these flags stand in the help.
+/// Help heading of these flags.
 const HEADING: &str = "With --from-etcd";
 
-/// What `--from-etcd` needs to know.
+/// Options of `--from-etcd`.
 #[derive(Debug, Args)]
 pub(super) struct LiveArgs {
-    /// Mirror a running etcd with its leases, then follow its changes until Ctrl-C; client URLs, with commas between them.
+    /// Copy keys and leases from a running etcd, then follow its changes until Ctrl-C. Takes comma-separated client URLs.
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format"])]
     pub(super) from_etcd: Option<String>,
-    /// Only keys that begin so.
+    /// Copy only keys with this prefix.
     #[arg(long, value_name = "PREFIX", requires = "from_etcd", help_heading = HEADING)]
     prefix: Option<OsString>,
-    /// End when all keys are copied, without following.
+    /// Exit after the initial copy.
     #[arg(long, requires = "from_etcd", help_heading = HEADING)]
     once: bool,
-    /// Delete keys here that etcd does not have.
+    /// Delete keys in metcd that do not exist in etcd.
     #[arg(long, requires = "from_etcd", help_heading = HEADING)]
     delete: bool,
-    /// Sign in to etcd; the password is asked for [env: ETCDCTL_USER, ETCDCTL_PASSWORD].
+    /// User name for etcd. Prompts for the password [env: ETCDCTL_USER, ETCDCTL_PASSWORD].
     #[arg(long, value_name = "NAME", requires = "from_etcd", help_heading = HEADING)]
     etcd_user: Option<String>,
-    /// The CA of etcd's certificates, if the system does not know it [env: ETCDCTL_CACERT].
+    /// CA certificate for verifying etcd [env: ETCDCTL_CACERT].
     #[arg(long, value_name = "FILE", requires = "from_etcd", help_heading = HEADING)]
     etcd_cacert: Option<PathBuf>,
-    /// The certificate to show to etcd [env: ETCDCTL_CERT].
+    /// Client certificate for etcd [env: ETCDCTL_CERT].
     #[arg(long, value_name = "FILE", requires = "from_etcd", help_heading = HEADING)]
     etcd_cert: Option<PathBuf>,
-    /// Its key [env: ETCDCTL_KEY].
+    /// Private key of the client certificate [env: ETCDCTL_KEY].
     #[arg(long, value_name = "FILE", requires = "from_etcd", help_heading = HEADING)]
     etcd_key: Option<PathBuf>,
 }
@@ -84,7 +84,7 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Resul
     let source = args.source(urls, &report)?;
     let target = Target::new(session.client.clone(), report.clone());
     let mut stop = pin!(interrupted());
-    // Signals first: they are listened to before anything begins.
+    // Install the signal handlers before the work starts.
     let begun = tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),
@@ -113,32 +113,32 @@ pub(super) async fn run(session: &Session, args: &LiveArgs, urls: &str) -> Resul
 
 fn so_far(mirror: &Mirror) -> String {
     let position = mirror.position;
-    format!("the copy is not complete (it is at revision {position} of etcd): run the import again, which copies what is missing")
+    format!("the copy is not complete (at revision {position} of etcd): run the import again to copy the rest")
 }
 
-/// Looks at both ends before anything is changed.
+/// Validates source and target before the first change.
 async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: Target, report: &Report) -> Result<Mirror, CliError> {
     let prefix = args.prefix.as_ref().map(bytes).unwrap_or_default();
     let span = Span::prefix(prefix);
     let (keys, _) = source.count(&span).await.map_err(Fault::Source)?;
-    // A wrong endpoint is an error at once.
+    // No retries here, so that a wrong endpoint fails immediately.
     let cluster = session.client.members().await?.cluster_id;
     if u64::from_str_radix(&cluster, 16) == Ok(source.cluster()) {
         return Err(CliError::Usage(
-            "--from-etcd and --endpoints lead to the same cluster: --endpoints names the one to copy to".to_owned(),
+            "--from-etcd and --endpoints refer to the same cluster: set --endpoints to the target cluster".to_owned(),
         ));
     }
     let there = target.count(&Range::Prefix(prefix.to_vec())).await?;
     if args.delete && keys == 0 && there.0 > 0 {
         return Err(CliError::Failed(
-            "etcd has no keys there, so --delete would delete everything: is it the right one?".to_owned(),
+            "etcd has no matching keys, so --delete would delete everything: check --from-etcd and --prefix".to_owned(),
         ));
     }
     report.begin(keys.cast_unsigned());
     Ok(Mirror::new(source, target, report.clone(), span, args.delete, there))
 }
 
-/// Copies everything, and follows until `stop` unless it is to be done `once`.
+/// Copies all keys. Unless `once` is set, follows changes until `stop` resolves.
 async fn catch_up(
     mirror: &mut Mirror,
     report: &Report,
@@ -148,13 +148,13 @@ async fn catch_up(
     tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),
-        // Wherever the last page is.
+        // Completes the first pass, at any revision.
         copied = mirror.reach(0) => copied?,
     }
     if !once {
         report.say(
-            "all keys are here, and changes follow. When nothing writes to etcd any more, press Ctrl-C (or send SIGTERM): the last changes are \
-             copied, then it ends",
+            "all keys are copied, following changes. Stop all writes to etcd, then press Ctrl-C (or send SIGTERM) to copy the \
+             last changes and exit",
         );
         report.follow();
         tokio::select! {
@@ -166,11 +166,11 @@ async fn catch_up(
     unless_interrupted(last_changes(mirror, !once)).await
 }
 
-/// The source when everything up to there was copied.
+/// The last copied state of the source.
 struct Last {
     keys: i64,
     revision: i64,
-    /// Somebody wrote to it until the end.
+    /// The source never became idle.
     is_written: bool,
 }
 
@@ -178,7 +178,7 @@ async fn last_changes(mirror: &mut Mirror, is_switch: bool) -> Result<Last, CliE
     mirror.source.timeout = Some(LAST_TIMEOUT);
     let silent = |trouble| {
         CliError::Failed(format!(
-            "etcd does not say if there was a last change ({trouble}): it has to run until the copy has ended"
+            "cannot read the final revision of etcd ({trouble}): keep etcd running until the import exits"
         ))
     };
     let span = mirror.span().clone();
@@ -202,16 +202,16 @@ async fn last_changes(mirror: &mut Mirror, is_switch: bool) -> Result<Last, CliE
     })
 }
 
-/// How a copy ended.
+/// The result of the import.
 struct End {
     last: Last,
-    /// How many keys the target has.
+    /// Number of keys in the target.
     here: u64,
-    /// Whether all revisions that the target still has are later than those of the source.
+    /// Result of the revision jump.
     leap: Result<(), ClientError>,
 }
 
-/// Leaves the leases what they had left, and revisions behind those of the source.
+/// Copies the remaining TTLs and moves the revision of the target past that of the source.
 async fn settle(mirror: &mut Mirror, last: Last) -> Result<End, CliError> {
     loop {
         mirror.leases.clone().settle(&mut mirror.source, &mirror.target).await;
@@ -222,7 +222,7 @@ async fn settle(mirror: &mut Mirror, last: Last) -> Result<End, CliError> {
     }
     let (here, revision) = mirror.target.count(&mirror.range()).await?;
     let leap = match mirror.target.compacted_revision().await.cast_signed() <= last.revision {
-        true => mirror.target.leap(last.revision.max(revision.cast_signed()) + LEAP).await,
+        true => mirror.target.leap(last.revision.max(revision.cast_signed()) + REVISION_JUMP).await,
         false => Ok(()),
     };
     Ok(End { last, here, leap })
@@ -242,14 +242,14 @@ impl End {
                 "was_written": is_written,
             }))?,
             Format::Table => row(
-                ["KEYS", "LEASES", "REVISION", "KEYS HERE"],
+                ["KEYS", "LEASES", "REVISION", "KEYS IN METCD"],
                 [keys.to_string(), leases.to_string(), revision.to_string(), here.to_string()],
             )?,
             Format::Plain => {
                 let urls: Vec<&str> = session.client.endpoints().collect();
                 print(&format!(
-                    "copied {keys} keys and {leases} leases, up to revision {revision} of etcd\nnext: give the clients the endpoints of metcd ({}); \
-                     etcd is as it was, and can end when nobody uses it any more\n",
+                    "copied {keys} keys and {leases} leases, up to revision {revision} of etcd\nnext: switch the clients to metcd \
+                     ({}). etcd is unchanged and can be stopped afterwards\n",
                     urls.join(",")
                 ))?;
             }
@@ -268,8 +268,8 @@ impl End {
         }
         if is_written {
             return Err(CliError::Failed(format!(
-                "etcd was still written to at the end: what came after revision {revision} is not here. Stop its clients and run the import again, \
-                 which copies what is missing"
+                "etcd was still receiving writes, and changes after revision {revision} were not copied. Stop its clients and run \
+                 the import again"
             )));
         }
         Ok(())
@@ -282,14 +282,16 @@ impl End {
             (
                 here > keys && mirror.refused.is_empty(),
                 format!(
-                    "{} keys are here that etcd does not have: they were here before, or were deleted there while no import ran. With --delete they go",
+                    "{} keys exist only in metcd. They existed before, or were deleted in etcd between imports. Use --delete to \
+                     remove them",
                     here.saturating_sub(keys)
                 ),
             ),
             (
                 leap.is_some(),
                 format!(
-                    "revisions begin anew, so whoever keeps one while it moves (all of Kubernetes does) has to be restarted: {}",
+                    "the revision jump failed, so clients that store a revision (including all Kubernetes components) must be \
+                     restarted: {}",
                     leap.unwrap_or_default()
                 ),
             ),
@@ -311,7 +313,7 @@ impl LiveArgs {
         let read = |url: String| {
             MemberUrl::parse(&url).map_err(|flaw| {
                 let shown = without_password(&url);
-                CliError::Usage(format!("--from-etcd {shown:?} {flaw}: write it as http://host:2379"))
+                CliError::Usage(format!("--from-etcd {shown:?} {flaw}: expected http://host:2379"))
             })
         };
         let read_as = |scheme| {
@@ -321,14 +323,14 @@ impl LiveArgs {
                 .collect::<Result<Vec<MemberUrl>, _>>()
         };
         let has_certificates = cacert.is_some() || certificate.is_some();
-        // A password leaves this machine in plain text only where somebody wrote `http://`.
+        // A password is sent to another machine in plaintext only if the URL starts with `http://`.
         let is_plain = |url: &MemberUrl| !has_certificates && (login.is_none() || url.is_loopback());
         let pairs = read_as("http")?.into_iter().zip(read_as("https")?);
         let urls: Vec<MemberUrl> = pairs.map(|(plain, secure)| if is_plain(&plain) { plain } else { secure }).collect();
         if urls.is_empty() {
-            return Err(CliError::Usage("--from-etcd is empty: write it as http://host:2379".to_owned()));
+            return Err(CliError::Usage("--from-etcd is empty: expected http://host:2379".to_owned()));
         }
-        // Who speaks plain HTTP needs no certificates, and a system may have none.
+        // Plaintext connections must work on systems without CA certificates.
         let is_secure = urls.iter().any(|url| url.to_string().starts_with("https:"));
         let trust = match (&certificate, &key) {
             _ if !is_secure => trust,
@@ -336,12 +338,12 @@ impl LiveArgs {
             (Some((file, certificate)), Some((_, key))) => {
                 trust.for_http2(Some((certificate, key))).map_err(|error| wrong(file, &error))?
             }
-            _ => return Err(CliError::Usage("--etcd-cert and --etcd-key go together".to_owned())),
+            _ => return Err(CliError::Usage("--etcd-cert and --etcd-key must be used together".to_owned())),
         };
         Ok(Source::new(urls, trust, login, report.clone()))
     }
 
-    /// Who signs in. As etcdctl has it, the password may stand behind the name in the environment.
+    /// Returns the etcd credentials. Accepts `name:password`, like etcdctl.
     fn login(&self) -> Result<Option<Login>, CliError> {
         let variable = |name: &str| std::env::var(name).ok().filter(|text| !text.is_empty());
         let Some(user) = self.etcd_user.clone().or_else(|| variable("ETCDCTL_USER")) else {
@@ -359,13 +361,13 @@ impl LiveArgs {
     }
 }
 
-/// A file that a flag or a variable names, and what is in it.
+/// Returns the path and content of the file that a flag or an environment variable specifies.
 fn file(flag: Option<&Path>, variable: &str) -> Result<Option<(PathBuf, Vec<u8>)>, CliError> {
     let named = || std::env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from);
     let Some(file) = flag.map(Path::to_owned).or_else(named) else {
         return Ok(None);
     };
-    // No shell expands what stands behind `--etcd-cert=`.
+    // Shells do not expand `~` after `--etcd-cert=`.
     let file = expand_home(&file).map_err(CliError::Usage)?;
     let content = std::fs::read(&file).map_err(|error| CliError::Usage(format!("{}: {error}", file.display())))?;
     Ok(Some((file, content)))

@@ -1,4 +1,4 @@
-//! What people see of a copy: a bar at a terminal, lines elsewhere.
+//! Import progress: a progress bar on a terminal, periodic lines otherwise.
 
 use std::io::{self, IsTerminal as _};
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use crate::cli::client::output::warn;
 use crate::cli::client::transfer::{Unit, progress};
 
-/// Without a terminal a line says so often how far it is, if there is something new.
+/// Minimum interval between progress lines.
 const LINE_EVERY: Duration = Duration::from_secs(10);
 
-/// How far a copy is. Clones share it.
+/// The progress display, shared between clones.
 #[derive(Clone)]
 pub(super) struct Report(Arc<Mutex<Shown>>);
 
@@ -33,12 +33,12 @@ impl Report {
         })))
     }
 
-    /// A line of its own, now.
+    /// Prints a message immediately.
     pub(super) fn say(&self, text: &str) {
         self.0.lock().bar.suspend(|| warn(text));
     }
 
-    /// So many keys are to be looked at.
+    /// Starts the progress bar with the total number of keys.
     pub(super) fn begin(&self, keys: u64) {
         let bar = progress("import", Unit::Keys, keys);
         let mut shown = self.0.lock();
@@ -46,7 +46,7 @@ impl Report {
         shown.bar = bar;
     }
 
-    /// So many keys more were looked at.
+    /// Advances the progress bar.
     pub(super) fn copied(&self, keys: u64) {
         let mut shown = self.0.lock();
         shown.bar.inc(keys);
@@ -54,7 +54,7 @@ impl Report {
         shown.line(|| format!("{position} of about {length} keys"));
     }
 
-    /// All keys are there; changes follow.
+    /// Switches to a spinner after the initial copy.
     pub(super) fn follow(&self) {
         let mut shown = self.0.lock();
         shown.bar.finish_and_clear();
@@ -68,10 +68,10 @@ impl Report {
         }
     }
 
-    /// How far the changes are.
+    /// Reports progress while following changes.
     pub(super) fn followed(&self, revision: i64, changes: u64) {
         let mut shown = self.0.lock();
-        let text = format!("revision {revision}, {changes} changes since all keys were there");
+        let text = format!("revision {revision}, {changes} changes since the initial copy");
         shown.bar.set_message(text.clone());
         shown.line(|| text);
     }

@@ -1,4 +1,4 @@
-//! The etcd that is copied. Calls go on until somebody answers: members restart, and connections break.
+//! The client for the source etcd. Calls are retried across member restarts and connection failures.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,25 +20,25 @@ use crate::member_url::MemberUrl;
 use crate::tls::Trust;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// A page of a busy member may take its time.
+/// Long enough for a busy member to return a large page.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(500);
-/// No page is read that is larger. One that is gets asked for in parts.
+/// A larger page is requested again with fewer keys.
 const MAX_PAGE_BYTES: usize = 64 << 20;
-/// About the size of a page, and how many keys it has at most.
+/// Target size of a page.
 const PAGE_BYTES: usize = 4 << 20;
 const MAX_PAGE_KEYS: usize = 10_000;
 const FIRST_PAGE_KEYS: usize = 500;
-/// Pages that a part of the keys may have, more or less. For each page etcd counts all keys up to the end that it is given.
+/// Approximate number of pages per requested subrange. Subranges are needed because etcd counts all keys in the range for every page.
 const PAGES_IN_A_PART: usize = 8;
-/// Larger than any message that other calls answer, but for a watch whose one event is as large as a value may be.
+/// Size limit of other responses, including a watch event with a value of maximum size.
 const MAX_ANSWER_BYTES: usize = 64 << 20;
-/// Leases that are asked for at a time.
+/// Maximum number of concurrent TTL queries.
 const LEASES_AT_ONCE: usize = 64;
-/// How many of them have to be answered within the time of one call.
+/// Number of TTL queries that share one call timeout.
 const LEASES_IN_A_CALL: usize = 1000;
 
-/// A range of keys, as etcd has it.
+/// A key range in the format of etcd.
 #[derive(Debug, Clone)]
 pub(super) struct Span {
     pub(super) start: Bytes,
@@ -46,7 +46,6 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// All keys that begin so.
     pub(super) fn prefix(prefix: &[u8]) -> Span {
         let mut end = prefix.to_vec();
         while end.last() == Some(&0xff) {
@@ -54,7 +53,7 @@ impl Span {
         }
         match end.last_mut() {
             Some(last) => *last += 1,
-            // To the last key.
+            // `\0` means unbounded.
             None => end.push(0),
         }
         let start = if prefix.is_empty() { b"\0" } else { prefix };
@@ -64,7 +63,7 @@ impl Span {
         }
     }
 
-    /// The rest of it from a key on.
+    /// Returns the rest of the range from `start`.
     pub(super) fn from(&self, start: Bytes) -> Span {
         Span {
             start,
@@ -72,7 +71,7 @@ impl Span {
         }
     }
 
-    /// Its beginning, as far as keys share so many bytes with the first.
+    /// Returns the subrange of keys that share their first `shared` bytes with the start key.
     fn part(&self, shared: usize) -> Span {
         let prefix = Span::prefix(self.start.get(..shared).unwrap_or(&self.start));
         let is_part = match (prefix.bound(), self.bound()) {
@@ -85,50 +84,50 @@ impl Span {
         }
     }
 
-    /// The key behind the last one, if there is a bound.
+    /// Returns the exclusive upper bound, if any.
     pub(super) fn bound(&self) -> Option<&Bytes> {
         Some(&self.end).filter(|end| end[..] != *b"\0")
     }
 }
 
-/// Who signs in.
+/// Credentials for etcd.
 pub(super) struct Login {
     pub(super) name: String,
     pub(super) password: String,
 }
 
-/// Keys in their order, as they were at one revision.
+/// Sorted keys at one revision.
 pub(super) struct Page {
     pub(super) kvs: Vec<KeyValue>,
     pub(super) revision: i64,
-    /// Where the next page begins; `None`: no key is left.
+    /// Start of the next page, or `None` after the last page.
     pub(super) next: Option<Bytes>,
 }
 
-/// What is left of a lease, and what it had when it was granted or renewed.
+/// Remaining and granted TTL of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct LeaseTime {
     pub(super) left: Duration,
     pub(super) granted: Duration,
 }
 
-/// The members of an etcd. Clones have connections of their own.
+/// An etcd cluster. Each clone has its own connection.
 pub(super) struct Source {
     urls: Arc<[MemberUrl]>,
     trust: Trust,
     login: Option<Arc<Login>>,
     report: Report,
-    /// The one that is asked, or is to be asked next.
+    /// Index of the current URL.
     at: usize,
     connection: Option<Connection>,
-    /// Whose content it is; `None` before the first answer.
+    /// Cluster ID from the first response.
     cluster: Option<u64>,
-    /// How long an outage may take; for ever if `None`.
+    /// Maximum duration of an outage. Unlimited if `None`.
     pub(super) timeout: Option<Duration>,
     page_keys: usize,
-    /// How many bytes the keys of a page share with its first one: so far its span goes.
+    /// Prefix length of the next subrange. See [`Span::part`].
     shared: usize,
-    /// Outages are not told.
+    /// Suppresses outage messages.
     pub(super) is_quiet: bool,
 }
 
@@ -146,7 +145,7 @@ impl Clone for Source {
 }
 
 impl Source {
-    /// Nothing is connected yet. There is at least one URL.
+    /// Creates a source without connecting. `urls` must not be empty.
     pub(super) fn new(urls: Vec<MemberUrl>, trust: Trust, login: Option<Login>, report: Report) -> Source {
         Source {
             urls: urls.into(),
@@ -163,12 +162,12 @@ impl Source {
         }
     }
 
-    /// Its id; 0 before the first answer.
+    /// Returns the cluster ID, or 0 before the first response.
     pub(super) fn cluster(&self) -> u64 {
         self.cluster.unwrap_or_default()
     }
 
-    /// How many keys there are, and the revision of now.
+    /// Returns the number of keys and the current revision.
     pub(super) async fn count(&mut self, span: &Span) -> Result<(i64, i64), Trouble> {
         let request = RangeRequest {
             key: span.start.clone(),
@@ -180,7 +179,7 @@ impl Source {
         Ok((answer.count, self.revision_of(answer.header)?))
     }
 
-    /// The next keys of a span, as they are now.
+    /// Reads the first page of a range at the current revision.
     pub(super) async fn page(&mut self, span: &Span) -> Result<Page, Trouble> {
         loop {
             let part = span.part(self.shared);
@@ -208,7 +207,7 @@ impl Source {
                         let shared = first.key.iter().zip(&last.key).take_while(|(a, b)| a == b).count();
                         self.shared = shared.max(self.shared + 1);
                     }
-                    Some(behind(&last.key))
+                    Some(successor(&last.key))
                 }
                 _ => {
                     self.shared = self.shared.saturating_sub(1);
@@ -223,7 +222,7 @@ impl Source {
         }
     }
 
-    /// What is left of these leases; `None` of one that has ended.
+    /// Returns the TTL of each lease, or `None` if it no longer exists.
     pub(super) async fn lease_times(&mut self, ids: &[i64]) -> Result<Vec<(i64, Option<LeaseTime>)>, Trouble> {
         let mut times = Vec::with_capacity(ids.len());
         for ids in ids.chunks(LEASES_IN_A_CALL) {
@@ -260,7 +259,7 @@ impl Source {
         Ok(answer.leases.iter().map(|lease| lease.id).collect())
     }
 
-    /// Watches a span, from a revision on or, with 0, from now. If that revision is compacted, this or the first news says so.
+    /// Watches a range from a revision, or from now for 0. If the revision is compacted, the call fails or the first message reports it.
     pub(super) async fn watch(&mut self, span: &Span, from: i64) -> Result<Watch, Trouble> {
         let create = WatchCreateRequest {
             key: span.start.clone(),
@@ -297,11 +296,11 @@ impl Source {
         Ok(Watch { revision, ..watch })
     }
 
-    /// The revision of an answer, if it is of the same cluster as all before.
+    /// Returns the revision of a response. Fails if the cluster ID changed.
     fn revision_of(&mut self, header: Option<ResponseHeader>) -> Result<i64, Trouble> {
         let header = header.unwrap_or_default();
         if *self.cluster.get_or_insert(header.cluster_id) != header.cluster_id {
-            let why = "another cluster answers than before: if that is right, run the import again";
+            let why = "the cluster ID has changed: if this is expected, run the import again";
             return Err(Trouble::Refused(Status::new(Code::FailedPrecondition, why)));
         }
         Ok(header.revision)
@@ -311,7 +310,7 @@ impl Source {
         self.ask(async |connection| connection.call(name, request, max).await).await
     }
 
-    /// Asks until somebody answers or refuses, or the timeout is over.
+    /// Retries a call until it succeeds, fails permanently or times out.
     async fn ask<T>(&mut self, question: impl AsyncFn(&Connection) -> Result<T, Trouble>) -> Result<T, Trouble> {
         let begun = Instant::now();
         let limit = self.timeout.map_or(CALL_TIMEOUT, |timeout| timeout.min(CALL_TIMEOUT));
@@ -319,13 +318,13 @@ impl Source {
         loop {
             let asked = async {
                 let connection = self.connect().await?;
-                let silent = |_| Trouble::Lost(format!("no answer within {} s", limit.as_secs()));
+                let silent = |_| Trouble::Lost(format!("no response within {} s", limit.as_secs()));
                 timeout(limit, question(&connection)).await.map_err(silent)?
             };
             let trouble = match asked.await {
                 Ok(answer) => {
                     if tries >= self.urls.len() && !self.is_quiet {
-                        self.report.say("etcd answers again");
+                        self.report.say("etcd is available again");
                     }
                     return Ok(answer);
                 }
@@ -336,13 +335,13 @@ impl Source {
                 Some(timeout) => begun.elapsed() >= timeout,
                 None => false,
             };
-            // Who never answered is somebody else than was meant.
+            // If no URL has ever responded, the URLs are probably wrong.
             let is_unknown = self.cluster.is_none() && tries >= self.urls.len();
-            if !may_pass(&trouble) || is_over || is_unknown {
+            if !is_transient(&trouble) || is_over || is_unknown {
                 return Err(trouble);
             }
             if tries == self.urls.len() && !self.is_quiet {
-                self.report.say(&format!("etcd does not answer ({trouble}): trying on"));
+                self.report.say(&format!("etcd does not respond ({trouble}): retrying"));
             }
             self.connection = None;
             self.at = (self.at + 1) % self.urls.len();
@@ -380,14 +379,14 @@ impl Source {
     }
 }
 
-/// Whether it may be over soon, or is not so at another member.
-fn may_pass(trouble: &Trouble) -> bool {
+/// Returns whether a retry, possibly on another member, can succeed.
+fn is_transient(trouble: &Trouble) -> bool {
     match trouble {
         Trouble::Lost(_) => true,
         Trouble::TooLarge(_) => false,
         Trouble::Refused(status) => match status.code {
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal | Code::Aborted => true,
-            // A token ends, and each connection begins with a new one.
+            // The token may have expired. Reconnecting gets a new token.
             Code::Unauthenticated => true,
             Code::ResourceExhausted => status.message.ends_with("too many requests"),
             Code::Ok
@@ -404,59 +403,59 @@ fn may_pass(trouble: &Trouble) -> bool {
     }
 }
 
-/// What a watch tells.
-pub(super) enum News {
-    /// Changes in their order.
+/// A message of a watch.
+pub(super) enum WatchMessage {
+    /// Events in revision order.
     Changes {
         events: Vec<Event>,
-        /// Whether the rest of the last revision follows.
+        /// More events of the last revision follow.
         is_part: bool,
     },
-    /// There is nothing more up to this revision.
+    /// All events up to this revision were sent.
     Progress(i64),
-    /// What it was to begin with is compacted.
+    /// The start revision is compacted.
     Compacted,
 }
 
-/// Changes as they come.
+/// An open watch stream.
 pub(super) struct Watch {
     requests: mpsc::Sender<WatchRequest>,
     answers: Answers,
-    /// That of the store when it began.
+    /// Revision of the source when the watch was created.
     pub(super) revision: i64,
 }
 
 impl Watch {
-    /// The next news. May be cancelled: nothing is lost.
-    pub(super) async fn next(&mut self) -> Result<News, Trouble> {
+    /// Returns the next message. Cancel safe.
+    pub(super) async fn next(&mut self) -> Result<WatchMessage, Trouble> {
         let answer = next(&mut self.answers).await?;
         if answer.canceled {
             return match answer.compact_revision {
                 0 => Err(Trouble::Lost(answer.cancel_reason)),
-                _ => Ok(News::Compacted),
+                _ => Ok(WatchMessage::Compacted),
             };
         }
         if answer.events.is_empty() {
-            return Ok(News::Progress(answer.header.unwrap_or_default().revision));
+            return Ok(WatchMessage::Progress(answer.header.unwrap_or_default().revision));
         }
-        Ok(News::Changes {
+        Ok(WatchMessage::Changes {
             events: answer.events,
             is_part: answer.fragment,
         })
     }
 
-    /// Asks how far it is. The answer is news, if there is one.
+    /// Requests a progress notification, which the server may ignore.
     pub(super) fn ask_progress(&self) {
         let request = WatchRequest {
             request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})),
         };
-        // Where some wait already, one more is of no use.
+        // If the queue is full, a request is already pending.
         let _ = self.requests.try_send(request);
     }
 }
 
-/// The first key behind another.
-pub(super) fn behind(key: &[u8]) -> Bytes {
+/// Returns the smallest key after `key`.
+pub(super) fn successor(key: &[u8]) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.put_slice(key);
     next.put_u8(0);
@@ -465,7 +464,7 @@ pub(super) fn behind(key: &[u8]) -> Bytes {
 
 async fn next(answers: &mut Answers) -> Result<WatchResponse, Trouble> {
     let answer = answers.next().await?;
-    answer.ok_or_else(|| Trouble::Lost("the watch ended".to_owned()))
+    answer.ok_or_else(|| Trouble::Lost("the watch was closed".to_owned()))
 }
 
 #[cfg(test)]
@@ -473,7 +472,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_a_span_ends_with_the_keys_that_begin_like_the_first() {
+    fn subrange_covers_the_keys_with_a_common_prefix() {
         let all = Span::prefix(b"");
         let end = |span: &Span, start: &'static [u8], shared| span.from(Bytes::from_static(start)).part(shared).end;
         assert_eq!(end(&all, b"a/b/1", 0), all.end);

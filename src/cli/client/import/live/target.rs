@@ -1,4 +1,4 @@
-//! The metcd that is copied to. All that is written can be written twice, so whatever is in doubt is sent again.
+//! The client for the target cluster. All writes are idempotent, so a write with an unknown outcome is retried.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use crate::client::{Client, ClientError, Condition, ListOptions, PutOptions, Ran
 
 /// Keys in a transaction, below the server's default of 128 operations.
 const TXN_KEYS: usize = 100;
-/// About the bytes of one, well below the server's limit even as base64.
+/// Approximate size of a transaction, well below the server's limit even as base64.
 const TXN_BYTES: usize = 1 << 20;
-/// Transactions that are under way at a time.
+/// Maximum number of transactions in flight.
 const TXNS_AT_ONCE: usize = 8;
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// What a key is to be.
+/// The new state of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
     Put { value: Bytes, lease: i64 },
@@ -38,31 +38,30 @@ impl Change {
     }
 }
 
-/// Each key once, so that their order does not matter.
+/// At most one change per key, so they can be applied in any order.
 pub(super) type Changes = BTreeMap<Bytes, Change>;
 
-/// What became of changes.
+/// The result of [`Target::write`].
 #[derive(Debug, Default)]
 pub(super) struct Written {
-    /// Keys that are too large here, and why.
+    /// Oversized keys with their error messages.
     pub(super) refused: Vec<(Bytes, String)>,
-    /// A lease is gone, and its keys with it: these changes, and others before them, are to be made again.
+    /// A lease has expired. These changes and the earlier keys of the lease must be written again.
     pub(super) lacks_lease: bool,
 }
 
-/// What became of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LeaseState {
     Alive,
     Gone,
 }
 
-/// Where the copy goes. Cheap to clone.
+/// The target cluster. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Target {
     client: Client,
     report: Report,
-    /// It was told that nobody answers: once, however many calls wait.
+    /// An outage was reported. Prevents duplicate messages from concurrent calls.
     is_silent: Arc<AtomicBool>,
 }
 
@@ -75,7 +74,7 @@ impl Target {
         }
     }
 
-    /// How many keys are in a range, and the revision of now.
+    /// Returns the number of keys in the range and the current revision.
     pub(super) async fn count(&self, range: &Range) -> Result<(u64, u64), CliError> {
         let options = ListOptions {
             count_only: true,
@@ -85,12 +84,11 @@ impl Target {
         Ok((page.count, page.revision))
     }
 
-    /// The keys of a range.
     pub(super) async fn scan(&self, range: &Range) -> Result<Scan, ClientError> {
         self.client.scan(range, &ListOptions::default()).await
     }
 
-    /// Makes changes, each set of a hundred or less at once.
+    /// Applies changes in transactions of up to [`TXN_KEYS`] keys.
     pub(super) async fn write(&self, changes: &Changes) -> Result<Written, CliError> {
         let written = stream::iter(portions(changes)).map(|portion| self.write_portion(portion));
         let each: Vec<Written> = written.buffer_unordered(TXNS_AT_ONCE).try_collect().await?;
@@ -114,7 +112,7 @@ impl Target {
             (None, _) => {}
             (Some(Refused::Lease), _) => written.lacks_lease = true,
             (Some(Refused::Size(why)), [(key, _)]) => written.refused.push(((*key).clone(), why)),
-            // One of them is: it is found by itself.
+            // Write the keys individually to find the oversized ones.
             (Some(Refused::Size(_)), many) => {
                 for (key, change) in many {
                     match self.persist_refusable(async || self.write_one(key, change).await).await? {
@@ -128,7 +126,7 @@ impl Target {
         Ok(written)
     }
 
-    /// Values go as they are, so that none is too large only for its form.
+    /// Sends the raw value, so that JSON encoding cannot push it over the size limit.
     async fn write_one(&self, key: &[u8], change: &Change) -> Result<(), ClientError> {
         match change {
             Change::Delete => self.client.delete(key, Condition::Always).await.map(drop),
@@ -142,7 +140,7 @@ impl Target {
         }
     }
 
-    /// Grants a lease under its own id; `false` if one of the same length is there already, which is taken for it.
+    /// Grants a lease with the source's ID. Returns false if a lease with this ID and TTL already exists.
     pub(super) async fn grant(&self, id: i64, ttl: Duration) -> Result<bool, CliError> {
         let id = id.cast_unsigned();
         let granted = self.persist(async || match self.client.grant_lease_as(id, ttl).await {
@@ -155,48 +153,49 @@ impl Target {
         let there = self.persist(async || found(self.client.lease(&id.to_string()).await)).await?;
         match there {
             Some(lease) if lease.owned || lease.ttl != ttl.as_secs_f64() => Err(CliError::Failed(format!(
-                "metcd has another lease {id} than etcd: end it with `metcd lease revoke {id}`, or copy to a cluster without leases, and run the import again"
+                "metcd already has a different lease {id}: run `metcd lease revoke {id}` or use a cluster without leases, then \
+                 run the import again"
             ))),
             Some(_) | None => Ok(false),
         }
     }
 
-    /// Renews a lease, to what is left of it.
+    /// Sets the remaining TTL of a lease.
     pub(super) async fn renew(&self, id: i64, left: Duration) -> Result<LeaseState, ClientError> {
         let id = id.cast_unsigned().to_string();
         let renewed = found(self.client.keep_lease_alive_for(&id, left).await)?;
         Ok(renewed.map_or(LeaseState::Gone, |_| LeaseState::Alive))
     }
 
-    /// Ends a lease, and what is left of its keys.
+    /// Revokes a lease if it exists.
     pub(super) async fn revoke(&self, id: i64) -> Result<(), ClientError> {
         found(self.client.revoke_lease(&id.cast_unsigned().to_string()).await).map(drop)
     }
 
-    /// History below it is gone; 0 if that is not known.
+    /// Returns the compacted revision, or 0 if it is unknown.
     pub(super) async fn compacted_revision(&self) -> u64 {
         let status = self.client.status().await;
         status.map_or(0, |status| status["compacted_revision"].as_u64().unwrap_or(0))
     }
 
-    /// Goes on at a later revision.
+    /// Performs a revision jump.
     pub(super) async fn leap(&self, revision: i64) -> Result<(), ClientError> {
         self.client.leap(revision.cast_unsigned()).await.map(drop)
     }
 
-    /// Tries until the cluster does it or refuses it for good.
+    /// Retries until the request succeeds or fails permanently.
     pub(super) async fn persist<T>(&self, attempt: impl AsyncFn() -> Result<T, ClientError>) -> Result<T, CliError> {
         loop {
             match attempt().await {
                 Ok(done) => {
                     if self.is_silent.swap(false, Ordering::Relaxed) {
-                        self.report.say("metcd answers again");
+                        self.report.say("metcd is available again");
                     }
                     return Ok(done);
                 }
-                Err(error) if may_pass(&error) => {
+                Err(error) if is_transient(&error) => {
                     if !self.is_silent.swap(true, Ordering::Relaxed) {
-                        self.report.say(&format!("{error}: trying on"));
+                        self.report.say(&format!("{error}: retrying"));
                     }
                     sleep(PAUSE).await;
                 }
@@ -205,7 +204,7 @@ impl Target {
         }
     }
 
-    /// The same of a change; a refusal that is about this change alone is an answer.
+    /// Like [`Self::persist`], but returns errors that affect only this change as a value.
     async fn persist_refusable(&self, attempt: impl AsyncFn() -> Result<(), ClientError>) -> Result<Option<Refused>, CliError> {
         self.persist(async || match attempt().await {
             Ok(()) => Ok(None),
@@ -219,7 +218,7 @@ impl Target {
     }
 }
 
-/// What is wrong with a change.
+/// The reason why a change was rejected.
 enum Refused {
     Lease,
     Size(String),
@@ -232,8 +231,8 @@ fn found<T>(answer: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
     }
 }
 
-/// Whether the cluster may answer otherwise soon.
-fn may_pass(error: &ClientError) -> bool {
+/// Returns whether a retry can succeed.
+fn is_transient(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable(_) | ClientError::Lost { .. } | ClientError::Deadline { .. } => true,
         ClientError::Refused(problem) => matches!(problem.status, 429 | 502..=504),
@@ -254,7 +253,7 @@ fn operation(key: &[u8], change: &Change) -> serde_json::Value {
     }
 }
 
-/// Changes in parts that each fit in a transaction.
+/// Splits changes into batches that fit in a transaction.
 fn portions(changes: &Changes) -> Vec<Vec<(&Bytes, &Change)>> {
     let mut portions = Vec::new();
     let (mut portion, mut bytes) = (Vec::new(), 0);

@@ -1,4 +1,4 @@
-//! A file that is there whole or not at all: it is written under a name of its own, beside the one that it gets when it is whole.
+//! Atomic file output: writes a temporary file in the target directory and renames it when complete.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -11,29 +11,29 @@ use rand::RngExt as _;
 use crate::cli::CliError;
 use crate::disk::NewFile;
 
-/// Links that lead to links are followed so far, as the kernel does.
+/// Maximum length of a chain of symbolic links, as in Linux.
 const MOST_LINKS: usize = 40;
-/// All that the server keeps is in it: it is for nobody else, unless the file that it replaces was.
+/// Backups and exports contain all data, so new files are private. A replaced file keeps its mode.
 const MODE: u32 = 0o600;
-/// The part of a mode that is about the owner.
+/// The owner bits of a file mode.
 const OWNER_MODE: u32 = 0o700;
 
-/// A file that is being written. Dropped before [`keep`](WholeFile::keep) it leaves nothing behind.
+/// A file being written. The temporary file is removed on drop unless [`keep`](AtomicFile::keep) succeeded.
 #[derive(Debug)]
-pub(super) struct WholeFile {
-    /// As the user called it.
+pub(super) struct AtomicFile {
+    /// The path as specified by the user.
     named: PathBuf,
     new: NewFile,
 }
 
-impl WholeFile {
-    /// Begins a file that will be at `named`, or where that leads to. `otherwise` is what to do if that cannot be one.
-    pub(super) fn create(named: &Path, otherwise: &str) -> Result<WholeFile, CliError> {
+impl AtomicFile {
+    /// Creates the temporary file for `named`, following symbolic links. `otherwise` is the remedy if the target is not a regular file.
+    pub(super) fn create(named: &Path, otherwise: &str) -> Result<AtomicFile, CliError> {
         let target = target_of(named, otherwise)?;
-        // Two may be under way to the same place, and what is there under another name is somebody's.
+        // A random name avoids collisions with concurrent writers and existing files.
         let partial = target.with_file_name(format!("metcd-{:016x}.partial", rand::rng().random::<u64>()));
         let options = OpenOptions::new().write(true).create_new(true).mode(MODE).clone();
-        Ok(WholeFile {
+        Ok(AtomicFile {
             named: named.to_owned(),
             new: NewFile::create_as(&target, partial, &options).map_err(|error| unwritable(named, &error))?,
         })
@@ -43,23 +43,23 @@ impl WholeFile {
         self.new.file()
     }
 
-    /// Where it is until it is kept.
+    /// Returns the path of the temporary file.
     pub(super) fn partial(&self) -> &Path {
         self.new.temporary()
     }
 
-    /// Of what went wrong while it was written.
+    /// Adds the file name to a write error.
     pub(super) fn unwritable(&self, error: &io::Error) -> CliError {
         unwritable(&self.named, error)
     }
 
-    /// Gives it its name, once it is on the disk, and the mode of the file that had it.
+    /// Syncs the file and renames it to the target.
     pub(super) async fn keep(self) -> Result<(), CliError> {
         let file = self.file().try_clone().map_err(|error| self.unwritable(&error))?;
-        self.be_for_whom_the_replaced_was().map_err(|error| self.unwritable(&error))?;
-        // This takes long for a large file, and whoever interrupts it shall not wait.
+        self.inherit_permissions().map_err(|error| self.unwritable(&error))?;
+        // Sync in another thread, so that a signal can interrupt the wait.
         let synced = tokio::task::spawn_blocking(move || file.sync_all()).await;
-        let WholeFile { named, new } = self;
+        let AtomicFile { named, new } = self;
         synced
             .map_err(io::Error::from)
             .flatten()
@@ -67,8 +67,9 @@ impl WholeFile {
             .map_err(|error| unwritable(&named, &error))
     }
 
-    /// Its owner, its group and its mode; where the first two cannot be had, for the owner alone: the mode would let others in.
-    fn be_for_whom_the_replaced_was(&self) -> io::Result<()> {
+    /// Copies owner, group and mode from the replaced file. If the ownership cannot be changed, copies only the owner bits, because the
+    /// group bits would apply to other users.
+    fn inherit_permissions(&self) -> io::Result<()> {
         let Ok(replaced) = fs::metadata(self.new.path()) else {
             return Ok(());
         };
@@ -88,16 +89,16 @@ fn unwritable(named: &Path, error: &io::Error) -> CliError {
     CliError::Failed(format!("cannot write {}: {error}", named.display()))
 }
 
-/// The file to write, behind any symbolic links. What is no file cannot be there whole or not at all, and must not be replaced by one.
+/// Resolves symbolic links. Rejects directories, devices and pipes, which must not be replaced by a file.
 fn target_of(named: &Path, otherwise: &str) -> Result<PathBuf, CliError> {
     let found = match fs::metadata(named) {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let end = end_of_links(named).map_err(|error| unwritable(named, &error))?;
-            // Otherwise it would fail when everything is there, and gets its name.
+            // Fail now instead of at the final rename.
             if end.as_os_str().as_bytes().ends_with(b"/") || end.file_name().is_none() {
                 return Err(CliError::Failed(format!(
-                    "{} is a directory that does not exist: name a file",
+                    "{} is a directory that does not exist: specify a file",
                     named.display()
                 )));
             }
@@ -106,19 +107,19 @@ fn target_of(named: &Path, otherwise: &str) -> Result<PathBuf, CliError> {
         Err(error) => return Err(unwritable(named, &error)),
     };
     if found.is_file() {
-        // The links of /proc lead to files that may have lost their names.
+        // This fails for links in /proc that refer to deleted files.
         return named.canonicalize().map_err(|error| unwritable(named, &error));
     }
     let what = if found.is_dir() { "a directory" } else { "a device or a pipe" };
     Err(CliError::Failed(format!("{} is {what}: {otherwise}", named.display())))
 }
 
-/// Where links that lead to nothing lead to.
+/// Returns the target of a dangling chain of symbolic links.
 fn end_of_links(named: &Path) -> io::Result<PathBuf> {
     let mut path = named.to_owned();
     for _ in 0..MOST_LINKS {
         match fs::read_link(&path) {
-            // What is absolute replaces all of it.
+            // An absolute target replaces the entire path.
             Ok(next) => path = path.parent().unwrap_or(Path::new("")).join(next),
             Err(_) => return Ok(path),
         }
@@ -130,7 +131,7 @@ fn end_of_links(named: &Path) -> io::Result<PathBuf> {
 mod tests {
     use super::*;
 
-    /// What is in a directory, with its mode.
+    /// Lists the names and modes in a directory.
     fn listed(dir: &Path) -> Vec<(String, u32)> {
         let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
         let mut all: Vec<_> = entries
@@ -144,17 +145,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_is_for_its_owner_unless_the_one_it_replaces_was_for_others() {
+    async fn new_file_is_private_and_replaced_file_keeps_its_mode() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("f");
-        WholeFile::create(&path, "").unwrap().keep().await.unwrap();
+        AtomicFile::create(&path, "").unwrap().keep().await.unwrap();
         assert_eq!(listed(dir.path()), [("f".to_owned(), 0o600)]);
         for mode in [0o640, 0o400] {
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-            let begun = WholeFile::create(&path, "").unwrap();
+            let begun = AtomicFile::create(&path, "").unwrap();
             assert!(
                 listed(dir.path()).iter().any(|(name, mode)| name != "f" && *mode == 0o600),
-                "nobody else reads it before it is whole"
+                "the temporary file must be private"
             );
             begun.keep().await.unwrap();
             assert_eq!(listed(dir.path()), [("f".to_owned(), mode)]);
@@ -162,11 +163,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn two_that_are_under_way_to_one_name_do_not_meet_and_one_that_is_given_up_leaves_nothing() {
+    async fn concurrent_writers_do_not_collide_and_dropped_files_are_removed() {
         let dir = tempfile::tempdir().unwrap();
-        // As long as a name may be.
+        // The maximum length of a file name.
         let path = dir.path().join("f".repeat(255));
-        let begun: Vec<WholeFile> = (0..3).map(|_| WholeFile::create(&path, "").unwrap()).collect();
+        let begun: Vec<AtomicFile> = (0..3).map(|_| AtomicFile::create(&path, "").unwrap()).collect();
         assert_eq!(listed(dir.path()).len(), 3);
         let mut begun = begun.into_iter();
         for number in ["1", "2"] {
@@ -180,21 +181,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_link_to_nothing_is_written_through_and_one_to_itself_is_refused() {
+    async fn dangling_link_is_followed_and_link_loop_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("sub")).unwrap();
         let links = [("first", "sub/second"), ("sub/second", "third"), ("round", "round")];
         for (link, to) in links {
             std::os::unix::fs::symlink(to, dir.path().join(link)).unwrap();
         }
-        WholeFile::create(&dir.path().join("first"), "").unwrap().keep().await.unwrap();
+        AtomicFile::create(&dir.path().join("first"), "").unwrap().keep().await.unwrap();
         assert!(dir.path().join("sub/third").is_file());
         for (link, to) in links {
             assert_eq!(fs::read_link(dir.path().join(link)).unwrap(), Path::new(to));
         }
-        let refused = WholeFile::create(&dir.path().join("absent/"), "").unwrap_err().to_string();
+        let refused = AtomicFile::create(&dir.path().join("absent/"), "").unwrap_err().to_string();
         assert!(refused.contains("absent/ is a directory that does not exist"), "{refused}");
-        let refused = WholeFile::create(&dir.path().join("round"), "").unwrap_err().to_string();
+        let refused = AtomicFile::create(&dir.path().join("round"), "").unwrap_err().to_string();
         assert!(refused.starts_with("cannot write ") && refused.contains("round"), "{refused}");
     }
 }

@@ -10,7 +10,7 @@ use super::encode::Target;
 use super::request::Call;
 use super::{Client, ClientError, json, percent_encode};
 
-/// How often a change is tried that somebody else's change was faster than.
+/// Maximum number of attempts of a read-modify-write that conflicts with concurrent changes.
 const EDITS: usize = 5;
 
 /// A user.
@@ -18,9 +18,9 @@ const EDITS: usize = 5;
 pub struct User {
     /// Name.
     pub name: String,
-    /// What it may: the union of these.
+    /// Roles. The user has the union of their permissions.
     pub roles: Vec<String>,
-    /// Whether client certificates in this name sign in.
+    /// Whether the user can authenticate with a client certificate.
     #[serde(default)]
     pub certificate: bool,
 }
@@ -32,7 +32,7 @@ pub struct Role {
     pub name: String,
     /// `{"access":"read","prefix":"a/"}`, or with `key`, or `start` and `end`.
     pub permissions: Vec<Value>,
-    /// It is there without being made, and what it permits is settled.
+    /// Whether the role is predefined and immutable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub builtin: bool,
 }
@@ -40,29 +40,29 @@ pub struct Role {
 /// A token, without its secret.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Token {
-    /// Its id, in decimal.
+    /// Token ID, in decimal.
     pub id: String,
-    /// Whose it is.
+    /// Owner of the token.
     pub user: String,
-    /// What it is for.
+    /// Description of its purpose.
     pub label: String,
-    /// Seconds that are left of its time; `None`: it does not end.
+    /// Remaining TTL in seconds, or `None` if the token does not expire.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remaining: Option<f64>,
 }
 
-/// A new token. It is shown this once.
+/// A new token. The server returns the secret only once.
 #[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct NewToken {
-    /// Its id, in decimal.
+    /// Token ID, in decimal.
     pub id: String,
-    /// Whose it is.
+    /// Owner of the token.
     pub user: String,
-    /// What signs in.
+    /// The secret bearer token.
     pub token: String,
 }
 
-/// Without what must not be in a log.
+/// Omits the secret.
 impl std::fmt::Debug for NewToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("NewToken")
@@ -89,40 +89,40 @@ struct Lists {
 }
 
 impl Client {
-    /// The same with a token that each request signs in with.
+    /// Authenticates all requests with `token`.
     ///
     /// # Errors
-    /// It cannot be one.
+    /// Fails if the token is not a valid header value.
     pub fn with_token(mut self, token: &str) -> Result<Client, ClientError> {
         let value = HeaderValue::try_from(format!("Bearer {}", token.trim()));
-        let mut value = value.map_err(|_| ClientError::Invalid("a token is one line of text".to_owned()))?;
+        let mut value = value.map_err(|_| ClientError::Invalid("the token must be a single line of text".to_owned()))?;
         value.set_sensitive(true);
         self.authorization = Some(value);
         Ok(self)
     }
 
-    /// A token for a user's password, valid for twelve hours.
+    /// Logs in with a password and returns a token that is valid for 12 hours.
     ///
     /// # Errors
-    /// See [`ClientError`]; 401 `unauthenticated` if one of them is wrong.
+    /// See [`ClientError`]. A wrong user name or password fails with 401 `unauthenticated`.
     pub async fn login(&self, user: &str, password: &str) -> Result<NewToken, ClientError> {
         let body = json::to_bytes(&json!({"user": user, "password": password}))?;
         let call = Call::once(Method::POST, Target::new("/v1/auth/login"), body);
         self.answer(&call).await?.json()
     }
 
-    /// Ends the token that this client signs in with; its id.
+    /// Revokes this client's token and returns its ID.
     ///
     /// # Errors
-    /// See [`ClientError`]; there is no token.
+    /// See [`ClientError`]. Fails if the client has no token.
     pub async fn logout(&self) -> Result<String, ClientError> {
         let token = self.authorization.as_ref().and_then(|value| value.to_str().ok());
         let id = token.and_then(|token| token.split('_').nth(1));
-        let id = id.ok_or_else(|| ClientError::Invalid("there is no token that could end".to_owned()))?;
+        let id = id.ok_or_else(|| ClientError::Invalid("there is no token to revoke".to_owned()))?;
         self.remove_token(id).await.map(|()| id.to_owned())
     }
 
-    /// Whether users are on: `{"enabled","revision"}`.
+    /// Returns whether authentication is enabled: `{"enabled","revision"}`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -130,10 +130,10 @@ impl Client {
         self.answer(&self.reading(Target::new("/v1/auth"))).await?.json()
     }
 
-    /// Turns users on or off. What comes back are warnings of ports at which they do not protect the member that was asked.
+    /// Enables or disables authentication. Returns warnings about insecure listeners of the responding member.
     ///
     /// # Errors
-    /// See [`ClientError`]; 409 `last_admin` without a user who has the role `root` and can sign in.
+    /// See [`ClientError`]. Fails with 409 `last_admin` if no user with the role `root` has credentials.
     pub async fn enable_auth(&self, enabled: bool) -> Result<Vec<String>, ClientError> {
         let body = json::to_bytes(&json!({"enabled": enabled}))?;
         let call = Call::once(Method::PUT, Target::new("/v1/auth"), body).harmless();
@@ -141,10 +141,10 @@ impl Client {
         Ok(warnings)
     }
 
-    /// Whether a user, or whoever asks, has a permission: `{"allowed":false,"missing":[…]}`.
+    /// Checks whether a user (by default the caller) has a permission: `{"allowed":false,"missing":[…]}`.
     ///
     /// # Errors
-    /// See [`ClientError`]; `user_not_found`.
+    /// See [`ClientError`]. Fails with `user_not_found` for an unknown user.
     pub async fn check_permission(&self, user: Option<&str>, permission: &Value) -> Result<Value, ClientError> {
         let mut body = permission.clone();
         if let Some(user) = user {
@@ -154,7 +154,7 @@ impl Client {
         self.answer(&call).await?.json()
     }
 
-    /// All users.
+    /// Lists all users.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -163,7 +163,7 @@ impl Client {
         Ok(lists.users)
     }
 
-    /// Makes a user; `None` if there is one of this name.
+    /// Creates a user. Returns `None` if the user already exists.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -171,7 +171,7 @@ impl Client {
         self.add(&user_target(name), &json!({"roles": roles})).await
     }
 
-    /// The same with a password.
+    /// Creates a user with a password. Returns `None` if the user already exists.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -179,10 +179,10 @@ impl Client {
         self.add(&user_target(name), &json!({"roles": roles, "password": password})).await
     }
 
-    /// Gives a user a new password, which ends its logins. Whoever knows the `old` one needs no other right.
+    /// Changes a user's password and revokes the user's login tokens. With the `old` password, no other permission is required.
     ///
     /// # Errors
-    /// See [`ClientError`]; `user_not_found`.
+    /// See [`ClientError`]. Fails with `user_not_found` for an unknown user.
     pub async fn set_password(&self, name: &str, old: Option<&str>, password: &str) -> Result<User, ClientError> {
         let mut body = json!({"password": password});
         if let Some(old) = old {
@@ -192,7 +192,7 @@ impl Client {
         self.answer(&call).await?.json()
     }
 
-    /// The name of the user that this client signs in as; `None` if users are off.
+    /// Returns the name of the authenticated user, or `None` if authentication is disabled.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -213,15 +213,15 @@ impl Client {
         .await
     }
 
-    /// Removes a user, whose tokens end.
+    /// Deletes a user and revokes the user's tokens.
     ///
     /// # Errors
-    /// See [`ClientError`]; `user_not_found`, `last_admin`.
+    /// See [`ClientError`]. Can fail with `user_not_found` or `last_admin`.
     pub async fn remove_user(&self, name: &str) -> Result<(), ClientError> {
         self.answer(&Call::once(Method::DELETE, user_target(name), "")).await.map(drop)
     }
 
-    /// All roles.
+    /// Lists all roles.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -230,7 +230,7 @@ impl Client {
         Ok(lists.roles)
     }
 
-    /// Makes a role; `None` if there is one of this name.
+    /// Creates a role. Returns `None` if the role already exists.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -238,10 +238,10 @@ impl Client {
         self.add(&role_target(name), &json!({"permissions": permissions})).await
     }
 
-    /// Changes what a role permits.
+    /// Changes the permissions of a role.
     ///
     /// # Errors
-    /// See [`ClientError`]; `role_not_found`.
+    /// See [`ClientError`]. Fails with `role_not_found` for an unknown role.
     pub async fn edit_permissions_of(&self, name: &str, edit: impl Fn(&mut Vec<Value>)) -> Result<Role, ClientError> {
         self.edit(&role_target(name), |role: &mut Role| {
             edit(&mut role.permissions);
@@ -250,15 +250,15 @@ impl Client {
         .await
     }
 
-    /// Removes a role, from its users too.
+    /// Deletes a role and revokes it from all users.
     ///
     /// # Errors
-    /// See [`ClientError`]; `role_not_found`.
+    /// See [`ClientError`]. Fails with `role_not_found` for an unknown role.
     pub async fn remove_role(&self, name: &str) -> Result<(), ClientError> {
         self.answer(&Call::once(Method::DELETE, role_target(name), "")).await.map(drop)
     }
 
-    /// The tokens that this client may see.
+    /// Lists the tokens visible to the caller.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -267,7 +267,7 @@ impl Client {
         Ok(lists.tokens)
     }
 
-    /// Makes a token for a user, or for whoever asks.
+    /// Creates a token for a user (by default the caller).
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -283,10 +283,10 @@ impl Client {
         self.answer(&call).await?.json()
     }
 
-    /// Ends a token.
+    /// Revokes a token.
     ///
     /// # Errors
-    /// See [`ClientError`]; `token_not_found`.
+    /// See [`ClientError`]. Fails with `token_not_found` for an unknown ID.
     pub async fn remove_token(&self, id: &str) -> Result<(), ClientError> {
         let target = Target::new(&format!("/v1/auth/tokens/{}", percent_encode(id.as_bytes())));
         self.answer(&Call::once(Method::DELETE, target, "")).await.map(drop)
@@ -301,7 +301,7 @@ impl Client {
         }
     }
 
-    /// Reads, changes and writes, until nobody else does in between.
+    /// Performs a read-modify-write with `If-Match` and retries on conflicts.
     async fn edit<T: serde::de::DeserializeOwned>(&self, target: &Target, edit: impl Fn(&mut T) -> Value) -> Result<T, ClientError> {
         for left in (0..EDITS).rev() {
             let found = self.answer(&self.reading(target.clone())).await?;
@@ -314,7 +314,7 @@ impl Client {
                 answer => return answer?.json(),
             }
         }
-        Err(ClientError::Protocol("others change it all the time".to_owned()))
+        Err(ClientError::Protocol("too many concurrent changes; retry later".to_owned()))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Members, the leader, and what operators ask.
+//! Membership, leadership and maintenance requests.
 
 use http::Method;
 use serde::{Deserialize, Serialize};
@@ -8,38 +8,38 @@ use super::encode::Target;
 use super::request::Call;
 use super::{ByteStream, Client, ClientError, json};
 
-/// One member.
+/// A cluster member.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Member {
-    /// Never used again once removed.
+    /// Member ID. Never reused after removal.
     pub id: u64,
-    /// What people call it.
+    /// Display name.
     #[serde(default)]
     pub name: String,
-    /// Where the other members reach it.
+    /// URL for peer traffic.
     #[serde(default)]
     pub peer_url: String,
-    /// Where clients reach it; empty until it has said so.
+    /// URL for clients. Empty until the member has advertised it.
     #[serde(default)]
     pub client_url: String,
     /// `voter` or `learner`.
     #[serde(default)]
     pub role: String,
-    /// What it will be once it has caught up.
+    /// Role that the member gets after it has caught up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wanted_role: Option<String>,
-    /// Whose place it takes, or took.
+    /// ID of the member that this member replaces or replaced.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replaces: Option<u64>,
-    /// Whether it answers the leader.
+    /// Whether the member responds to the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthy: Option<bool>,
-    /// The last entry it is known to have.
+    /// Highest log index known to be replicated to the member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub match_index: Option<u64>,
 }
 
-/// The whole cluster.
+/// The cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Members {
     /// 16 hexadecimal digits.
@@ -53,15 +53,15 @@ pub struct Members {
 /// A member to be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct NewMember {
-    /// Its id; the cluster assigns one if it is left out.
+    /// Member ID. If omitted, the cluster assigns an ID.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<u64>,
-    /// Where the other members will reach it.
+    /// URL for peer traffic.
     pub peer_url: String,
-    /// Where clients will.
+    /// URL for clients.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_url: Option<String>,
-    /// What people call it.
+    /// Display name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// `voter` (the default) or `learner`.
@@ -72,16 +72,16 @@ pub struct NewMember {
 /// The leader.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Leader {
-    /// Its id.
+    /// Member ID.
     pub id: u64,
-    /// Its term.
+    /// Raft term.
     pub term: u64,
-    /// Where clients reach it.
+    /// URL for clients.
     pub client_url: Option<String>,
 }
 
 impl Client {
-    /// The members, as the leader sees them; with serializable reads, as the answering member does.
+    /// Lists the members as seen by the leader or, with serializable reads, by the responding member.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -89,26 +89,26 @@ impl Client {
         self.answer(&self.reading(Target::new("/members"))).await?.json()
     }
 
-    /// Adds a member; `false` if it was there already, with this address.
+    /// Adds a member. The flag is `false` if the member already exists with this address.
     ///
     /// # Errors
-    /// See [`ClientError`]; 409 with `member_exists`, `member_id_used`, `change_in_progress`.
+    /// See [`ClientError`]. Can fail with 409 `member_exists`, `member_id_used` or `change_in_progress`.
     pub async fn add_member(&self, member: &NewMember) -> Result<(Member, bool), ClientError> {
         let call = Call::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
         let answer = self.answer(&call).await?;
         Ok((answer.json()?, answer.status == http::StatusCode::CREATED))
     }
 
-    /// Asks to be taken in, as a member that starts does: with its incarnation beside what [`NewMember`] has.
+    /// Registers a joining member. The body contains the fields of [`NewMember`] and the member's incarnation.
     pub(crate) async fn register(&self, member: &Value) -> Result<Member, ClientError> {
         let call = Call::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
         self.answer(&call).await?.json()
     }
 
-    /// Removes a member for ever; `force` although the rest has no healthy quorum.
+    /// Removes a member permanently. `force` removes it even if the remaining members have no healthy quorum.
     ///
     /// # Errors
-    /// See [`ClientError`]; 409 `unsafe_change`.
+    /// See [`ClientError`]. Can fail with 409 `unsafe_change`.
     pub async fn remove_member(&self, id: u64, force: bool) -> Result<(), ClientError> {
         let mut target = Target::new(&format!("/members/{id}"));
         target.set_flag("force", force);
@@ -125,7 +125,7 @@ impl Client {
         self.answer(&Call::once(Method::POST, target, "")).await?.json()
     }
 
-    /// Changes what is known of a member: `peer_url`, `client_url`, `name`.
+    /// Updates the `peer_url`, `client_url` or `name` of a member.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -135,7 +135,7 @@ impl Client {
         self.answer(&call).await?.json()
     }
 
-    /// Replaces a member; `false` if it is still under way.
+    /// Replaces a member. The flag is `false` if the replacement is still in progress.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -147,15 +147,15 @@ impl Client {
         Ok((answer.json()?, answer.status != http::StatusCode::ACCEPTED))
     }
 
-    /// The leader.
+    /// Returns the current leader.
     ///
     /// # Errors
-    /// See [`ClientError`]; `no_leader`.
+    /// See [`ClientError`]. Can fail with `no_leader`.
     pub async fn leader(&self) -> Result<Leader, ClientError> {
         self.answer(&self.reading(Target::new("/leader"))).await?.json()
     }
 
-    /// Hands leadership to a member; returns when it leads.
+    /// Transfers leadership to a member and waits until it is the leader.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -166,7 +166,7 @@ impl Client {
             .json()
     }
 
-    /// What the answering member says of itself.
+    /// Returns the status of the responding member.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -174,7 +174,7 @@ impl Client {
         self.answer(&Call::read(Target::new("/status")).untimed()).await?.json()
     }
 
-    /// Whether a linearizable read works; an error says why not.
+    /// Checks that a linearizable read succeeds.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -182,7 +182,7 @@ impl Client {
         self.answer(&Call::read(Target::new("/health"))).await?.json()
     }
 
-    /// Whether the answering member's process runs.
+    /// Checks that the member's process is running.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -190,7 +190,7 @@ impl Client {
         self.answer(&Call::read(Target::new("/livez")).untimed()).await.map(drop)
     }
 
-    /// Whether the answering member has a leader and is caught up.
+    /// Checks that the responding member has a leader and has caught up.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -198,7 +198,7 @@ impl Client {
         self.answer(&Call::read(Target::new("/readyz")).untimed()).await.map(drop)
     }
 
-    /// Drops history before a revision; returns the answer.
+    /// Compacts the history before a revision and returns the JSON response.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -209,8 +209,8 @@ impl Client {
             .json()
     }
 
-    /// Goes on at a later revision, and drops all history: whoever holds a revision of another store, whose content this one took over, is told
-    /// that it is gone.
+    /// Jumps to a later revision and compacts all history. After a migration, clients that use a revision of the previous store get
+    /// `compacted`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -221,7 +221,7 @@ impl Client {
             .json()
     }
 
-    /// The digest of the store at a revision, or now: `{"revision","hash"}`.
+    /// Returns the hash of the store at a revision (by default the current revision): `{"revision","hash"}`.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -231,7 +231,7 @@ impl Client {
         self.answer(&self.reading(target)).await?.json()
     }
 
-    /// A consistent backup as a stream of bytes, with its own checksum inside.
+    /// Streams a consistent snapshot. The stream includes a checksum.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -1,4 +1,4 @@
-//! One attempt at one endpoint.
+//! Connection pool and single request attempts.
 
 use std::time::Duration;
 
@@ -12,11 +12,10 @@ use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use crate::tls::{Connector, Trust};
 
-/// After this long without a connection an endpoint counts as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Kept for reuse per endpoint; shorter than servers keep theirs.
+/// Idle timeout of pooled connections. Shorter than the server's timeout.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// No answer that is read whole is larger: a page has 16 MiB of data at most, which JSON and base64 can blow up sixfold.
+/// Limit for buffered responses. A page contains at most 16 MiB of data, and JSON escaping can expand it sixfold.
 const MAX_ANSWER_BYTES: usize = 128 << 20;
 
 /// Keep-alive connections to all endpoints.
@@ -30,13 +29,13 @@ pub(super) struct Connections {
 pub(super) enum Failure {
     /// No connection, so nothing was sent.
     NotConnected(String),
-    /// Something may have been sent, and no complete answer came.
+    /// The request may have been sent, but no complete response arrived.
     Broken(String),
-    /// The request is not one: a program's mistake.
+    /// The request could not be built, which indicates a bug in the caller.
     Malformed(String),
 }
 
-/// What came back.
+/// An HTTP response.
 pub(super) struct Received<B> {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
@@ -44,11 +43,11 @@ pub(super) struct Received<B> {
 }
 
 impl Connections {
-    /// To servers that `trust` vouches for, where the URL is an `https` one.
+    /// Creates a pool that verifies `https` servers with `trust`.
     pub(super) fn new(trust: Trust) -> Connections {
         let mut tcp = HttpConnector::new();
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
-        // The pool sends a request again only if the kept connection had closed before a byte of it was written.
+        // The pool retries a request only if the pooled connection closed before any byte was written.
         let pool = legacy::Client::builder(TokioExecutor::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_timer(TokioTimer::new())
@@ -56,7 +55,7 @@ impl Connections {
         Connections { pool }
     }
 
-    /// Sends a request; returns with the head of the answer.
+    /// Sends a request and returns when the response headers have arrived.
     pub(super) async fn open(&self, url: &str, method: &Method, headers: HeaderMap, body: Bytes) -> Result<Received<Incoming>, Failure> {
         let mut request = Request::builder()
             .method(method)

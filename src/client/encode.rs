@@ -1,6 +1,6 @@
-//! Keys into URLs: every byte that is not unreserved (RFC 3986) becomes `%XX`, so that what arrives is what was meant.
+//! URL construction. All bytes except the unreserved characters of RFC 3986 are percent-encoded, so that keys arrive unchanged.
 
-/// Percent-encodes all bytes but letters, digits and `-._~`.
+/// Percent-encodes all bytes except letters, digits and `-._~`.
 #[must_use]
 pub fn percent_encode(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 16);
@@ -21,7 +21,7 @@ pub(super) fn push_encoded(out: &mut String, bytes: &[u8]) {
     }
 }
 
-/// A path with its query in the making.
+/// Builder for a path and query string.
 #[derive(Debug, Clone)]
 pub(super) struct Target {
     text: String,
@@ -59,7 +59,7 @@ impl Target {
         }
     }
 
-    /// Appends `name=true` if so.
+    /// Appends `name=true` if `value` is true.
     pub(super) fn set_flag(&mut self, name: &str, value: bool) {
         if value {
             self.set(name, "true");

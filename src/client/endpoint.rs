@@ -1,4 +1,4 @@
-//! The members' client URLs, and which of them is asked first.
+//! Endpoint parsing and selection.
 
 use std::net::Ipv6Addr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use super::ClientError;
 use crate::member_url::{MemberUrl, without_password};
 
-/// The endpoints; the one that answered last is preferred.
+/// The client URLs. The endpoint that responded last is preferred.
 #[derive(Debug)]
 pub(super) struct Endpoints {
-    /// Without a slash at the end. Never empty.
+    /// URLs without a trailing slash. Never empty.
     urls: Vec<String>,
     preferred: AtomicUsize,
-    /// Whether each refused the timeout that it was asked with, as longer than it allows.
+    /// Per endpoint: whether it rejected the requested timeout as too long.
     refuses_timeout: Vec<AtomicBool>,
 }
 
@@ -42,19 +42,19 @@ impl Endpoints {
         self.refuses_timeout.get(index % self.urls.len())
     }
 
-    /// Whether it is told how long to take.
+    /// Whether requests to this endpoint include `?timeout=`.
     pub(super) fn takes_timeout(&self, index: usize) -> bool {
         !self.refuses_timeout(index).is_some_and(|refuses| refuses.load(Ordering::Relaxed))
     }
 
-    /// From now on it takes as long as it does without being told.
+    /// Omits `?timeout=` from future requests, so that the server's default applies.
     pub(super) fn leave_timeout_to_server(&self, index: usize) {
         if let Some(refuses) = self.refuses_timeout(index) {
             refuses.store(true, Ordering::Relaxed);
         }
     }
 
-    /// The index of the endpoint to ask first.
+    /// Returns the index of the endpoint to try first.
     pub(super) fn preferred(&self) -> usize {
         self.preferred.load(Ordering::Relaxed) % self.urls.len()
     }
@@ -63,36 +63,36 @@ impl Endpoints {
         self.urls.get(index % self.urls.len()).map_or("", String::as_str)
     }
 
-    /// The endpoint after `failed`; others will ask it first too, unless somebody moved on before.
+    /// Returns the endpoint after `failed` and makes it the preferred endpoint, unless another request has already switched.
     pub(super) fn after(&self, failed: usize) -> usize {
         let next = (failed + 1) % self.urls.len();
-        // Lost races are fine: whoever wins names an endpoint that is not the failed one.
+        // Losing the race is harmless, because the winner also switched away from the failed endpoint.
         let _ = self.preferred.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed);
         next
     }
 }
 
-/// The port of an address that was given without a scheme and without a port.
+/// Port for an address without a scheme and port.
 const DEFAULT_PORT: u16 = 3379;
 const DEFAULT_PEER_PORT: u16 = 3380;
 const ETCD_PORT: u16 = 2379;
 
-/// The URLs in what somebody typed or copied: one or several, with a comma, a blank or a quote around each, with or without `http://`.
+/// Expands user input to URLs. Addresses are separated by commas or whitespace. Quotes and `http://` are optional.
 pub(crate) fn spelled_out(typed: &str) -> Vec<String> {
     spelled_out_as("http", typed)
 }
 
-/// The same, where those without a scheme have this one.
+/// Like [`spelled_out`], with `scheme` as the default scheme.
 pub(crate) fn spelled_out_as(scheme: &str, typed: &str) -> Vec<String> {
     each_spelled_out(typed, scheme, DEFAULT_PORT)
 }
 
-/// The same for members of an etcd.
+/// Like [`spelled_out_as`], with etcd's default port.
 pub(crate) fn etcd_spelled_out(scheme: &str, typed: &str) -> Vec<String> {
     each_spelled_out(typed, scheme, ETCD_PORT)
 }
 
-/// The same for the address of a member's peer port.
+/// Expands a single peer address.
 pub(crate) fn peer_spelled_out(typed: &str) -> Option<String> {
     match each_spelled_out(typed, "http", DEFAULT_PEER_PORT).as_slice() {
         [url] => Some(url.clone()),
@@ -127,7 +127,7 @@ fn with_scheme(part: &str, scheme: &str, port: u16) -> String {
 fn parse_url(text: &str) -> Result<String, ClientError> {
     let url = MemberUrl::parse(text).map_err(|flaw| {
         let shown = without_password(text);
-        ClientError::Invalid(format!("endpoint {shown:?} {flaw}: write it as http://host:port"))
+        ClientError::Invalid(format!("endpoint {shown:?} {flaw}: use the format http://host:port"))
     })?;
     Ok(url.to_string())
 }
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_is_taken_as_it_was_copied() {
+    fn pasted_endpoints_are_normalized() {
         for (typed, meant) in [
             ("a:1", &["http://a:1"][..]),
             ("a", &["http://a:3379"]),
@@ -186,11 +186,11 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_endpoint_is_left_by_all_and_a_working_one_is_kept() {
+    fn failover_changes_the_preferred_endpoint_once() {
         let endpoints = Endpoints::parse(["http://a:1", "http://b:1"]).unwrap();
         assert_eq!(endpoints.after(0), 1);
         assert_eq!(endpoints.preferred(), 1);
-        assert_eq!(endpoints.after(0), 1, "somebody else fails at the first one too");
+        assert_eq!(endpoints.after(0), 1, "another request also fails at the first endpoint");
         assert_eq!(endpoints.preferred(), 1);
         assert_eq!(endpoints.after(1), 0);
     }

@@ -1,65 +1,65 @@
-//! What can go wrong, and whether a change may have happened all the same.
+//! Client errors and the outcome of failed writes.
 
 use std::time::Duration;
 
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 
-/// What is known about a mutation that failed. A read has no effect: it is always `NotApplied`.
+/// Outcome of a failed write. Always `NotApplied` for reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
-    /// It is not applied and never will be: asking again is safe.
+    /// The write was not and will not be applied. Retrying is safe.
     NotApplied,
-    /// It may be applied, now or later.
+    /// The write may have been applied, or may be applied later.
     Unknown,
 }
 
-/// Why a request did not succeed.
+/// Error of a client request.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum ClientError {
-    /// The request cannot be made as asked; nothing was sent.
+    /// The request is invalid and was not sent.
     #[error("{0}")]
     Invalid(String),
-    /// No endpoint could be connected to; nothing was sent. One reason for each endpoint tried.
-    #[error("no endpoint answers ({0}): is the server running? Name others with --endpoints")]
+    /// All connection attempts failed, so the request was not sent. Contains the reason for each endpoint.
+    #[error("no endpoint is reachable ({0}): is the server running? Use --endpoints to connect to another address")]
     Unreachable(String),
-    /// The connection broke before the answer was complete.
+    /// The connection closed before the response was complete.
     #[error("the connection to {endpoint} was lost: {cause}{}", doubt(*.outcome))]
     Lost {
         /// The endpoint.
         endpoint: String,
-        /// What the transport says.
+        /// The transport error.
         cause: String,
         /// Whether the change may have happened.
         outcome: Outcome,
     },
     /// The deadline passed.
-    #[error("no answer within {}{}", seconds(*.timeout), more_time(*.outcome))]
+    #[error("no response within {}{}", seconds(*.timeout), more_time(*.outcome))]
     Deadline {
-        /// How long was waited.
+        /// The timeout that expired.
         timeout: Duration,
         /// Whether the change may have happened.
         outcome: Outcome,
     },
-    /// The server refused.
+    /// The server returned an error.
     #[error("{0}")]
     Refused(Box<Problem>),
-    /// The answer is not what the HTTP contract says.
-    #[error("unexpected answer: {0}")]
+    /// The response does not conform to the HTTP API.
+    #[error("unexpected response: {0}")]
     Protocol(String),
 }
 
 fn doubt(outcome: Outcome) -> &'static str {
     match outcome {
         Outcome::NotApplied => "",
-        Outcome::Unknown => "; the change may or may not have been made, so look before asking again",
+        Outcome::Unknown => "; the change may or may not have been made, so check before you retry",
     }
 }
 
 fn more_time(outcome: Outcome) -> &'static str {
     match outcome {
-        Outcome::NotApplied => ": is there a quorum (`metcd status`)? --timeout allows more",
+        Outcome::NotApplied => ": check for quorum loss with `metcd status`, or increase --timeout",
         Outcome::Unknown => doubt(outcome),
     }
 }
@@ -80,13 +80,13 @@ impl ClientError {
         }
     }
 
-    /// The server's stable `code`, if it is the server that refused.
+    /// Returns the stable `code` of a server error.
     #[must_use]
     pub fn code(&self) -> Option<&str> {
         self.problem().map(|problem| problem.code.as_str())
     }
 
-    /// The server's refusal.
+    /// Returns the problem details of a server error.
     #[must_use]
     pub fn problem(&self) -> Option<&Problem> {
         match self {
@@ -95,14 +95,14 @@ impl ClientError {
         }
     }
 
-    /// Something asked for is not there, or a condition does not hold: an answer rather than a failure.
+    /// Whether the error is an expected negative result: a missing resource or a failed condition.
     #[must_use]
     pub fn is_not_met(&self) -> bool {
         let status = self.problem().map(|problem| problem.status);
         matches!(status, Some(404 | 412)) && self.code() != Some("unknown_route")
     }
 
-    /// Says that an earlier attempt may have been applied.
+    /// Marks the outcome as unknown, because an earlier attempt may have been applied.
     pub(super) fn unsettle(mut self) -> ClientError {
         match &mut self {
             Self::Lost { outcome, .. } | Self::Deadline { outcome, .. } => *outcome = Outcome::Unknown,
@@ -120,41 +120,41 @@ impl ClientError {
     }
 }
 
-/// Such a refusal is recorded under the idempotency key: it is the answer to every attempt.
+/// These errors are stored under the idempotency key, so they are the result of every attempt.
 fn decided_at_apply(status: u16) -> bool {
     matches!(status, 404 | 412)
 }
 
-/// A refusal as the server words it (RFC 9457).
+/// Problem details of a server error (RFC 9457).
 #[derive(Debug, Clone, PartialEq, Deserialize, thiserror::Error)]
 #[error("{detail} ({code}){}", doubt(.outcome.unwrap_or(Outcome::NotApplied)))]
 pub struct Problem {
     /// The HTTP status.
     pub status: u16,
-    /// Stable; listed in the HTTP contract.
+    /// Stable error code, listed in the HTTP API reference.
     pub code: String,
-    /// A sentence for people.
+    /// Human-readable message.
     #[serde(default)]
     pub detail: String,
-    /// Given on mutations.
+    /// Outcome of a failed write.
     pub outcome: Option<Outcome>,
-    /// History before it is gone; given with `compacted`.
+    /// For `compacted`: the oldest available revision.
     pub compacted_revision: Option<u64>,
-    /// The key's revision; given with `precondition_failed` if the key exists.
+    /// For `precondition_failed`: the key's current revision, if the key exists.
     #[serde(skip)]
     pub current_revision: Option<u64>,
 }
 
-/// The code of an answer that gives none: it is not one of metcd's.
+/// Code for error responses without problem details, which do not come from metcd.
 pub(crate) const NO_PROBLEM: &str = "http";
 
 impl Problem {
-    /// Reads a refusal; a body that is none (a proxy's, say) becomes one with the code `http`.
+    /// Parses an error response. Any other body, such as a proxy's error page, gets the code `http`.
     pub(super) fn read(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Problem {
         let mut problem = serde_json::from_slice(body).unwrap_or_else(|_| Problem {
             status: status.as_u16(),
             code: NO_PROBLEM.to_owned(),
-            detail: format!("the answer is {status}, and not one of metcd's"),
+            detail: format!("the response is {status} and does not come from metcd"),
             outcome: None,
             compacted_revision: None,
             current_revision: None,
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn an_earlier_attempt_in_doubt_makes_every_refusal_but_a_recorded_one_unknown() {
+    fn uncertain_attempt_makes_unrecorded_errors_unknown() {
         for (error, outcome) in [
             (refused(507, "quota_exceeded", Some(Outcome::NotApplied)), Outcome::Unknown),
             (refused(503, "no_leader", Some(Outcome::NotApplied)), Outcome::Unknown),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn not_found_and_a_failed_condition_are_answers() {
+    fn not_found_and_failed_conditions_are_expected_results() {
         assert!(refused(404, "not_found", None).is_not_met());
         assert!(refused(412, "precondition_failed", None).is_not_met());
         assert!(!refused(404, "unknown_route", None).is_not_met());
@@ -207,13 +207,13 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_is_no_problem_is_still_a_refusal() {
+    fn error_without_problem_details_gets_the_code_http() {
         let problem = Problem::read(StatusCode::BAD_GATEWAY, &HeaderMap::new(), b"<html>");
         assert_eq!((problem.status, problem.code.as_str()), (502, "http"));
     }
 
     #[test]
-    fn tags_hold_revisions_in_both_forms() {
+    fn revision_is_parsed_from_both_etag_formats() {
         assert_eq!(revision_of_tag(b"\"7\""), Some(7));
         assert_eq!(revision_of_tag(b"\"7-json\""), Some(7));
         assert_eq!(revision_of_tag(b"W/\"7\""), None);

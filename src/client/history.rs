@@ -1,4 +1,4 @@
-//! What changed, newest first.
+//! Change history, newest first.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,46 +6,46 @@ use super::encode::Target;
 use super::watch::Event;
 use super::{Client, ClientError, Range};
 
-/// How to look back.
+/// Options of a history request.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct HistoryOptions {
-    /// Revisions of a page; the server's default is 100.
+    /// Maximum number of revisions per page. The server's default is 100.
     pub limit: Option<u64>,
-    /// Only revisions below this one: the `next` of the page before.
+    /// Returns only older revisions. Use `next` of the previous page.
     pub before: Option<u64>,
-    /// No values.
+    /// Omits values.
     pub keys_only: bool,
-    /// Tell what was there before.
+    /// Includes previous values.
     pub prev: bool,
 }
 
 /// A page of history.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Changes {
-    /// Newest first. May be empty though older ones follow.
+    /// Changes, newest first. Can be empty even if more pages follow.
     pub changes: Vec<PastChange>,
-    /// For [`HistoryOptions::before`]; `None` where history ends.
+    /// Value for [`HistoryOptions::before`], or `None` on the last page.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
 }
 
-/// What happened in one revision.
+/// The changes of one revision.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct PastChange {
     /// The revision.
     pub revision: u64,
-    /// When, by the leader's clock (RFC 3339); `None` for what is from before feature level 2.
+    /// Time on the leader's clock (RFC 3339). `None` for revisions written before feature level 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<String>,
-    /// The name that the user had who did it, if there are users.
+    /// Name of the user at the time of the change, if authentication was enabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// What happened to which keys.
+    /// One event per changed key.
     pub events: Vec<Event>,
 }
 
 impl Client {
-    /// The changes of a key, as far back as history is kept.
+    /// Returns a page of the retained changes of a key.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -55,7 +55,7 @@ impl Client {
         self.changes(target, options).await
     }
 
-    /// The same of a range.
+    /// Returns a page of the retained changes of a key range.
     ///
     /// # Errors
     /// See [`ClientError`].

@@ -1,4 +1,4 @@
-//! JSON as the HTTP contract has it: text where bytes are UTF-8, base64 in a field of its own where they are not.
+//! JSON encoding of keys and values: a string for valid UTF-8, otherwise base64 in a separate field.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,9 +10,9 @@ use serde_json::{Map, Value};
 
 use super::ClientError;
 
-/// A whole number without a fraction, as the server writes it: `30`, not `30.0`.
+/// Serializes integral values without a fraction, as the server does: `30`, not `30.0`.
 pub(super) fn number<S: Serializer>(number: &f64, serializer: S) -> Result<S::Ok, S::Error> {
-    // Beyond 2^53 not every whole number is an f64, and no lease is so long.
+    // An f64 represents integers exactly up to 2^53, which exceeds any TTL.
     if number.fract() == 0.0 && number.abs() < 9e15 {
         serializer.serialize_i64(*number as i64)
     } else {
@@ -20,18 +20,18 @@ pub(super) fn number<S: Serializer>(number: &f64, serializer: S) -> Result<S::Ok
     }
 }
 
-/// A key with its value and what the store knows of it.
+/// A key with its value and metadata.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct KeyValue {
     /// The key.
     pub key: Vec<u8>,
-    /// The value; empty where only keys were asked for, and in a deletion.
+    /// The value. Empty in keys-only results and delete events.
     pub value: Vec<u8>,
-    /// The revision that made the key.
+    /// The revision that created the key.
     pub create_revision: u64,
-    /// The revision that wrote it last, or deleted it.
+    /// The revision that last modified or deleted the key.
     pub mod_revision: u64,
-    /// How often it was written since it was made; 0 in a deletion.
+    /// Number of writes since the key was created. 0 in a delete event.
     pub version: u64,
     /// The lease it is attached to.
     pub lease: Option<u64>,
@@ -111,12 +111,10 @@ pub(super) fn set_bytes(object: &mut Map<String, Value>, name: &str, bytes: &[u8
     };
 }
 
-/// Reads an answer.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ClientError> {
     serde_json::from_slice(body).map_err(|error| ClientError::Protocol(error.to_string()))
 }
 
-/// A request's body.
 pub(super) fn to_bytes(value: &impl Serialize) -> Result<Bytes, ClientError> {
     serde_json::to_vec(value)
         .map(Bytes::from)
@@ -128,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_come_back_as_they_went() {
+    fn binary_keys_and_values_round_trip() {
         let kv = KeyValue {
             key: b"\xff\0".to_vec(),
             value: "ä\n".into(),
@@ -146,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_has_no_value_and_a_value_alone_is_no_key() {
+    fn value_is_optional_but_key_is_required() {
         let kv: KeyValue = serde_json::from_str(r#"{"key":"a","mod_revision":7}"#).unwrap();
         assert_eq!((kv.key.as_slice(), kv.value.len(), kv.mod_revision), (&b"a"[..], 0, 7));
         assert!(serde_json::from_str::<KeyValue>(r#"{"value":"a"}"#).is_err());

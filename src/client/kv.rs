@@ -11,17 +11,17 @@ use super::encode::Target;
 use super::request::Call;
 use super::{Client, ClientError, KeyValue, json};
 
-/// What must hold of a key for a put or a delete to happen.
+/// Precondition of a put or delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Condition {
-    /// Nothing.
+    /// No condition.
     #[default]
     Always,
-    /// Its mod_revision is this.
+    /// The key has this `mod_revision`.
     Revision(u64),
-    /// It exists.
+    /// The key exists.
     Exists,
-    /// It does not exist.
+    /// The key does not exist.
     Absent,
 }
 
@@ -36,70 +36,70 @@ impl Condition {
     }
 }
 
-/// How to put.
+/// Options of a put.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PutOptions {
-    /// A lease of this length that belongs to the key.
+    /// Grants a lease with this TTL that is owned by the key.
     pub ttl: Option<Duration>,
     /// An existing lease.
     pub lease: Option<u64>,
-    /// When.
+    /// The precondition.
     pub condition: Condition,
-    /// Return what was there before.
+    /// Returns the previous value.
     pub prev: bool,
 }
 
-/// A put that happened.
+/// Result of a put.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Put {
-    /// The revision it made.
+    /// The revision of the put.
     pub revision: u64,
     /// Whether the key is new.
     pub created: bool,
-    /// What was there before, if it was asked for.
+    /// The previous value, if requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev: Option<KeyValue>,
 }
 
-/// A deletion that happened.
+/// Result of a delete.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deleted {
-    /// The revision after it.
+    /// The revision after the delete.
     pub revision: u64,
-    /// How many keys.
+    /// Number of deleted keys.
     pub deleted: u64,
 }
 
-/// How to get.
+/// Options of a get.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct GetOptions {
-    /// The past.
+    /// Reads at this past revision.
     pub revision: Option<u64>,
     /// Wait until the member has applied this revision.
     pub min_revision: Option<u64>,
 }
 
-/// What a wait for a change ended with.
+/// Result of a long poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Waited {
-    /// The key is there, and changed.
+    /// The key exists and has changed.
     Changed(KeyValue),
-    /// It is not there.
+    /// The key does not exist.
     Absent,
-    /// The time is over without a change.
+    /// The wait time elapsed without a change.
     TimedOut,
 }
 
-/// A set of keys.
+/// A key range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Range {
-    /// All that begin so; an empty prefix is every key.
+    /// All keys with this prefix. An empty prefix matches every key.
     Prefix(Vec<u8>),
-    /// From `start` to before `end`; `None` is open.
+    /// A half-open interval. `None` means unbounded.
     Between {
-        /// The first.
+        /// Inclusive lower bound.
         start: Option<Vec<u8>>,
-        /// The first that is not meant.
+        /// Exclusive upper bound.
         end: Option<Vec<u8>>,
     },
 }
@@ -119,35 +119,35 @@ impl Range {
     }
 }
 
-/// How to list.
+/// Options of a list request.
 #[derive(Debug, Clone, Default)]
 pub struct ListOptions {
-    /// Keys a page; the server's default is 1000.
+    /// Maximum number of keys per page. The server's default is 1000.
     pub limit: Option<u64>,
-    /// The `next` of the page before.
+    /// The `next` cursor of the previous page.
     pub after: Option<String>,
-    /// The past.
+    /// Reads at this past revision.
     pub revision: Option<u64>,
-    /// No values.
+    /// Omits values.
     pub keys_only: bool,
-    /// Only how many there are.
+    /// Returns only the number of keys.
     pub count_only: bool,
-    /// From the last to the first.
+    /// Sorts in descending key order.
     pub descending: bool,
 }
 
 /// One page of a list.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Page {
-    /// The revision all pages are of.
+    /// The revision at which all pages are read.
     pub revision: u64,
     /// The keys, in byte order.
     pub kvs: Vec<KeyValue>,
-    /// How many the whole range has.
+    /// Total number of keys in the range.
     pub count: u64,
     /// Whether a page follows.
     pub more: bool,
-    /// For [`ListOptions::after`].
+    /// Cursor for [`ListOptions::after`].
     pub next: Option<String>,
 }
 
@@ -170,10 +170,10 @@ impl Client {
         self.put_with(key, value, &PutOptions::default()).await
     }
 
-    /// Sets a key on a condition, with a lease, or telling what was there.
+    /// Sets a key with a condition, a lease or other options.
     ///
     /// # Errors
-    /// See [`ClientError`]; a condition that does not hold is `precondition_failed`.
+    /// See [`ClientError`]. A failed condition is reported as `precondition_failed`.
     pub async fn put_with(&self, key: &[u8], value: impl Into<Bytes>, options: &PutOptions) -> Result<Put, ClientError> {
         let mut target = Target::key(check(key)?);
         if let Some(ttl) = options.ttl {
@@ -200,7 +200,7 @@ impl Client {
         })
     }
 
-    /// Reads a key; `None` if there is none.
+    /// Reads a key. Returns `None` if the key does not exist.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -208,7 +208,7 @@ impl Client {
         self.get_with(key, &GetOptions::default()).await
     }
 
-    /// Reads a key in the past, or not before a revision.
+    /// Reads a key at a past revision or with a minimum revision.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -220,8 +220,8 @@ impl Client {
         found(self.answer(&call).await.and_then(|answer| answer.json()))
     }
 
-    /// Waits at most `wait` until the key is no longer at revision `seen`; without one, until its next change (one that falls between
-    /// a broken connection and the next attempt is missed then: give `seen` to be sure).
+    /// Waits up to `wait` until the key's revision differs from `seen`. Without `seen`, waits for the next change, and can miss a change
+    /// that occurs during a reconnect.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -239,7 +239,7 @@ impl Client {
         }
     }
 
-    /// Deletes a key; `None` if there was none.
+    /// Deletes a key. Returns `None` if the key did not exist.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -260,10 +260,10 @@ impl Client {
         self.answer(&Call::keyed(Method::DELETE, target, Bytes::new())).await?.json()
     }
 
-    /// One page of the keys of a range.
+    /// Returns one page of a key range.
     ///
     /// # Errors
-    /// See [`ClientError`]; a page of history that is gone is `compacted`.
+    /// See [`ClientError`]. Fails with `compacted` if the revision is no longer available.
     pub async fn list(&self, range: &Range, options: &ListOptions) -> Result<Page, ClientError> {
         self.answer(&self.list_call(range, options)).await?.json()
     }
@@ -284,7 +284,7 @@ impl Client {
         self.reading(target)
     }
 
-    /// Compares, then one of two branches, all in one revision: JSON in and out, as the HTTP contract has it.
+    /// Executes a transaction atomically. The request and response use the JSON format of the HTTP API.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -293,7 +293,7 @@ impl Client {
         self.answer(&call).await?.json()
     }
 
-    /// A read that is linearizable unless this client is not.
+    /// Builds a read with this client's consistency level.
     pub(super) fn reading(&self, mut target: Target) -> Call {
         if self.serializable {
             target.set("consistency", "serializable");
@@ -302,7 +302,7 @@ impl Client {
     }
 }
 
-/// The operation of a transaction that sets a key.
+/// Builds a put operation for a transaction.
 #[must_use]
 pub fn put_operation(key: &[u8], value: &[u8]) -> Value {
     let mut put = serde_json::Map::new();
@@ -311,7 +311,7 @@ pub fn put_operation(key: &[u8], value: &[u8]) -> Value {
     serde_json::json!({"put": put})
 }
 
-/// The operation of a transaction that deletes a key.
+/// Builds a delete operation for a transaction.
 #[must_use]
 pub fn delete_operation(key: &[u8]) -> Value {
     let mut delete = serde_json::Map::new();
@@ -319,10 +319,10 @@ pub fn delete_operation(key: &[u8]) -> Value {
     serde_json::json!({"delete": delete})
 }
 
-/// The path of an empty key would be that of the whole range.
+/// Rejects an empty key, because its path would address the entire key space.
 fn check(key: &[u8]) -> Result<&[u8], ClientError> {
     if key.is_empty() {
-        return Err(ClientError::Invalid("a key is not empty".to_owned()));
+        return Err(ClientError::Invalid("the key must not be empty".to_owned()));
     }
     Ok(key)
 }

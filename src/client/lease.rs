@@ -15,31 +15,31 @@ use super::{Client, ClientError, json};
 /// A lease.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct Lease {
-    /// Its id, in decimal.
+    /// Lease ID, in decimal.
     pub id: String,
-    /// Its length in seconds.
+    /// Granted TTL in seconds.
     #[serde(serialize_with = "json::number")]
     pub ttl: f64,
 }
 
-/// A lease and what hangs on it.
+/// A lease with its attached keys.
 #[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
 pub struct LeaseDetail {
-    /// Its id, in decimal.
+    /// Lease ID, in decimal.
     pub id: String,
-    /// Its length in seconds.
+    /// Granted TTL in seconds.
     #[serde(serialize_with = "json::number")]
     pub ttl: f64,
-    /// Seconds until it ends; the leader knows.
+    /// Remaining TTL in seconds, as reported by the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remaining: Option<f64>,
-    /// Made by a put with a ttl: it lives and dies with its key.
+    /// Whether the lease was created by a put with a TTL and is deleted with its key.
     #[serde(default)]
     pub owned: bool,
-    /// Its keys, those that are UTF-8.
+    /// Attached keys that are valid UTF-8.
     #[serde(default)]
     pub keys: Vec<String>,
-    /// The others.
+    /// Other attached keys, in base64.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys_base64: Vec<String>,
 }
@@ -50,7 +50,7 @@ struct Leases {
 }
 
 impl Client {
-    /// Makes a lease.
+    /// Grants a lease.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -61,10 +61,10 @@ impl Client {
             .json()
     }
 
-    /// Makes a lease under an id that its users know already.
+    /// Grants a lease with the given ID.
     ///
     /// # Errors
-    /// See [`ClientError`]; `lease_exists`.
+    /// See [`ClientError`]. Fails with `lease_exists` if the ID is in use.
     pub async fn grant_lease_as(&self, id: u64, ttl: Duration) -> Result<Lease, ClientError> {
         let body = json::to_bytes(&json!({"ttl": ttl.as_secs_f64(), "id": id.to_string()}))?;
         self.answer(&Call::keyed(Method::POST, Target::new("/v1/leases"), body))
@@ -72,7 +72,7 @@ impl Client {
             .json()
     }
 
-    /// All leases.
+    /// Lists all leases.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -81,27 +81,27 @@ impl Client {
         Ok(leases.leases)
     }
 
-    /// One lease with its keys.
+    /// Returns a lease with its attached keys.
     ///
     /// # Errors
-    /// See [`ClientError`]; `lease_not_found`.
+    /// See [`ClientError`]. Can fail with `lease_not_found`.
     pub async fn lease(&self, id: &str) -> Result<LeaseDetail, ClientError> {
         self.answer(&self.reading(lease_target(id, ""))).await?.json()
     }
 
-    /// Starts a lease's time anew.
+    /// Renews a lease.
     ///
     /// # Errors
-    /// See [`ClientError`]; `lease_not_found` if it has ended.
+    /// See [`ClientError`]. Fails with `lease_not_found` if the lease has expired or was revoked.
     pub async fn keep_lease_alive(&self, id: &str) -> Result<Lease, ClientError> {
         let call = Call::once(Method::POST, lease_target(id, "/keepalive"), Bytes::new()).harmless();
         self.answer(&call).await?.json()
     }
 
-    /// Starts a lease's time anew, and gives it no more than `left` of it.
+    /// Renews a lease and limits its remaining TTL to `left`.
     ///
     /// # Errors
-    /// See [`ClientError`]; `lease_not_found` if it has ended.
+    /// See [`ClientError`]. Fails with `lease_not_found` if the lease has expired or was revoked.
     pub async fn keep_lease_alive_for(&self, id: &str, left: Duration) -> Result<Lease, ClientError> {
         let mut target = lease_target(id, "/keepalive");
         target.set("remaining", millis(left));
@@ -110,10 +110,10 @@ impl Client {
             .json()
     }
 
-    /// Ends a lease and deletes its keys in one revision.
+    /// Revokes a lease and deletes its keys in one revision.
     ///
     /// # Errors
-    /// See [`ClientError`]; `lease_not_found`.
+    /// See [`ClientError`]. Can fail with `lease_not_found`.
     pub async fn revoke_lease(&self, id: &str) -> Result<(), ClientError> {
         self.answer(&Call::keyed(Method::DELETE, lease_target(id, ""), Bytes::new()))
             .await?;

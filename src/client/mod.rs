@@ -1,4 +1,4 @@
-//! The Rust client: what the command line, the shell and programs that embed it speak to a cluster with.
+//! The Rust client, used by the command line, the shell and applications.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), metcd::client::ClientError> {
@@ -13,17 +13,17 @@
 //! ```
 //!
 //! Invariants:
-//! - A request goes on to the next endpoint when nothing of it can have an effect there: connecting failed, or the answer was 429 or
+//! - A request fails over to the next endpoint if the attempt cannot have had an effect: the connection failed, or the response was 429 or
 //!   503 with `not_applied`.
-//! - A mutation whose connection was lost, or whose answer did not come, may be applied. It is sent again only under the
-//!   `Idempotency-Key` that all mutations carry for which the server takes one; otherwise, and at the deadline, the error says
-//!   [`Outcome::Unknown`]. An error never says [`Outcome::NotApplied`] of a request that an earlier attempt may have applied.
-//! - Every request has a deadline ([`Client::with_timeout`]), over all its attempts.
-//! - A [`Watch`](watch::Watch) that breaks goes on where it stopped, on whichever endpoint answers.
-//! - No proxy, no redirect, no retry that is not written here.
+//! - A write without a response may have been applied. It is retried only with an `Idempotency-Key`, which the client sends on all routes
+//!   that support it. Otherwise, and at the deadline, the error reports [`Outcome::Unknown`]. An error never reports
+//!   [`Outcome::NotApplied`] if an earlier attempt may have been applied.
+//! - Each request has one deadline for all attempts ([`Client::with_timeout`]).
+//! - An interrupted [`Watch`](watch::Watch) resumes after the last received revision on any available endpoint.
+//! - The client does not use proxies, follow redirects or retry in other cases.
 //!
-//! Connections are HTTP/1.1 with keep-alive. They are made with hyper rather than reqwest, whose URL type folds the path segments `.`
-//! and `..` also when they are percent-encoded: those are keys here.
+//! Connections use HTTP/1.1 with keep-alive. The client uses hyper directly, because reqwest's URL type normalizes the path segments `.`
+//! and `..` even if they are percent-encoded. Both are valid keys.
 
 mod auth;
 mod cluster;
@@ -63,29 +63,29 @@ use endpoint::Endpoints;
 pub(crate) use endpoint::{etcd_spelled_out, peer_spelled_out, spelled_out, spelled_out_as};
 use http::HeaderValue;
 
-/// The deadline of a request if none is set: the server's own default.
+/// Default request timeout, equal to the server's default.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Where a server listens by default.
+/// Default client URL of a server.
 pub const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:3379";
 
-/// A handle on a cluster; cheap to clone. Clones share connections and the knowledge of which endpoint answers.
+/// A client for a cluster. Clones are cheap and share the connection pool and the preferred endpoint.
 #[derive(Debug, Clone)]
 pub struct Client {
     endpoints: Arc<Endpoints>,
     connections: Connections,
     timeout: Duration,
     serializable: bool,
-    /// What signs each request in.
+    /// Value of the `Authorization` header.
     authorization: Option<HeaderValue>,
 }
 
 impl Client {
-    /// A client of the cluster whose members' client URLs are `endpoints`. Nothing is connected yet.
+    /// Creates a client for the given client URLs. Connections are opened on demand.
     ///
-    /// Each may also be what somebody typed: `host:port`, in quotes, several with commas between them.
+    /// An item can also be raw user input: `host:port`, a quoted URL or a comma-separated list.
     ///
     /// # Errors
-    /// No endpoint, or one that is not `http://host:port` or `https://host:port`.
+    /// Fails if the list is empty or an endpoint is not a valid `http://host:port` or `https://host:port` URL.
     pub fn new<E: AsRef<str>>(endpoints: impl IntoIterator<Item = E>) -> Result<Client, ClientError> {
         Ok(Client {
             endpoints: Arc::new(Endpoints::parse(endpoints)?),
@@ -96,29 +96,29 @@ impl Client {
         })
     }
 
-    /// The same, where servers of `https` endpoints have a certificate of a CA in this PEM file. Without it: of one that the system knows.
+    /// Verifies `https` endpoints with the CA certificates in `pem` instead of the system trust store.
     ///
     /// # Errors
-    /// There is no certificate in it.
+    /// Fails if `pem` contains no usable certificate.
     pub fn with_ca(self, pem: impl AsRef<[u8]>) -> Result<Client, ClientError> {
         let trust = Trust::only(pem.as_ref()).map_err(|error| ClientError::Invalid(error.to_string()))?;
         Ok(self.with_trust(trust))
     }
 
-    /// The same, where servers of `https` endpoints have a certificate that `trust` vouches for.
+    /// Verifies `https` endpoints with `trust`.
     #[must_use]
     pub fn with_trust(mut self, trust: Trust) -> Client {
         self.connections = Connections::new(trust);
         self
     }
 
-    /// The same with other endpoints.
+    /// Returns a copy of this client with different endpoints.
     ///
     /// # Errors
     /// See [`new`](Client::new).
     pub fn with_endpoints<E: AsRef<str>>(&self, endpoints: impl IntoIterator<Item = E>) -> Result<Client, ClientError> {
         let endpoints = Endpoints::parse(endpoints)?;
-        // In plain text a token goes only where it was meant to go, not to where a server says that others are.
+        // Send the token in plaintext only to configured endpoints, never to URLs that a server reported.
         let is_meant = |url: &str| url.starts_with("https:") || self.endpoints().any(|known| known == url);
         let authorization = self.authorization.clone().filter(|_| endpoints.urls().all(is_meant));
         Ok(Client {
@@ -128,34 +128,34 @@ impl Client {
         })
     }
 
-    /// The same with another deadline for each request. It bounds streams until their first message only.
+    /// Sets the request timeout. For streams, it applies only until the first message.
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Client {
         self.timeout = timeout;
         self
     }
 
-    /// The same with reads from the answering member's own state: they need no quorum and may be stale.
+    /// Selects serializable reads, which use the local state of a member. They need no quorum, but can be stale.
     #[must_use]
     pub fn with_serializable_reads(mut self, serializable: bool) -> Client {
         self.serializable = serializable;
         self
     }
 
-    /// The same with only the endpoint at `index` of [`endpoints`](Client::endpoints).
+    /// Returns a copy of this client that uses only the endpoint at `index` of [`endpoints`](Client::endpoints).
     ///
     /// # Errors
-    /// There is no such endpoint.
+    /// Fails if `index` is out of range.
     pub fn only(&self, index: usize) -> Result<Client, ClientError> {
         self.with_endpoints(self.endpoints().nth(index))
     }
 
-    /// The base URLs, as they are tried.
+    /// Returns the base URLs in failover order.
     pub fn endpoints(&self) -> impl Iterator<Item = &str> {
         self.endpoints.urls()
     }
 
-    /// The deadline of a request.
+    /// Returns the request timeout.
     #[must_use]
     pub fn timeout(&self) -> Duration {
         self.timeout

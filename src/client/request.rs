@@ -1,4 +1,4 @@
-//! One request over as many attempts as its deadline and its nature allow.
+//! Request execution: deadlines, retries and failover.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,25 +15,25 @@ use super::error::{ClientError, Outcome, Problem};
 use super::kv::millis;
 use super::{Client, json};
 
-/// The server takes no longer timeout than this unless it is configured otherwise.
+/// Default of the server's `limits.max_timeout`.
 const MAX_SERVER_TIMEOUT: Duration = Duration::from_secs(60);
-/// With several endpoints, no attempt that may be repeated gets more than half of the time that is left, but at least this, which is enough
-/// for an election, or three quarters of a shorter time: a member that hangs does not use up the whole deadline.
+/// Minimum timeout of an attempt, long enough for an election. With several endpoints, a retryable attempt gets half of the remaining time,
+/// so that an unresponsive member cannot use up the deadline. This minimum is capped at three quarters of the remaining time.
 const MIN_SHARE: Duration = Duration::from_secs(2);
-/// The answer has this long to travel after the server's own timeout.
+/// Allowance for network delay between the server's timeout and the client's deadline.
 const TRAVEL: Duration = Duration::from_millis(250);
-/// Pause after all endpoints were tried; doubled up to the maximum, with jitter.
+/// Initial backoff after all endpoints were tried. Doubles up to the maximum, with jitter.
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-/// May a request whose outcome is in doubt be sent again?
+/// Retry policy after an attempt with an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repeat {
-    /// It changes nothing, or the same thing again.
+    /// The request is read-only or idempotent.
     Harmless,
-    /// It carries an idempotency key, so the server sees to it.
+    /// The server deduplicates the request by its idempotency key.
     Keyed,
-    /// No: it is a mutation without a key.
+    /// The request is a write without an idempotency key and must not be retried.
     Never,
 }
 
@@ -45,14 +45,13 @@ pub(super) struct Call {
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
     repeat: Repeat,
-    /// The server takes `?timeout=` here.
+    /// Whether the route accepts `?timeout=`.
     timed: bool,
-    /// How long the server is asked to wait for something, on top of the timeout.
+    /// Long poll duration, added to the timeout.
     pub(super) wait: Duration,
 }
 
 impl Call {
-    /// A read.
     pub(super) fn read(target: Target) -> Call {
         Call {
             method: Method::GET,
@@ -75,7 +74,7 @@ impl Call {
         call
     }
 
-    /// A mutation that is sent again only if it was surely not applied.
+    /// A mutation that is retried only if it is known not to have been applied.
     pub(super) fn once(method: Method, target: Target, body: impl Into<Bytes>) -> Call {
         Call {
             method,
@@ -85,13 +84,13 @@ impl Call {
         }
     }
 
-    /// The same as something that may be done twice.
+    /// Marks the request as idempotent.
     pub(super) fn harmless(mut self) -> Call {
         self.repeat = Repeat::Harmless;
         self
     }
 
-    /// The same for a route that takes no `?timeout=`.
+    /// Omits `?timeout=` for a route that does not accept it.
     pub(super) fn untimed(mut self) -> Call {
         self.timed = false;
         self
@@ -112,7 +111,7 @@ impl Call {
         self.method != Method::GET && self.repeat != Repeat::Harmless
     }
 
-    /// What is known if an attempt ends without an answer.
+    /// Returns the outcome of an attempt that got no response.
     fn outcome_in_doubt(&self) -> Outcome {
         if self.is_mutation() {
             Outcome::Unknown
@@ -121,16 +120,16 @@ impl Call {
         }
     }
 
-    /// The URL of an attempt that has `left`; `timeout` is the client's, without a wait.
+    /// Builds the URL for an attempt with `left` time remaining. `timeout` is the client's timeout, excluding the long poll.
     fn url(&self, base: &str, left: Duration, timeout: Duration, takes_timeouts: bool) -> String {
         let mut target = self.target.clone();
-        // A second attempt waits only for what is left of the first one's time.
+        // A retry polls only for the remaining time.
         let wait = left.saturating_sub(timeout).min(self.wait);
         if !self.wait.is_zero() {
             target.set("wait", millis(wait));
         }
         if self.timed && takes_timeouts {
-            // The server gives up first: its answer says more than our own impatience could.
+            // Let the server time out first, because its error is more specific.
             let left = left - wait;
             let server = left.saturating_sub(TRAVEL.min(left / 4));
             target.set("timeout", millis(server.min(MAX_SERVER_TIMEOUT)));
@@ -139,7 +138,7 @@ impl Call {
     }
 }
 
-/// A whole answer, 2xx or 304.
+/// A buffered response with status 2xx or 304.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) status: StatusCode,
@@ -161,17 +160,17 @@ pub(super) fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
     headers.get(name)?.to_str().ok()?.parse().ok()
 }
 
-/// How one attempt went wrong.
-struct Mishap {
+/// Error of a single attempt.
+struct AttemptError {
     error: ClientError,
-    /// Nothing of this attempt has or will have an effect.
+    /// The attempt had no effect and cannot have one later.
     harmless: bool,
-    /// It is no use to ask again, here or elsewhere.
+    /// A retry cannot succeed on any endpoint.
     is_final: bool,
     not_connected: bool,
 }
 
-/// Where a request stands between its attempts.
+/// Retry state of a request.
 struct Attempts {
     deadline: Instant,
     endpoint: usize,
@@ -179,31 +178,31 @@ struct Attempts {
     pause: Duration,
     /// An attempt was made whose outcome is not known.
     in_doubt: bool,
-    /// The last attempt may have said how long the server is to take.
+    /// The last attempt may have included `?timeout=`.
     named_timeout: bool,
-    /// Endpoints that could not be connected to since one could, and why.
+    /// Connection errors by endpoint since the last successful connection.
     refused: BTreeMap<usize, String>,
-    /// What went wrong where there was a connection: the last refusal in words, else what came instead of one.
-    told: Option<ClientError>,
+    /// The last server error or, if there was none, the first error on an established connection.
+    best_error: Option<ClientError>,
 }
 
 impl Client {
-    /// Sends a request and reads the whole answer; everything but 2xx and 304 is an error.
+    /// Sends a request and buffers the response. Any status except 2xx and 304 is an error.
     pub(super) async fn answer(&self, call: &Call) -> Result<Answer, ClientError> {
         self.repeat(call, async |client, call, endpoint, until| {
             let received = client.attempt(call, endpoint, until).await?;
             let Received { status, headers, body } = received;
             let body = match timeout_at(until, read_whole(body)).await {
                 Ok(Ok(body)) => body,
-                Ok(Err(failure)) => return Err(client.mishap(call, endpoint, failure)),
-                Err(_elapsed) => return Err(client.too_late(call)),
+                Ok(Err(failure)) => return Err(client.attempt_error(call, endpoint, failure)),
+                Err(_elapsed) => return Err(client.deadline_error(call)),
             };
-            judge(call, status, headers, body)
+            classify(call, status, headers, body)
         })
         .await
     }
 
-    /// Sends a request and returns with the head of a 2xx answer, its body still to come.
+    /// Sends a request and returns after the headers of a 2xx response, without reading the body.
     pub(super) async fn stream(&self, call: &Call) -> Result<Received<Incoming>, ClientError> {
         self.repeat(call, async |client, call, endpoint, until| {
             let received = client.attempt(call, endpoint, until).await?;
@@ -212,12 +211,12 @@ impl Client {
             }
             let body = match timeout_at(until, read_whole(received.body)).await {
                 Ok(Ok(body)) => body,
-                Ok(Err(failure)) => return Err(client.mishap(call, endpoint, failure)),
-                Err(_elapsed) => return Err(client.too_late(call)),
+                Ok(Err(failure)) => return Err(client.attempt_error(call, endpoint, failure)),
+                Err(_elapsed) => return Err(client.deadline_error(call)),
             };
-            match judge(call, received.status, received.headers, body) {
-                Err(mishap) => Err(mishap),
-                Ok(answer) => Err(Mishap::fatal(ClientError::Protocol(format!("status {}", answer.status)))),
+            match classify(call, received.status, received.headers, body) {
+                Err(attempt_error) => Err(attempt_error),
+                Ok(answer) => Err(AttemptError::fatal(ClientError::Protocol(format!("status {}", answer.status)))),
             }
         })
         .await
@@ -226,7 +225,7 @@ impl Client {
     async fn repeat<T>(
         &self,
         call: &Call,
-        attempt: impl AsyncFn(&Client, &Call, usize, Instant) -> Result<T, Mishap>,
+        attempt: impl AsyncFn(&Client, &Call, usize, Instant) -> Result<T, AttemptError>,
     ) -> Result<T, ClientError> {
         let mut attempts = Attempts {
             deadline: Instant::now() + self.timeout + call.wait,
@@ -236,47 +235,47 @@ impl Client {
             in_doubt: false,
             named_timeout: true,
             refused: BTreeMap::new(),
-            told: None,
+            best_error: None,
         };
         loop {
             let until = self.share(call, attempts.deadline);
             attempts.named_timeout = self.endpoints.takes_timeout(attempts.endpoint);
-            let mishap = match attempt(self, call, attempts.endpoint, until).await {
+            let attempt_error = match attempt(self, call, attempts.endpoint, until).await {
                 Ok(done) => return Ok(done),
-                Err(mishap) => mishap,
+                Err(attempt_error) => attempt_error,
             };
-            self.after_mishap(call, &mut attempts, mishap).await?;
+            self.prepare_retry(call, &mut attempts, attempt_error).await?;
         }
     }
 
-    /// Decides whether to go on; an error is the request's result.
-    async fn after_mishap(&self, call: &Call, attempts: &mut Attempts, mishap: Mishap) -> Result<(), ClientError> {
-        if is_timeout_refused(&mishap.error) && attempts.named_timeout {
+    /// Prepares the next attempt, or returns the final error of the request.
+    async fn prepare_retry(&self, call: &Call, attempts: &mut Attempts, attempt_error: AttemptError) -> Result<(), ClientError> {
+        if is_timeout_refused(&attempt_error.error) && attempts.named_timeout {
             self.endpoints.leave_timeout_to_server(attempts.endpoint);
             return Ok(());
         }
-        let allowed = mishap.harmless || call.repeat != Repeat::Never;
-        attempts.in_doubt |= !mishap.harmless && call.is_mutation();
-        if mishap.not_connected {
-            let why = format!("{}: {}", self.endpoints.url(attempts.endpoint), mishap.error);
+        let allowed = attempt_error.harmless || call.repeat != Repeat::Never;
+        attempts.in_doubt |= !attempt_error.harmless && call.is_mutation();
+        if attempt_error.not_connected {
+            let why = format!("{}: {}", self.endpoints.url(attempts.endpoint), attempt_error.error);
             attempts.refused.insert(attempts.endpoint, why);
         } else {
             attempts.refused.clear();
-            if attempts.told.is_none() || mishap.error.problem().is_some() {
-                attempts.told = Some(mishap.error.clone());
+            if attempts.best_error.is_none() || attempt_error.error.problem().is_some() {
+                attempts.best_error = Some(attempt_error.error.clone());
             }
         }
         attempts.tried += 1;
         let whole_round = attempts.tried.is_multiple_of(self.endpoints.len());
-        let nobody_there = attempts.refused.len() >= self.endpoints.len();
-        let all_refused = nobody_there && !attempts.in_doubt;
+        let all_unreachable = attempts.refused.len() >= self.endpoints.len();
+        let all_refused = all_unreachable && !attempts.in_doubt;
         let pause = if whole_round { attempts.next_pause() } else { Duration::ZERO };
         let no_time = Instant::now() + pause >= attempts.deadline;
-        if mishap.is_final || !allowed || all_refused || no_time {
-            let error = match attempts.told.take().filter(|_| !nobody_there) {
-                _ if !mishap.not_connected => mishap.error,
-                // Somebody is there, and said more than those who are not.
-                Some(told) => told,
+        if attempt_error.is_final || !allowed || all_refused || no_time {
+            let error = match attempts.best_error.take().filter(|_| !all_unreachable) {
+                _ if !attempt_error.not_connected => attempt_error.error,
+                // An error from a reachable member is more useful than connection errors.
+                Some(best_error) => best_error,
                 None => ClientError::Unreachable(attempts.refused.values().map(String::as_str).collect::<Vec<_>>().join(", ")),
             };
             return Err(if attempts.in_doubt { error.unsettle() } else { error });
@@ -286,7 +285,7 @@ impl Client {
         Ok(())
     }
 
-    /// Until when the next attempt may take.
+    /// Returns the deadline of the next attempt.
     fn share(&self, call: &Call, deadline: Instant) -> Instant {
         if call.repeat == Repeat::Never || self.endpoints.len() == 1 || !call.wait.is_zero() {
             return deadline;
@@ -296,8 +295,8 @@ impl Client {
         now + (left / 2).max(MIN_SHARE.min(left * 3 / 4))
     }
 
-    /// One attempt, to the head of the answer.
-    async fn attempt(&self, call: &Call, endpoint: usize, until: Instant) -> Result<Received<Incoming>, Mishap> {
+    /// Sends one attempt and waits for the response headers.
+    async fn attempt(&self, call: &Call, endpoint: usize, until: Instant) -> Result<Received<Incoming>, AttemptError> {
         let left = until.saturating_duration_since(Instant::now());
         let url = call.url(
             self.endpoints.url(endpoint),
@@ -312,21 +311,21 @@ impl Client {
         let opened = self.connections.open(&url, &call.method, headers, call.body.clone());
         match timeout_at(until, opened).await {
             Ok(Ok(received)) => Ok(received),
-            Ok(Err(failure)) => Err(self.mishap(call, endpoint, failure)),
-            Err(_elapsed) => Err(self.too_late(call)),
+            Ok(Err(failure)) => Err(self.attempt_error(call, endpoint, failure)),
+            Err(_elapsed) => Err(self.deadline_error(call)),
         }
     }
 
-    fn mishap(&self, call: &Call, endpoint: usize, failure: Failure) -> Mishap {
+    fn attempt_error(&self, call: &Call, endpoint: usize, failure: Failure) -> AttemptError {
         match failure {
-            Failure::NotConnected(cause) => Mishap {
+            Failure::NotConnected(cause) => AttemptError {
                 error: ClientError::Invalid(cause),
                 harmless: true,
                 is_final: false,
                 not_connected: true,
             },
-            Failure::Malformed(cause) => Mishap::fatal(ClientError::Invalid(cause)),
-            Failure::Broken(cause) => Mishap {
+            Failure::Malformed(cause) => AttemptError::fatal(ClientError::Invalid(cause)),
+            Failure::Broken(cause) => AttemptError {
                 error: ClientError::Lost {
                     endpoint: self.endpoints.url(endpoint).to_owned(),
                     cause,
@@ -339,8 +338,8 @@ impl Client {
         }
     }
 
-    fn too_late(&self, call: &Call) -> Mishap {
-        Mishap {
+    fn deadline_error(&self, call: &Call) -> AttemptError {
+        AttemptError {
             error: ClientError::Deadline {
                 timeout: self.timeout + call.wait,
                 outcome: call.outcome_in_doubt(),
@@ -360,15 +359,15 @@ impl Attempts {
     }
 }
 
-/// The server allows less than is usual (`limits.max_timeout`); its own default is as good.
+/// Whether the timeout exceeds the server's `limits.max_timeout`. The client then uses the server's default.
 fn is_timeout_refused(error: &ClientError) -> bool {
     let refused = |problem: &Problem| problem.status == 400 && problem.detail.starts_with("`timeout` must be at most");
     error.problem().is_some_and(refused)
 }
 
-impl Mishap {
-    fn fatal(error: ClientError) -> Mishap {
-        Mishap {
+impl AttemptError {
+    fn fatal(error: ClientError) -> AttemptError {
+        AttemptError {
             error,
             harmless: true,
             is_final: true,
@@ -377,18 +376,18 @@ impl Mishap {
     }
 }
 
-/// An answer or a refusal, and whether the refusal is worth another attempt.
-fn judge(call: &Call, status: StatusCode, headers: HeaderMap, body: Bytes) -> Result<Answer, Mishap> {
+/// Classifies a response as a success, a retryable error or a final error.
+fn classify(call: &Call, status: StatusCode, headers: HeaderMap, body: Bytes) -> Result<Answer, AttemptError> {
     if status.is_success() || status == StatusCode::NOT_MODIFIED {
         return Ok(Answer { status, headers, body });
     }
     let problem = Problem::read(status, &headers, &body);
     let busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
     let late = status == StatusCode::GATEWAY_TIMEOUT;
-    // A refusal without a word on the outcome (a proxy's 503) leaves a mutation in doubt.
+    // If the error has no outcome (a proxy's 503), the write may have been applied.
     let harmless = !call.is_mutation() || problem.outcome == Some(Outcome::NotApplied);
     let outcome = problem.outcome.or((!harmless).then_some(Outcome::Unknown));
-    Err(Mishap {
+    Err(AttemptError {
         error: ClientError::Refused(Box::new(Problem { outcome, ..problem })),
         harmless,
         is_final: !busy && !late,

@@ -1,11 +1,11 @@
-//! A whole range, of one revision, streamed.
+//! Streaming read of a key range at one revision.
 
 use serde::Deserialize;
 
 use super::stream::{ByteStream, Lines};
 use super::{Client, ClientError, KeyValue, ListOptions, Range, json};
 
-/// The keys of a range as they come, all of one revision.
+/// A stream of the keys in a range, all read at one revision.
 #[derive(Debug)]
 pub struct Scan {
     lines: Lines,
@@ -20,7 +20,7 @@ struct End {
 }
 
 impl Client {
-    /// Streams a range; `after` of the options is not used.
+    /// Streams a key range. `options.after` is not used.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -36,21 +36,21 @@ impl Client {
 }
 
 impl Scan {
-    /// The revision all keys are of.
+    /// Returns the revision of the scan.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         self.lines.stream().revision()
     }
 
-    /// The next key; `None` when all have come, which the server has confirmed.
+    /// Returns the next key, or `None` after the server has confirmed that the list is complete.
     ///
     /// # Errors
-    /// [`ClientError::Protocol`] if the stream ends before the server said that it is complete.
+    /// Returns [`ClientError::Protocol`] if the stream is truncated.
     pub async fn next(&mut self) -> Result<Option<KeyValue>, ClientError> {
         if self.ended {
             return Ok(None);
         }
-        let cut = || ClientError::Protocol("the list broke off before its end".to_owned());
+        let cut = || ClientError::Protocol("the list is incomplete because the stream closed early".to_owned());
         let line = self.lines.next().await?.ok_or_else(cut)?;
         if line.starts_with(b"{\"end\"") {
             let End { end, count } = json::parse(&line)?;

@@ -1,4 +1,4 @@
-//! Answers that are read piece by piece.
+//! Streaming responses.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::{HeaderMap, header};
@@ -10,7 +10,7 @@ use super::connection::{Received, root_cause};
 use super::error::Outcome;
 use super::request::number;
 
-/// The body of an answer as it comes.
+/// A streaming response body.
 #[derive(Debug)]
 pub struct ByteStream {
     headers: HeaderMap,
@@ -25,28 +25,28 @@ impl ByteStream {
         }
     }
 
-    /// The revision the stream is of, if it has one.
+    /// Returns the revision of the response, if any.
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         number(&self.headers, "metcd-revision")
     }
 
-    /// How many bytes it will have, if the server said so.
+    /// Returns the exact length, if known.
     #[must_use]
     pub fn expected_bytes(&self) -> Option<u64> {
         number(&self.headers, header::CONTENT_LENGTH.as_str()).or_else(|| self.body.size_hint().exact())
     }
 
-    /// About how many bytes it will have, if the server gave an estimate: it may come to more or less.
+    /// Returns the server's estimate of the length, if any. The actual length can be larger or smaller.
     #[must_use]
     pub fn estimated_bytes(&self) -> Option<u64> {
         number(&self.headers, "metcd-snapshot-bytes-estimate")
     }
 
-    /// The next piece; `None` at the proper end.
+    /// Returns the next chunk, or `None` at the end of the body.
     ///
     /// # Errors
-    /// [`ClientError::Lost`] if the stream broke off.
+    /// Returns [`ClientError::Lost`] if the stream was aborted.
     pub async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         while let Some(frame) = self.body.frame().await {
             let frame = frame.map_err(|error| ClientError::Lost {
@@ -64,12 +64,12 @@ impl ByteStream {
     }
 }
 
-/// A stream cut into lines.
+/// Splits a stream into lines.
 #[derive(Debug)]
 pub(super) struct Lines {
     stream: ByteStream,
     buffer: BytesMut,
-    /// No line ends before this.
+    /// The buffer contains no newline before this offset.
     searched: usize,
 }
 
@@ -86,8 +86,7 @@ impl Lines {
         &self.stream
     }
 
-    /// The next line without its end; `None` at the end of the stream. A last line without an end is dropped: it is not whole.
-    /// May be cancelled: nothing is lost.
+    /// Returns the next line without its newline, or `None` at the end of the stream. Discards an incomplete last line. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, ClientError> {
         loop {
             let unsearched = self.buffer.get(self.searched..).unwrap_or_default();

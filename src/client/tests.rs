@@ -1,4 +1,4 @@
-//! What is asked again, where, and what is said of it: against servers that follow a script.
+//! Tests of retries, failover and reported outcomes against scripted servers.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -10,17 +10,17 @@ use tokio::time::{Instant, timeout};
 use super::watch::{Message, WatchOptions};
 use super::{Client, ClientError, Condition, ListOptions, Outcome, Range};
 
-/// Longer than this thread may have to wait for the processor.
+/// Long enough for any scheduling delay.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a scripted server does with a request.
+/// Reaction of a scripted server to one request.
 #[derive(Clone)]
 enum Step {
-    /// Answers with status, headers and body.
+    /// Responds with a status, headers and body.
     Answer(u16, &'static str, &'static str),
     /// Reads the request and closes the connection.
     Drop,
-    /// Reads the request and says nothing more.
+    /// Reads the request and never responds.
     Hang,
 }
 
@@ -38,7 +38,7 @@ const QUOTA: Step = Step::Answer(
     r#"{"status":507,"code":"quota_exceeded","detail":"d","outcome":"not_applied"}"#,
 );
 
-/// Follows its steps, one for each request, the last one for ever; keeps what it was sent.
+/// A server that runs one step per request, repeats the last step and records all requests.
 struct Scripted {
     url: String,
     requests: Arc<Mutex<Vec<String>>>,
@@ -103,17 +103,17 @@ fn key_of(request: &str) -> &str {
         .expect("a key")
 }
 
-/// A place where nobody listens, and nobody else can while this is kept.
-struct Nobody {
+/// A reserved port without a listener.
+struct ClosedPort {
     url: String,
     _socket: TcpSocket,
 }
 
-impl Nobody {
-    fn new() -> Nobody {
+impl ClosedPort {
+    fn new() -> ClosedPort {
         let socket = TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        Nobody {
+        ClosedPort {
             url: format!("http://{}", socket.local_addr().unwrap()),
             _socket: socket,
         }
@@ -124,16 +124,16 @@ fn client(urls: &[&str]) -> Client {
     Client::new(urls).unwrap().with_timeout(TIMEOUT)
 }
 
-/// What a client that has little time hears of a server that refuses, after it has asked more than once.
-async fn hurried(server: &Scripted, absent: &[Nobody]) -> ClientError {
-    let absent = absent.iter().map(|nobody| nobody.url.as_str());
+/// Returns the error that a client with a short timeout gets after several rejected attempts.
+async fn hurried(server: &Scripted, absent: &[ClosedPort]) -> ClientError {
+    let absent = absent.iter().map(|closed| closed.url.as_str());
     let urls: Vec<&str> = std::iter::once(server.url.as_str()).chain(absent).collect();
     let client = client(&urls).with_timeout(Duration::from_millis(400));
     let heard = async {
         loop {
             let before = server.requests().len();
             let error = client.put(b"a", "1").await.unwrap_err();
-            // If this thread had to wait, the time was over too early, or in the middle of a request.
+            // A scheduling delay can make the deadline expire too early or during a request. Repeat in that case.
             if server.requests().len() > before + 1 && !matches!(error, ClientError::Deadline { .. }) {
                 return error;
             }
@@ -143,29 +143,29 @@ async fn hurried(server: &Scripted, absent: &[Nobody]) -> ClientError {
 }
 
 #[tokio::test]
-async fn a_refused_connection_and_a_busy_member_are_passed_over_and_not_asked_again_first() {
+async fn client_fails_over_and_keeps_the_working_endpoint() {
     let (busy, good) = (Scripted::new(&[NO_LEADER]).await, Scripted::new(&[CREATED]).await);
-    let nobody = Nobody::new();
-    let client = client(&[&nobody.url, &busy.url, &good.url]);
+    let closed = ClosedPort::new();
+    let client = client(&[&closed.url, &busy.url, &good.url]);
     assert_eq!(client.put(b"a", "1").await.unwrap().revision, 7);
     assert_eq!(client.put(b"a", "1").await.unwrap().revision, 7);
     assert_eq!((busy.requests().len(), good.requests().len()), (1, 2));
 }
 
-/// A server names others by their client URLs, and could name anybody.
+/// A server can report arbitrary client URLs for other members.
 #[tokio::test]
-async fn in_plain_text_a_token_goes_only_to_endpoints_that_were_given() {
+async fn plaintext_token_is_sent_only_to_configured_endpoints() {
     let (given, named) = (Scripted::new(&[CREATED]).await, Scripted::new(&[CREATED]).await);
     let client = client(&[&given.url]).with_token("mct_1_x").unwrap();
     for url in [&given.url, &named.url] {
         client.with_endpoints([url]).unwrap().put(b"a", "1").await.unwrap();
     }
-    let signs_in = |server: &Scripted| server.requests()[0].contains("authorization: Bearer mct_1_x");
-    assert!(signs_in(&given) && !signs_in(&named));
+    let has_token = |server: &Scripted| server.requests()[0].contains("authorization: Bearer mct_1_x");
+    assert!(has_token(&given) && !has_token(&named));
 }
 
 #[tokio::test]
-async fn a_lost_put_is_sent_again_under_the_same_key_and_other_puts_have_others() {
+async fn lost_put_is_retried_with_the_same_idempotency_key() {
     let (losing, good) = (Scripted::new(&[Step::Drop]).await, Scripted::new(&[CREATED]).await);
     let client = client(&[&losing.url, &good.url]);
     assert_eq!(client.put(b"a", "1").await.unwrap().revision, 7);
@@ -191,13 +191,13 @@ async fn a_lost_mutation_without_a_key_is_unknown_and_not_sent_again() {
         "{error:?}"
     );
     assert!(good.requests().is_empty());
-    // What was surely not applied may be asked elsewhere.
+    // A write that is known not to be applied can fail over.
     let busy = Scripted::new(&[NO_LEADER]).await;
     client(&[&busy.url, &good.url]).remove_member(3, false).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_overloaded_member_is_passed_over_also_without_a_key_and_asked_again_if_it_is_the_only_one() {
+async fn overload_causes_failover_or_retry_even_without_an_idempotency_key() {
     let (full, good) = (Scripted::new(&[OVERLOADED]).await, Scripted::new(&[CREATED]).await);
     let both = client(&[&full.url, &good.url]);
     assert_eq!(both.put(b"a", "1").await.unwrap().revision, 7);
@@ -217,19 +217,19 @@ async fn an_overloaded_member_is_passed_over_also_without_a_key_and_asked_again_
 }
 
 #[tokio::test]
-async fn a_mutation_without_a_key_that_came_too_late_is_unknown_and_not_sent_again() {
+async fn timed_out_write_without_a_key_is_unknown_and_not_retried() {
     let (late, good) = (Scripted::new(&[LATE]).await, Scripted::new(&[CREATED]).await);
     let error = client(&[&late.url, &good.url]).remove_member(3, false).await.unwrap_err();
     assert_eq!((error.code(), error.outcome()), (Some("timeout"), Outcome::Unknown));
     assert_eq!((late.requests().len(), good.requests().len()), (1, 0));
-    // With a key the server sees to it that it happens once.
+    // With an idempotency key, the server deduplicates the retry.
     client(&[&late.url, &good.url]).put(b"a", "1").await.unwrap();
     assert_eq!((late.requests().len(), good.requests().len()), (2, 1));
     assert_eq!(key_of(&late.requests()[1]), key_of(&good.requests()[0]));
 }
 
 #[tokio::test]
-async fn a_refusal_after_a_lost_attempt_does_not_claim_that_nothing_happened() {
+async fn error_after_a_lost_attempt_reports_an_unknown_outcome() {
     let losing = Scripted::new(&[Step::Drop, QUOTA]).await;
     let error = client(&[&losing.url]).put(b"a", "1").await.unwrap_err();
     assert_eq!((error.code(), error.outcome()), (Some("quota_exceeded"), Outcome::Unknown));
@@ -258,16 +258,16 @@ async fn a_member_that_hangs_does_not_use_up_the_deadline() {
     assert_eq!(
         super::tests::client(&[&late.url]).put(b"a", "1").await.unwrap().revision,
         7,
-        "a late answer is asked for again"
+        "a 504 is retried"
     );
     assert_eq!(client.put(b"a", "1").await.unwrap().revision, 7);
 }
 
 #[tokio::test]
-async fn nobody_there_is_said_at_once() {
-    let nobodies = [Nobody::new(), Nobody::new()];
+async fn unreachable_endpoints_fail_immediately() {
+    let closed = [ClosedPort::new(), ClosedPort::new()];
     let begun = Instant::now();
-    let error = client(&[&nobodies[0].url, &nobodies[1].url]).put(b"a", "1").await.unwrap_err();
+    let error = client(&[&closed[0].url, &closed[1].url]).put(b"a", "1").await.unwrap_err();
     assert!(
         matches!(error, ClientError::Unreachable(_)) && error.outcome() == Outcome::NotApplied,
         "{error:?}"
@@ -276,17 +276,17 @@ async fn nobody_there_is_said_at_once() {
 }
 
 #[tokio::test]
-async fn what_a_member_says_is_told_although_the_others_are_not_there() {
+async fn server_error_takes_precedence_over_connection_errors() {
     for absent in 1..=2 {
         let busy = Scripted::new(&[NO_LEADER]).await;
-        let absent: Vec<Nobody> = (0..absent).map(|_| Nobody::new()).collect();
+        let absent: Vec<ClosedPort> = (0..absent).map(|_| ClosedPort::new()).collect();
         let error = hurried(&busy, &absent).await;
         assert_eq!(error.code(), Some("no_leader"), "{error}");
     }
 }
 
 #[tokio::test]
-async fn requests_are_spelled_as_the_contract_wants() {
+async fn requests_conform_to_the_http_api() {
     let server = Scripted::new(&[Step::Answer(204, "metcd-revision: 7\r\n", "")]).await;
     let client = client(&[&server.url]).with_serializable_reads(true);
     client
@@ -323,7 +323,7 @@ async fn requests_are_spelled_as_the_contract_wants() {
 }
 
 #[tokio::test]
-async fn a_list_that_breaks_off_is_an_error() {
+async fn truncated_list_is_an_error() {
     let cut = "{\"key\":\"a\",\"value\":\"1\",\"mod_revision\":2}\n";
     let server = Scripted::new(&[Step::Answer(200, "", cut)]).await;
     let mut scan = client(&[&server.url])
@@ -335,11 +335,11 @@ async fn a_list_that_breaks_off_is_an_error() {
 }
 
 #[tokio::test]
-async fn an_interruption_that_lasts_is_told_once() {
+async fn long_watch_interruption_is_reported_once() {
     const FIRST: &str = "{\"type\":\"open\",\"revision\":4}\n";
     const THEN: &str = "{\"type\":\"open\",\"revision\":4}\n{\"type\":\"change\",\"revision\":5,\"events\":[]}\n";
     let mut steps = vec![Step::Answer(200, "", FIRST)];
-    // More than fit into the first attempt to go on, whatever the pauses between them come to.
+    // More errors than the first reconnect can consume, even with the shortest backoff.
     steps.resize(20, NO_LEADER);
     steps.push(Step::Answer(200, "", THEN));
     let server = Scripted::new(&steps).await;
@@ -347,15 +347,15 @@ async fn an_interruption_that_lasts_is_told_once() {
     let mut watch = client.watch(WatchOptions::key(b"a")).await.unwrap();
     assert_eq!(watch.next().await.unwrap(), Message::Open { revision: 4 });
     let Message::Interrupted { why } = watch.next().await.unwrap() else {
-        panic!("not told");
+        panic!("the interruption was not reported");
     };
-    // The attempt may have ended in the middle of a request.
-    assert!(why.contains("no_leader") || why.contains("no answer"), "{why}");
+    // The deadline may have expired during a request.
+    assert!(why.contains("no_leader") || why.contains("no response"), "{why}");
     assert!(matches!(watch.next().await.unwrap(), Message::Change { revision: 5, .. }));
 }
 
 #[tokio::test]
-async fn a_broken_watch_goes_on_where_it_stopped_and_compacted_history_ends_it() {
+async fn watch_resumes_after_interruption_and_fails_on_compaction() {
     const FIRST: &str =
         "{\"type\":\"open\",\"revision\":4}\n{\"type\":\"change\",\"revision\":5,\"events\":[]}\n{\"type\":\"change\",\"rev";
     const SECOND: &str = "{\"type\":\"open\",\"revision\":5}\n{\"type\":\"change\",\"revision\":6,\"events\":[]}\n\

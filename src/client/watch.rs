@@ -1,4 +1,4 @@
-//! Watching: every change, in order, once, across broken connections.
+//! Watches that deliver each change once and in order, across reconnects.
 
 use std::time::Duration;
 
@@ -11,24 +11,24 @@ use super::error::Problem;
 use super::stream::{ByteStream, Lines};
 use super::{Client, ClientError, KeyValue, Range, json};
 
-/// The server says something every 10 s. After this long without a word the connection counts as dead.
+/// Read timeout. The server sends a message at least every 10 s.
 const SILENCE: Duration = Duration::from_secs(30);
-/// Between attempts to go on.
+/// Delay between reconnects.
 const RESUME_PAUSE: Duration = Duration::from_millis(200);
-/// An interruption that lasts longer than a change of the leader is told.
-const TELL_AFTER: Duration = Duration::from_secs(2);
+/// Minimum duration of a reported interruption. Longer than a normal leader change.
+const REPORT_AFTER: Duration = Duration::from_secs(2);
 
-/// What to watch.
+/// Options of a watch.
 #[derive(Debug, Clone)]
 pub struct WatchOptions {
     target: WatchTarget,
-    /// Begin with the changes of this revision instead of the next one.
+    /// First revision to deliver. Default: the next revision.
     pub from_revision: Option<u64>,
-    /// Tell what was there before.
+    /// Includes previous values.
     pub prev: bool,
     /// Only puts, or only deletions.
     pub only: Option<EventKind>,
-    /// How long to try to go on after the stream broke, before it ends with the last attempt's error.
+    /// Maximum time to retry after an interruption. The watch then fails with the last error.
     pub outage: Duration,
 }
 
@@ -39,13 +39,13 @@ enum WatchTarget {
 }
 
 impl WatchOptions {
-    /// One key.
+    /// Watches one key.
     #[must_use]
     pub fn key(key: &[u8]) -> WatchOptions {
         WatchOptions::new(WatchTarget::Key(key.to_vec()))
     }
 
-    /// Many keys.
+    /// Watches a key range.
     #[must_use]
     pub fn range(range: Range) -> WatchOptions {
         WatchOptions::new(WatchTarget::Range(range))
@@ -62,52 +62,52 @@ impl WatchOptions {
     }
 }
 
-/// What happened to a key.
+/// Type of an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EventKind {
-    /// It was written.
+    /// The key was written.
     Put,
-    /// It was deleted, or its lease ended.
+    /// The key was deleted, directly or with its lease.
     Delete,
 }
 
-/// One key's part in a change.
+/// A change of one key.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, serde::Serialize)]
 pub struct Event {
-    /// What happened.
+    /// The event type.
     #[serde(rename = "type")]
     pub kind: EventKind,
-    /// The key as it is now; after a deletion only key and mod_revision.
+    /// The new state of the key. For a delete, only `key` and `mod_revision` are set.
     pub kv: KeyValue,
-    /// As it was before, if that was asked for and it existed.
+    /// The previous state, if requested and the key existed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev: Option<KeyValue>,
 }
 
-/// What a watch tells.
+/// A message from a watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
-    /// It is in place: every change after this revision will come. Told once; not when the watch goes on after an interruption.
+    /// The watch is established and delivers all changes after this revision. Not repeated when the watch resumes.
     Open {
-        /// The revision it begins after.
+        /// The revision after which the watch starts.
         revision: u64,
     },
-    /// All that one revision changed of what is watched.
+    /// All matching events of one revision.
     Change {
         /// The revision.
         revision: u64,
-        /// At least one, each key once.
+        /// At least one event, and at most one per key.
         events: Vec<Event>,
     },
-    /// Nothing happened up to this revision that was not told.
+    /// Progress notification: all events up to this revision were delivered.
     Progress {
         /// The revision.
         revision: u64,
     },
-    /// The stream broke two seconds ago or longer; the watch tries to go on. Told once until it does.
+    /// The watch has been disconnected for at least 2 s and is still retrying. Reported once per interruption.
     Interrupted {
-        /// What went wrong.
+        /// The last error.
         why: String,
     },
 }
@@ -133,25 +133,25 @@ enum Wire {
     },
 }
 
-/// A watch that goes on by itself. Dropping it ends it.
+/// A watch that resumes automatically. Dropping it closes the stream.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
     options: WatchOptions,
     lines: Option<Lines>,
-    /// Everything up to this revision was told.
+    /// All events up to this revision were delivered.
     seen: Option<u64>,
     opened: bool,
     broken_since: Option<Instant>,
-    /// Whether this interruption was told.
-    told: bool,
+    /// Whether the current interruption was reported.
+    reported: bool,
 }
 
 impl Client {
-    /// Begins a watch.
+    /// Starts a watch.
     ///
     /// # Errors
-    /// See [`ClientError`]; `compacted` if the history asked for is gone.
+    /// See [`ClientError`]. Fails with `compacted` if the start revision is no longer available.
     pub async fn watch(&self, options: WatchOptions) -> Result<Watch, ClientError> {
         let mut watch = Watch {
             client: self.clone(),
@@ -160,7 +160,7 @@ impl Client {
             seen: None,
             opened: false,
             broken_since: None,
-            told: false,
+            reported: false,
         };
         watch.connect().await?;
         Ok(watch)
@@ -168,10 +168,10 @@ impl Client {
 }
 
 impl Watch {
-    /// The next message. May be cancelled: nothing is lost.
+    /// Returns the next message. Cancel safe.
     ///
     /// # Errors
-    /// `compacted` if the history needed to go on is gone; otherwise what went wrong last when the outage lasted too long.
+    /// Fails with `compacted` if the watch cannot resume, or with the last error if an interruption exceeds [`WatchOptions::outage`].
     pub async fn next(&mut self) -> Result<Message, ClientError> {
         loop {
             let problem = match self.next_wire().await {
@@ -200,7 +200,7 @@ impl Watch {
                 Err(error) => error,
             };
             self.lines = None;
-            if let Some(interrupted) = self.go_on_after(problem)? {
+            if let Some(interrupted) = self.retry_after(problem)? {
                 return Ok(interrupted);
             }
         }
@@ -209,7 +209,7 @@ impl Watch {
     fn note(&mut self, revision: u64) {
         self.seen = Some(revision);
         self.broken_since = None;
-        self.told = false;
+        self.reported = false;
     }
 
     async fn next_wire(&mut self) -> Result<Wire, ClientError> {
@@ -220,25 +220,25 @@ impl Watch {
         let broken = |why: &str| ClientError::Protocol(why.to_owned());
         let lines = self.lines.as_mut().ok_or_else(|| broken("no stream"))?;
         let line = timeout(SILENCE, lines.next()).await;
-        match line.map_err(|_elapsed| broken("the watch went silent"))?? {
+        match line.map_err(|_elapsed| broken("the watch stream timed out"))?? {
             Some(line) => json::parse(&line),
-            None => Err(broken("the watch ended")),
+            None => Err(broken("the watch stream was closed")),
         }
     }
 
-    /// Gives up, or says once that it goes on trying.
-    fn go_on_after(&mut self, problem: ClientError) -> Result<Option<Message>, ClientError> {
+    /// Decides whether to retry after an error. Reports a long interruption once.
+    fn retry_after(&mut self, problem: ClientError) -> Result<Option<Message>, ClientError> {
         let since = *self.broken_since.get_or_insert_with(Instant::now);
-        // Such a request will not be answered better by another member.
-        let hopeless = problem
+        // A client error would recur on any member.
+        let is_final = problem
             .problem()
             .is_some_and(|problem| problem.status < 500 && problem.status != 429);
-        if hopeless || since.elapsed() >= self.options.outage {
+        if is_final || since.elapsed() >= self.options.outage {
             return Err(problem);
         }
-        let is_news = !self.told && since.elapsed() >= TELL_AFTER;
-        self.told |= is_news;
-        Ok(is_news.then(|| Message::Interrupted { why: problem.to_string() }))
+        let should_report = !self.reported && since.elapsed() >= REPORT_AFTER;
+        self.reported |= should_report;
+        Ok(should_report.then(|| Message::Interrupted { why: problem.to_string() }))
     }
 
     async fn connect(&mut self) -> Result<(), ClientError> {
@@ -266,7 +266,7 @@ impl Watch {
     }
 }
 
-/// An `error` message as the refusal it would have been before the stream began.
+/// Converts an `error` message in the stream to the equivalent HTTP error.
 fn refusal(code: String, detail: String, compacted_revision: Option<u64>) -> ClientError {
     let status = if code == "compacted" { 410 } else { 503 };
     ClientError::Refused(Box::new(Problem {
@@ -284,7 +284,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_read_as_the_contract_has_them() {
+    fn watch_messages_are_parsed() {
         let wire: Wire =
             json::parse(br#"{"type":"change","revision":43,"events":[{"type":"delete","kv":{"key":"a","mod_revision":43}}]}"#).unwrap();
         let Wire::Change { revision: 43, events } = wire else {
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn compacted_is_an_answer_no_other_member_can_better() {
+    fn compacted_is_not_retryable() {
         assert_eq!(
             refusal("compacted".to_owned(), String::new(), Some(9))
                 .problem()

@@ -1,4 +1,4 @@
-//! Connections of hyper's clients: TCP, and TLS over it where the other end is to be known.
+//! TCP and TLS connector for hyper clients.
 
 use std::io;
 use std::net::IpAddr;
@@ -24,38 +24,38 @@ use super::trust::{Trust, verdict};
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// How members make sure of each other.
+/// Authentication of peer connections. The URL scheme is ignored.
 #[derive(Debug, Clone)]
 pub enum Security {
-    /// Not at all, whatever the URL says.
+    /// Plaintext without authentication.
     None,
-    /// By their keys, whatever the URL says.
+    /// Mutual TLS with keys derived from the peer secret.
     ByKeys {
-        /// They may change at any time.
+        /// The keys, which can be reloaded at any time.
         keys: Arc<PeerKeys>,
-        /// Made of them.
+        /// TLS configuration that uses `keys`.
         config: Arc<ClientConfig>,
-        /// Where somebody answers in plain text: spoken to so, and counted. `None`: not at all.
+        /// Counts connections that fell back to plaintext. `None` disables the fallback.
         plain: Option<Gauge>,
     },
 }
 
-/// Counts what is there at the moment.
+/// A shared count of live objects.
 #[derive(Debug, Clone, Default)]
 pub struct Gauge(Arc<AtomicUsize>);
 
-/// One more in a [`Gauge`], until it is dropped.
+/// Guard that decrements its [`Gauge`] when dropped.
 #[derive(Debug)]
 pub struct Counted(Gauge);
 
 impl Gauge {
-    /// How many there are.
+    /// Returns the current count.
     #[must_use]
     pub fn get(&self) -> usize {
         self.0.load(Relaxed)
     }
 
-    /// Counts one.
+    /// Increments the count until the guard is dropped.
     #[must_use]
     pub fn enter(&self) -> Counted {
         self.0.fetch_add(1, Relaxed);
@@ -69,7 +69,7 @@ impl Drop for Counted {
     }
 }
 
-/// Connects as the URL says: to an `https` one if its certificate is trusted.
+/// Connector that uses TLS for `https` URLs and verifies the server certificate.
 #[derive(Debug, Clone)]
 pub struct Connector {
     tcp: HttpConnector,
@@ -77,7 +77,7 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// One that connects as `tcp` does.
+    /// Wraps a TCP connector.
     pub fn new(mut tcp: HttpConnector, trust: Trust) -> Connector {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
@@ -103,13 +103,13 @@ impl Service<Uri> for Connector {
     }
 }
 
-/// A connection as it is, or secured.
+/// A plaintext or TLS stream.
 pub type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// The handshake with the server of `url`, if that is an `https` one.
+/// Performs the TLS handshake if `url` uses `https`.
 ///
 /// # Errors
-/// The other end is not who it should be, or hung up.
+/// Fails if the certificate is not trusted or the server closes the connection.
 pub async fn secure(tcp: TcpStream, url: &Uri, trust: &Trust) -> Result<Socket, Error> {
     if url.scheme_str() != Some("https") {
         return Ok(Either::Left(tcp));
@@ -121,7 +121,7 @@ pub async fn secure(tcp: TcpStream, url: &Uri, trust: &Trust) -> Result<Socket, 
     }
 }
 
-/// An IPv6 address stands in brackets in a URL.
+/// Converts a URL host to a TLS server name, removing the brackets of an IPv6 address.
 pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, Error> {
     match host.trim_matches(['[', ']']).parse::<IpAddr>() {
         Ok(address) => Ok(address.into()),

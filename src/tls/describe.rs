@@ -1,4 +1,4 @@
-//! What is in a certificate, and what is wrong with it.
+//! Certificate inspection and diagnostics.
 
 use std::net::IpAddr;
 
@@ -12,32 +12,32 @@ use super::time::now;
 
 const WARN_DAYS: i64 = 30;
 
-/// What people want to know of a certificate.
+/// Summary of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Description {
-    /// Whom it is for.
+    /// Subject name.
     pub subject: String,
-    /// Who made it.
+    /// Issuer name.
     pub issuer: String,
     /// Host names and addresses that it is valid for.
     pub names: Vec<String>,
-    /// When it begins.
+    /// Start of the validity period.
     pub begins: OffsetDateTime,
-    /// When it ends.
+    /// Expiry time.
     pub ends: OffsetDateTime,
-    /// It signs others.
+    /// Whether this is a CA certificate.
     pub is_ca: bool,
-    /// Sentences on what is wrong with it; none if it is fine.
+    /// Detected problems, if any.
     pub flaws: Vec<String>,
 }
 
-/// Describes the certificates of a PEM file, as they stand there. Empty if there are none.
+/// Describes the certificates in a PEM file, in file order.
 pub fn describe_pem(pem: &[u8]) -> Vec<Description> {
     let chain: Vec<_> = CertificateDer::pem_slice_iter(pem).map_while(Result::ok).collect();
     describe(&chain)
 }
 
-/// Describes a chain, the server's own certificate first.
+/// Describes a chain that starts with the leaf certificate.
 pub fn describe(chain: &[CertificateDer<'_>]) -> Vec<Description> {
     let parsed: Vec<_> = chain.iter().filter_map(|one| Some(parse_x509_certificate(one).ok()?.1)).collect();
     let mut all: Vec<Description> = parsed.iter().map(describe_one).collect();
@@ -47,7 +47,7 @@ pub fn describe(chain: &[CertificateDer<'_>]) -> Vec<Description> {
             && !one.tbs_certificate.is_ca()
             && let Some(description) = all.get_mut(at)
         {
-            let flaw = "the certificate behind it is not its issuer's: the own certificate comes first, then who signed it";
+            let flaw = "the next certificate in the chain is not its issuer: the server certificate comes first, followed by its issuer";
             description.flaws.push(flaw.to_owned());
         }
     }
@@ -69,7 +69,7 @@ fn describe_one(certificate: &X509Certificate<'_>) -> Description {
     description
 }
 
-/// Host names and addresses. What stands in the subject alone counts for nobody any more.
+/// Returns the subject alternative names. Current clients ignore the common name.
 pub(super) fn names(certificate: &X509Certificate<'_>) -> Vec<String> {
     let Ok(Some(extension)) = certificate.subject_alternative_name() else {
         return Vec::new();
@@ -92,22 +92,25 @@ fn flaws(description: &Description, certificate: &X509Certificate<'_>) -> Vec<St
     let mut flaws = Vec::new();
     let days_left = (description.ends - now()).whole_days();
     if description.ends <= now() {
-        flaws.push(format!("it ended on {}", description.ends.date()));
+        flaws.push(format!("it expired on {}", description.ends.date()));
     } else if days_left < WARN_DAYS {
-        flaws.push(format!("it ends in {days_left} days"));
+        flaws.push(format!("it expires in {days_left} days"));
     }
     if description.begins > now() {
-        flaws.push(format!("it begins only on {}: is the clock right?", description.begins.date()));
+        flaws.push(format!(
+            "it is not valid before {}: check the system clock",
+            description.begins.date()
+        ));
     }
     if description.is_ca {
         return flaws;
     }
     if description.names.is_empty() {
-        flaws.push("it has no host name or address (subjectAltName), and no client will take it for a server's".to_owned());
+        flaws.push("it has no host name or address (subjectAltName), so clients reject it as a server certificate".to_owned());
     }
     let usage = certificate.extended_key_usage().ok().flatten();
     if usage.is_some_and(|usage| !usage.value.server_auth && !usage.value.any) {
-        flaws.push("it is not for servers (extendedKeyUsage lacks serverAuth)".to_owned());
+        flaws.push("it is not valid for servers (extendedKeyUsage lacks serverAuth)".to_owned());
     }
     flaws
 }
@@ -131,12 +134,12 @@ mod tests {
         );
         assert_eq!((own.ends - own.begins).whole_days(), 731);
 
-        // Signed again by the CA as it is read from its files, for a short time, and in the wrong order.
+        // Issue a short-lived certificate with the reloaded CA, and put it in a wrongly ordered chain.
         let again = Authority::load(&ca).unwrap().sign_server(&names[..1], 3).unwrap();
         let own = &describe_pem(format!("{}{}", again.cert, server.cert).as_bytes())[0];
         assert_eq!(own.issuer, issuer.subject);
         assert!(
-            own.flaws[0].starts_with("it ends in ") && own.flaws[1].contains("comes first"),
+            own.flaws[0].starts_with("it expires in ") && own.flaws[1].contains("comes first"),
             "{own:?}"
         );
         assert!(describe_pem(b"no certificate").is_empty());

@@ -1,4 +1,4 @@
-//! The certificate of a listener for clients, out of two files that are looked at again while the member runs.
+//! Loads the certificate and key of the client listener, at startup and on reload.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -12,35 +12,35 @@ use x509_parser::parse_x509_certificate;
 
 use super::provider;
 
-/// Where certificate and key are.
+/// Paths of a certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertFiles {
-    /// The chain as PEM, the own certificate first.
+    /// Certificate chain (PEM), leaf first.
     pub cert: PathBuf,
-    /// Its key as PEM.
+    /// Private key (PEM).
     pub key: PathBuf,
 }
 
-/// Why certificate and key cannot be used.
+/// Error loading a certificate and key.
 #[derive(Debug, thiserror::Error)]
 pub enum CertError {
-    /// A file is missing or may not be read.
+    /// A file is missing or unreadable.
     #[error("cannot read {}: {error}", path.display())]
     Read {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The I/O error.
         error: std::io::Error,
     },
-    /// A file holds something else.
+    /// A file lacks the expected PEM section.
     #[error("{} holds no {what} in PEM form", path.display())]
     Empty {
         /// The file.
         path: PathBuf,
-        /// What it is to hold.
+        /// The expected content.
         what: &'static str,
     },
-    /// They do not fit each other, or are of an unknown kind.
+    /// The certificate and key do not match or have an unsupported type.
     #[error("{} and {} cannot be used together: {error}", cert.display(), key.display())]
     Unusable {
         /// The file with the chain.
@@ -52,33 +52,33 @@ pub enum CertError {
     },
 }
 
-/// The contents of both files at one moment.
+/// The contents of both files.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Contents {
     cert: Vec<u8>,
     key: Vec<u8>,
 }
 
-/// A certificate that can be served with.
+/// A loaded server certificate.
 pub struct Usable {
-    /// With keys for tickets of its own: no session outlives its certificate.
+    /// TLS configuration. It has its own ticket keys, so that sessions cannot be resumed after a reload.
     pub config: Arc<ServerConfig>,
-    /// When it ends, in seconds since 1970.
+    /// Expiry time as a Unix timestamp.
     pub ends: i64,
 }
 
 impl CertFiles {
-    /// Whether every user of the machine can read the key.
+    /// Whether the key file is world-readable.
     #[must_use]
     pub fn is_key_public(&self) -> bool {
         let mode = std::fs::metadata(&self.key).map_or(0, |metadata| metadata.permissions().mode());
         mode & 0o004 != 0
     }
 
-    /// What is in them.
+    /// Reads both files.
     ///
     /// # Errors
-    /// One cannot be read.
+    /// Fails if a file cannot be read.
     pub fn read(&self) -> Result<Contents, CertError> {
         let read = |path: &Path| {
             std::fs::read(path).map_err(|error| CertError::Read {
@@ -92,10 +92,10 @@ impl CertFiles {
         })
     }
 
-    /// Makes a server's certificate of what was read. TLS 1.3 and 1.2, HTTP/2 and HTTP/1.1 by ALPN, no early data.
+    /// Builds the server configuration: TLS 1.3 and 1.2, HTTP/2 and HTTP/1.1 by ALPN, no early data.
     ///
     /// # Errors
-    /// They are something else, or do not fit each other.
+    /// Fails if the certificate or key is invalid, or if they do not match.
     pub fn load(&self, contents: &Contents) -> Result<Usable, CertError> {
         let empty = |path: &Path, what| CertError::Empty {
             path: path.to_owned(),
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_certificate_and_its_own_key_are_served_with() {
+    fn certificate_and_key_must_be_valid_and_match() {
         let directory = tempfile::tempdir().unwrap();
         let files = CertFiles {
             cert: directory.path().join("cert.pem"),

@@ -1,4 +1,4 @@
-//! New certificates: a CA of one's own, and what it signs for members.
+//! Creates a private CA and issues server certificates.
 
 use rand::RngExt as _;
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose};
@@ -6,13 +6,13 @@ use time::Duration;
 
 use super::time::now;
 
-/// Apple's clients refuse certificates of servers that are valid for more than 825 days.
+/// Default validity of a server certificate. Apple clients reject a validity above 825 days.
 pub const SERVER_DAYS: u16 = 730;
 const CA_DAYS: i64 = 3_650;
-/// Clocks differ.
+/// Allowance for clock skew.
 const BACKDATED: Duration = Duration::days(1);
 
-/// Why no certificate could be made.
+/// Error issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct IssueError(#[from] rcgen::Error);
@@ -21,20 +21,20 @@ pub struct IssueError(#[from] rcgen::Error);
 pub struct Issued {
     /// The certificate.
     pub cert: String,
-    /// Its key.
+    /// The private key.
     pub key: String,
 }
 
-/// A CA that can sign.
+/// A CA with its signing key.
 pub struct Authority(Issuer<'static, KeyPair>);
 
 impl Authority {
-    /// A new one, and its files.
+    /// Creates a CA and returns it with its certificate and key.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// Fails if the system random number generator is unavailable.
     pub fn create() -> Result<(Authority, Issued), IssueError> {
-        // Two CAs of one name would be taken for each other.
+        // A random suffix keeps clients from confusing two CAs.
         let name = format!("metcd CA {:08x}", rand::rng().random::<u32>());
         let mut params = valid_for(&name, CA_DAYS);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -44,19 +44,19 @@ impl Authority {
         Ok((Authority(Issuer::new(params, key)), files))
     }
 
-    /// The one of these files.
+    /// Loads a CA.
     ///
     /// # Errors
-    /// They are no certificate and key.
+    /// Fails if the certificate or key cannot be parsed.
     pub fn load(files: &Issued) -> Result<Authority, IssueError> {
         let key = KeyPair::from_pem(&files.key)?;
         Ok(Authority(Issuer::from_ca_cert_pem(&files.cert, key)?))
     }
 
-    /// A certificate for a server that is reached under these names and addresses, the first of which it is called by.
+    /// Issues a server certificate for the given host names and IP addresses. The first name is the common name.
     ///
     /// # Errors
-    /// One of them is neither.
+    /// Fails if a name is invalid.
     pub fn sign_server(&self, names: &[String], days: u16) -> Result<Issued, IssueError> {
         let mut params = valid_for(names.first().map_or("metcd", String::as_str), days.into());
         params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;

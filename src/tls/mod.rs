@@ -1,9 +1,8 @@
-//! Certificates and keys, and the connections that this program makes with them. Those that it accepts are [`crate::serve`]'s.
+//! Certificates, keys and outgoing TLS connections. [`crate::serve`] handles incoming connections.
 //!
 //! *Invariants*
-//! - Cryptography is ring's, named wherever it is needed: no default of the process decides.
-//! - A server's certificate is always verified before anything is sent ([`probe`] sends nothing). What is wrong with it is said in words that
-//!   tell what to do.
+//! - The ring crypto provider is always passed explicitly. The process-wide default is never used.
+//! - The server certificate is verified before any data is sent ([`probe`] sends no data). Verification errors include a remedy.
 
 mod connect;
 mod describe;
@@ -28,10 +27,10 @@ pub use probe::presented_by;
 pub use secret::{PeerSecret, SecretError};
 pub use trust::{Trust, TrustError, no_server_config, verdict_of};
 
-/// ring's algorithms.
+/// Returns the ring crypto provider.
 #[expect(
     deprecated,
-    reason = "its exchange is not safe from quantum computers; aws-lc-rs, whose is, takes minutes to compile"
+    reason = "ring has no post-quantum key exchange, but aws-lc-rs takes minutes to compile"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));

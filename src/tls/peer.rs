@@ -1,5 +1,7 @@
-//! How members know each other: by a key that only who has their secret can derive. Whoever shows its public half, and can sign with the
-//! other, is a member; certificates are only its wrapping. So there is no CA, and no name or date decides.
+//! Mutual authentication of peers with an Ed25519 key derived from the shared secret.
+//!
+//! A peer proves membership by signing the handshake with this key. The certificate only carries the public key, so there is no CA, and
+//! names and validity dates are ignored.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -24,17 +26,17 @@ use x509_parser::parse_x509_certificate;
 use super::provider;
 use super::secret::{PeerSecret, SecretError};
 
-/// What the key is derived for.
+/// Key derivation context. Changing it breaks compatibility with other releases.
 const PURPOSE: &str = "metcd: Ed25519 key of members for TLS, version 1";
-/// An Ed25519 key in PKCS#8 is this and its 32 bytes.
+/// PKCS#8 prefix that precedes the 32 bytes of an Ed25519 key.
 const PKCS8_HEAD: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// The name in every member's certificate, for people who look at one.
+/// Common name of all peer certificates. Clients use it to detect that they connected to a peer port.
 const NAME: &str = "a member of a metcd cluster";
 
-/// Why a member has no keys.
+/// Error loading the peer keys.
 #[derive(Debug, thiserror::Error)]
 pub enum PeerKeyError {
     /// The file cannot be read.
@@ -42,32 +44,32 @@ pub enum PeerKeyError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The I/O error.
         error: std::io::Error,
     },
-    /// It is no file of secrets.
+    /// The file has invalid contents.
     #[error("{}: {error}", path.display())]
     Secret {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         error: SecretError,
     },
-    /// No key came of it.
-    #[error("no key can be made of the secret: {0}")]
+    /// Key derivation failed.
+    #[error("cannot derive a key from the secret: {0}")]
     Key(String),
 }
 
-/// The keys of the secrets in a file: one to show, all of them accepted. They change while connections are made with them.
+/// Keys derived from a secret file. The first key is presented and all are accepted. They can be reloaded while in use.
 pub struct PeerKeys {
     file: PathBuf,
     text: Mutex<String>,
     keys: RwLock<Arc<Keys>>,
-    /// Counts the changes.
+    /// Incremented whenever the secrets change.
     version: AtomicU64,
 }
 
-/// Without the secrets: configurations of TLS show what they are made of.
+/// Omits the secrets, because the `Debug` output of a TLS configuration includes this type.
 impl fmt::Debug for PeerKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PeerKeys").field("file", &self.file).finish_non_exhaustive()
@@ -81,10 +83,10 @@ struct Keys {
 }
 
 impl PeerKeys {
-    /// Those of the secrets in this file.
+    /// Derives the keys from a secret file.
     ///
     /// # Errors
-    /// It cannot be read, or holds something else.
+    /// Fails if the file is unreadable or invalid.
     pub fn open(file: &Path) -> Result<Arc<PeerKeys>, PeerKeyError> {
         let text = read(file)?;
         Ok(Arc::new(PeerKeys {
@@ -95,10 +97,10 @@ impl PeerKeys {
         }))
     }
 
-    /// Looks at the file again. Whether there are other secrets in it, which hold from now on.
+    /// Reloads the file and returns whether it changed.
     ///
     /// # Errors
-    /// As for [`open`](Self::open): the keys stay as they were.
+    /// See [`open`](Self::open). The previous keys remain in use.
     pub fn refresh(&self) -> Result<bool, PeerKeyError> {
         let text = read(&self.file)?;
         if *self.text.lock() == text {
@@ -111,15 +113,15 @@ impl PeerKeys {
         Ok(true)
     }
 
-    /// Changes with the secrets: connections that were made before are to be made anew.
+    /// Returns the version of the secrets. Connections established with an older version must be reopened.
     pub fn version(&self) -> u64 {
         self.version.load(Relaxed)
     }
 
-    /// For connections to other members.
+    /// Returns the TLS configuration for outgoing peer connections.
     ///
     /// # Errors
-    /// ring has no TLS 1.3.
+    /// Fails if the crypto provider lacks TLS 1.3.
     pub fn client_config(self: &Arc<Self>) -> Result<Arc<ClientConfig>, PeerKeyError> {
         let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(|error| PeerKeyError::Key(error.to_string()))?;
@@ -130,10 +132,10 @@ impl PeerKeys {
         Ok(Arc::new(config))
     }
 
-    /// For those of other members.
+    /// Returns the TLS configuration for incoming peer connections.
     ///
     /// # Errors
-    /// ring has no TLS 1.3.
+    /// Fails if the crypto provider lacks TLS 1.3.
     pub fn server_config(self: &Arc<Self>) -> Result<Arc<ServerConfig>, PeerKeyError> {
         let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
         let builder = builder.map_err(|error| PeerKeyError::Key(error.to_string()))?;
@@ -172,7 +174,9 @@ fn keys_of(path: &Path, text: &str) -> Result<Keys, PeerKeyError> {
         error,
     })?;
     let pairs: Vec<KeyPair> = secrets.iter().map(key_of).collect::<Result<_, _>>()?;
-    let first = pairs.first().ok_or_else(|| PeerKeyError::Key("there is none".to_owned()))?;
+    let first = pairs
+        .first()
+        .ok_or_else(|| PeerKeyError::Key("the file contains no secret".to_owned()))?;
     Ok(Keys {
         own: Arc::new(wrapped(first)?),
         accepted: pairs.iter().map(|pair| pair.public_key_raw().to_vec()).collect(),
@@ -185,7 +189,7 @@ fn key_of(secret: &PeerSecret) -> Result<KeyPair, PeerKeyError> {
     pair.map_err(|error| PeerKeyError::Key(error.to_string()))
 }
 
-/// Whether a certificate says that it is of a member's port for the others. It proves nothing.
+/// Whether the certificate has the common name of a peer port. For diagnostics only, not for authentication.
 pub(super) fn is_of_member(certificate: &CertificateDer<'_>) -> bool {
     parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| {
         let mut names = parsed.subject().iter_common_name();
@@ -193,7 +197,7 @@ pub(super) fn is_of_member(certificate: &CertificateDer<'_>) -> bool {
     })
 }
 
-/// The key in a certificate, as TLS wants it.
+/// Wraps the key in a self-signed certificate.
 fn wrapped(pair: &KeyPair) -> Result<CertifiedKey, PeerKeyError> {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, NAME);
@@ -220,7 +224,7 @@ impl ResolvesClientCert for PeerKeys {
     }
 }
 
-/// What both ends ask of a signature.
+/// Signature verification shared by the client and server verifiers.
 macro_rules! verify_signatures {
     () => {
         fn verify_tls12_signature(
@@ -229,7 +233,7 @@ macro_rules! verify_signatures {
             _certificate: &CertificateDer<'_>,
             _signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            Err(Error::General("members speak TLS 1.3".to_owned()))
+            Err(Error::General("peer connections require TLS 1.3".to_owned()))
         }
 
         fn verify_tls13_signature(
@@ -286,7 +290,7 @@ mod tests {
 
     use super::*;
 
-    /// What the dialling side reads if the other one says hello.
+    /// Connects two peers and returns the greeting that the client receives.
     async fn hello(from: &Arc<PeerKeys>, to: &Arc<PeerKeys>) -> std::io::Result<Vec<u8>> {
         let (one, other) = duplex(1 << 16);
         let accept = async {
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_has_the_secret_is_known_also_while_it_is_replaced() {
+    async fn peers_authenticate_each_other_during_secret_rotation() {
         let directory = tempfile::tempdir().unwrap();
         let secrets = [1, 2].map(|_| PeerSecret::random().reveal());
         let member = |name: &str, text: &str| {
@@ -317,11 +321,11 @@ mod tests {
         assert_eq!(hello(&one, &other).await.unwrap(), b"hello");
         let shown = format!("{:?}", one.client_config().unwrap());
         assert!(shown.contains("PeerKeys") && !shown.contains(secrets[0].trim()), "{shown}");
-        // A stranger is refused by both sides.
+        // A different secret is rejected in both directions.
         let stranger = member("stranger", &secrets[1]);
         assert!(hello(&stranger, &one).await.is_err() && hello(&one, &stranger).await.is_err());
 
-        // Added everywhere, then put first, then the old one taken out: one member after the other.
+        // Rolling rotation: add the new secret, move it to the first line, then remove the old secret.
         let [old, new] = &secrets;
         for (version, round) in [format!("{old}\n{new}"), format!("{new}\n{old}"), new.clone()]
             .into_iter()
@@ -335,10 +339,10 @@ mod tests {
                 assert_eq!(hello(&other, &one).await.unwrap(), b"hello", "{name} in round {version}");
             }
         }
-        assert_eq!(hello(&stranger, &one).await.unwrap(), b"hello", "it has the new one");
+        assert_eq!(hello(&stranger, &one).await.unwrap(), b"hello", "the new secret is accepted");
 
         std::fs::write(directory.path().join("one"), "hunter2").unwrap();
         assert!(one.refresh().is_err_and(|error| error.to_string().contains("line 1")));
-        assert_eq!(hello(&one, &other).await.unwrap(), b"hello", "the keys stay");
+        assert_eq!(hello(&one, &other).await.unwrap(), b"hello", "the previous keys remain in use");
     }
 }

@@ -1,4 +1,4 @@
-//! What a server shows of itself, whether it is to be trusted or not.
+//! Fetches the certificate chain of a server, even if it is not trusted.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,28 +16,28 @@ use super::connect::server_name;
 use super::provider;
 use super::trust::{Trust, verdict};
 
-/// The certificates that a server shows, and why a client that trusts `trust` would refuse them.
+/// Returns the server's certificate chain and the verification error under `trust`, if any.
 ///
 /// # Errors
-/// Nobody speaks TLS there.
+/// Fails if no TLS connection can be established.
 pub async fn presented_by(url: &str, trust: &Trust, limit: Duration) -> Result<(Vec<CertificateDer<'static>>, Option<String>), String> {
     let uri: Uri = url.parse().map_err(|error| format!("it is not a URL ({error})"))?;
-    let host = uri.host().ok_or("it names no host")?;
+    let host = uri.host().ok_or("the URL has no host")?;
     let address = format!("{host}:{}", uri.port_u16().unwrap_or(443));
     let name = server_name(host).map_err(|error| error.to_string())?;
     let attempt = async {
-        let chain = look(&address, name.clone()).await.map_err(in_words)?;
+        let chain = fetch_chain(&address, name.clone()).await.map_err(describe_error)?;
         let refused = match trust.config() {
-            Ok(config) => handshake(config, &address, name).await.err().map(in_words),
+            Ok(config) => handshake(config, &address, name).await.err().map(describe_error),
             Err(error) => Some(error.to_string()),
         };
         Ok((chain, refused))
     };
     let answer = timeout(limit, attempt).await;
-    answer.unwrap_or_else(|_elapsed| Err(format!("no answer within {} s", limit.as_secs_f64())))
+    answer.unwrap_or_else(|_elapsed| Err(format!("no response within {} s", limit.as_secs_f64())))
 }
 
-fn in_words(error: io::Error) -> String {
+fn describe_error(error: io::Error) -> String {
     verdict(&error).map_or_else(|| error.to_string(), |verdict| verdict.to_string())
 }
 
@@ -46,8 +46,8 @@ async fn handshake(config: Arc<ClientConfig>, address: &str, name: ServerName<'s
     TlsConnector::from(config).connect(name, tcp).await.map(drop)
 }
 
-async fn look(address: &str, name: ServerName<'static>) -> io::Result<Vec<CertificateDer<'static>>> {
-    let seen = Arc::new(Onlooker::default());
+async fn fetch_chain(address: &str, name: ServerName<'static>) -> io::Result<Vec<CertificateDer<'static>>> {
+    let seen = Arc::new(ChainRecorder::default());
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder
         .map_err(io::Error::other)?
@@ -58,11 +58,11 @@ async fn look(address: &str, name: ServerName<'static>) -> io::Result<Vec<Certif
     Ok(std::mem::take(&mut chain))
 }
 
-/// Believes everybody, and remembers what was shown. Nothing is sent over such a connection.
+/// Accepts and records any certificate chain. No data is sent over such a connection.
 #[derive(Debug, Default)]
-struct Onlooker(Mutex<Vec<CertificateDer<'static>>>);
+struct ChainRecorder(Mutex<Vec<CertificateDer<'static>>>);
 
-impl ServerCertVerifier for Onlooker {
+impl ServerCertVerifier for ChainRecorder {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,

@@ -1,13 +1,13 @@
-//! The time of day, by which certificates begin and end. Nothing else may go by it.
+//! Wall clock for certificate validity. Must not be used for any other decision.
 
 use time::OffsetDateTime;
 
-/// Now, in UTC.
+/// Returns the current time in UTC.
 pub fn now() -> OffsetDateTime {
     OffsetDateTime::now_utc()
 }
 
-/// Seconds until a moment in seconds since 1970; negative if it is over.
+/// Returns the seconds until a Unix timestamp. Negative for a time in the past.
 pub fn seconds_until(moment: i64) -> i64 {
     moment.saturating_sub(now().unix_timestamp())
 }

@@ -1,4 +1,4 @@
-//! Whose certificates a server may have, and what is said of one that has none of those.
+//! Server certificate verification and its error messages.
 
 use std::fmt;
 use std::io;
@@ -19,119 +19,118 @@ use x509_parser::time::ASN1Time;
 use super::peer::is_of_member;
 use super::provider;
 
-/// The certificates that servers may have. Cheap to clone.
+/// Trust anchors for server certificates. Cheap to clone.
 #[derive(Clone)]
 pub struct Trust(Arc<Inner>);
 
 struct Inner {
-    whom: Whom,
-    /// Made when it is needed first: a client that speaks plain HTTP reads no certificates.
+    anchors: Anchors,
+    /// Built on first use, so that plaintext clients do not load certificates.
     config: OnceLock<Result<Arc<ClientConfig>, TrustError>>,
 }
 
 #[derive(Debug, Clone)]
-enum Whom {
-    /// Those of the CAs that the system knows.
+enum Anchors {
+    /// The system trust store.
     System,
-    /// Those of these CAs, and these themselves.
+    /// These CA certificates or self-signed certificates.
     Named(Vec<CertificateDer<'static>>),
-    /// The first of these, whatever names and dates are in it.
+    /// Pins the first certificate, ignoring names and validity dates.
     Exactly(Vec<CertificateDer<'static>>),
 }
 
 impl fmt::Debug for Trust {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let kind = match &self.0.whom {
-            Whom::System => "System",
-            Whom::Named(_) => "Named",
-            Whom::Exactly(_) => "Exactly",
+        let kind = match &self.0.anchors {
+            Anchors::System => "System",
+            Anchors::Named(_) => "Named",
+            Anchors::Exactly(_) => "Exactly",
         };
         write!(f, "Trust::{kind}")
     }
 }
 
-/// Why nobody can be trusted, or a server is not.
+/// Error loading trust anchors or verifying a server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TrustError {
-    /// The text has none, or a broken one.
-    #[error("there is no certificate in PEM form in it")]
+    /// The input contains no certificate or is malformed.
+    #[error("no certificate in PEM format was found")]
     NoCertificate,
-    /// One that was named cannot be used.
-    #[error("a certificate in it cannot be used: {0}")]
+    /// A configured certificate is unusable.
+    #[error("a certificate cannot be used: {0}")]
     Unusable(String),
-    /// Nothing was named, and the system has nothing.
-    #[error("this machine knows no CA (SSL_CERT_FILE names a file of them): name the server's with --cacert FILE")]
+    /// No CA is configured and the system trust store is empty.
+    #[error("the system trust store is empty (see SSL_CERT_FILE): specify the server's CA with --cacert FILE")]
     NoSystem,
-    /// The server answered as one does that knows nothing of TLS.
-    #[error("it speaks plain HTTP: use http:// for this port")]
+    /// The server responded in plaintext.
+    #[error("the server uses plaintext HTTP: use http:// for this port")]
     Plain,
-    /// Somebody else made its certificate.
-    #[error("its certificate is of a CA that is not known here: name that CA with --cacert FILE")]
+    /// The issuer of the certificate is not trusted.
+    #[error("the server certificate is signed by an unknown CA: specify the CA with --cacert FILE")]
     UnknownIssuer,
-    /// It listens for the members of its cluster, who need no CA.
-    #[error("this port is for the members of the cluster: clients have another one (3379 unless configured)")]
+    /// The client connected to a peer port.
+    #[error("this is a peer port: connect to the client port (3379 by default)")]
     ForMembers,
-    /// Dates, names, purposes.
-    #[error("its certificate is refused: {0}")]
+    /// Another check failed, such as the validity period, host name or key usage.
+    #[error("the server certificate was rejected: {0}")]
     Refused(String),
 }
 
 impl Trust {
-    /// In the CAs that the system knows; `SSL_CERT_FILE` and `SSL_CERT_DIR` name others.
+    /// Uses the system trust store. `SSL_CERT_FILE` and `SSL_CERT_DIR` override its location.
     #[must_use]
     pub fn system() -> Trust {
-        Trust::new(Whom::System)
+        Trust::new(Anchors::System)
     }
 
-    /// In those of a PEM file, and nobody else. A certificate that signed itself is its own CA.
+    /// Trusts only the certificates in `pem`. A self-signed certificate is its own CA.
     ///
     /// # Errors
-    /// There is no certificate in it, or one that cannot be used.
+    /// Fails if `pem` contains no certificate or an unusable certificate.
     pub fn only(pem: &[u8]) -> Result<Trust, TrustError> {
-        Trust::checked(Whom::Named(certificates(pem)?))
+        Trust::checked(Anchors::Named(certificates(pem)?))
     }
 
-    /// In the server whose own certificate comes first in this file, under any name.
+    /// Pins the first certificate in `pem`, for any host name.
     ///
     /// # Errors
-    /// There is no certificate in it.
+    /// Fails if `pem` contains no certificate.
     pub fn exactly(pem: &[u8]) -> Result<Trust, TrustError> {
-        Trust::checked(Whom::Exactly(certificates(pem)?))
+        Trust::checked(Anchors::Exactly(certificates(pem)?))
     }
 
-    fn new(whom: Whom) -> Trust {
+    fn new(anchors: Anchors) -> Trust {
         let config = OnceLock::new();
-        Trust(Arc::new(Inner { whom, config }))
+        Trust(Arc::new(Inner { anchors, config }))
     }
 
-    fn checked(whom: Whom) -> Result<Trust, TrustError> {
-        let trust = Trust::new(whom);
+    fn checked(anchors: Anchors) -> Result<Trust, TrustError> {
+        let trust = Trust::new(anchors);
         trust.config()?;
         Ok(trust)
     }
 
-    /// The same for servers that speak HTTP/2, with a certificate and its key, both in PEM form, for those who ask who comes.
+    /// Returns a copy that negotiates HTTP/2, with an optional client certificate and key (PEM).
     ///
     /// # Errors
-    /// Certificate or key cannot be used.
+    /// Fails if the certificate or key is unusable.
     pub fn for_http2(&self, identity: Option<(&[u8], &[u8])>) -> Result<Trust, TrustError> {
         let mut config = (*self.config()?).clone();
         config.alpn_protocols = vec![b"h2".to_vec()];
         if let Some((certificate, key)) = identity {
             let unusable = |error: &dyn fmt::Display| TrustError::Unusable(error.to_string());
-            let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unusable(&format!("its key: {error}")))?;
+            let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unusable(&format!("private key: {error}")))?;
             let own = CertifiedKey::from_der(certificates(certificate)?, key, &provider()).map_err(|error| unusable(&error))?;
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(own));
         }
-        let trust = Trust::new(self.0.whom.clone());
-        // It is new, so nothing is there yet.
+        let trust = Trust::new(self.0.anchors.clone());
+        // Cannot fail, because the cell is new.
         let _ = trust.0.config.set(Ok(Arc::new(config)));
         Ok(trust)
     }
 
-    /// What connections are made with.
     pub(super) fn config(&self) -> Result<Arc<ClientConfig>, TrustError> {
-        self.0.config.get_or_init(|| client_config(&self.0.whom)).clone()
+        self.0.config.get_or_init(|| client_config(&self.0.anchors)).clone()
     }
 }
 
@@ -140,29 +139,29 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TrustError> 
     found.ok().filter(|found| !found.is_empty()).ok_or(TrustError::NoCertificate)
 }
 
-fn client_config(whom: &Whom) -> Result<Arc<ClientConfig>, TrustError> {
+fn client_config(anchors: &Anchors) -> Result<Arc<ClientConfig>, TrustError> {
     let unusable = |error: &dyn fmt::Display| TrustError::Unusable(error.to_string());
     let mut roots = RootCertStore::empty();
     let mut named = Vec::new();
-    match whom {
-        Whom::System => {
-            // Some of what a system has is too old to be read.
+    match anchors {
+        Anchors::System => {
+            // Skip legacy system certificates that cannot be parsed.
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             if roots.is_empty() {
                 return Err(TrustError::NoSystem);
             }
         }
-        Whom::Named(authorities) => {
+        Anchors::Named(authorities) => {
             for one in authorities {
                 roots.add(one.clone()).map_err(|error| unusable(&error))?;
             }
             named.clone_from(authorities);
         }
-        Whom::Exactly(chain) => named.extend(chain.first().cloned()),
+        Anchors::Exactly(chain) => named.extend(chain.first().cloned()),
     }
-    let by_issuer = match whom {
-        Whom::Exactly(_) => None,
-        Whom::System | Whom::Named(_) => {
+    let by_issuer = match anchors {
+        Anchors::Exactly(_) => None,
+        Anchors::System | Anchors::Named(_) => {
             let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
             Some(verifier.map_err(|error| unusable(&error))?)
         }
@@ -175,11 +174,11 @@ fn client_config(whom: &Whom) -> Result<Arc<ClientConfig>, TrustError> {
     Ok(Arc::new(config))
 }
 
-/// Verifies as everybody does, and besides takes a certificate that was itself named: one that signed itself is usually marked as a CA's,
-/// which no server's may be.
+/// Standard WebPKI verification that also accepts an explicitly trusted leaf certificate. Self-signed certificates usually have the CA
+/// flag, which WebPKI rejects in a server certificate.
 #[derive(Debug)]
 struct Verifier {
-    /// Without it names and dates do not matter.
+    /// `None` for a pinned certificate. Names and dates are then ignored.
     by_issuer: Option<Arc<WebPkiServerVerifier>>,
     named: Vec<CertificateDer<'static>>,
 }
@@ -202,7 +201,7 @@ impl ServerCertVerifier for Verifier {
                     verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
                     check_dates(own, now)
                 }
-                // No CA would help.
+                // This is a peer port, so suggesting `--cacert` would mislead.
                 Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) if is_of_member(own) => {
                     Err(CertificateError::Other(OtherError(Arc::new(TrustError::ForMembers))).into())
                 }
@@ -245,7 +244,7 @@ fn check_dates(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<Server
     }
 }
 
-/// The same of an error and all that it was made of.
+/// Searches an error and its sources for a TLS verification error.
 pub fn verdict_of(mut error: Option<&(dyn std::error::Error + 'static)>) -> Option<TrustError> {
     while let Some(one) = error {
         let mut inner = one.downcast_ref::<io::Error>();
@@ -260,7 +259,7 @@ pub fn verdict_of(mut error: Option<&(dyn std::error::Error + 'static)>) -> Opti
     None
 }
 
-/// What connections are made with that never speak TLS: it trusts nobody.
+/// Returns a configuration that trusts no server, for clients that never use TLS.
 pub fn no_server_config() -> ClientConfig {
     static CONFIG: LazyLock<ClientConfig> = LazyLock::new(|| {
         let verifier = Verifier {
@@ -275,7 +274,7 @@ pub fn no_server_config() -> ClientConfig {
     CONFIG.clone()
 }
 
-/// What a failed handshake says of the server; `None` if the connection broke for another reason.
+/// Extracts the verification error from a failed handshake. Returns `None` for other connection errors.
 pub(super) fn verdict(error: &io::Error) -> Option<TrustError> {
     let error = error.get_ref()?.downcast_ref::<rustls::Error>()?;
     if matches!(error, rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) {
@@ -292,7 +291,7 @@ pub(super) fn verdict(error: &io::Error) -> Option<TrustError> {
     Some(if *reason == CertificateError::UnknownIssuer {
         TrustError::UnknownIssuer
     } else if *reason == CertificateError::ApplicationVerificationFailure {
-        TrustError::Refused("it is not the one that was expected".to_owned())
+        TrustError::Refused("it does not match the expected certificate".to_owned())
     } else {
         TrustError::Refused(reason.to_string())
     })
@@ -307,7 +306,7 @@ mod tests {
     use super::super::issue::{Authority, Issued};
     use super::*;
 
-    /// What a client says of the server with this certificate at `name`.
+    /// Runs a handshake for host `name` and returns the client's verification result.
     async fn judge(trust: &Trust, server: &Issued, name: &'static str) -> Result<(), TrustError> {
         let chain = vec![CertificateDer::from_pem_slice(server.cert.as_bytes()).unwrap()];
         let key = rustls::pki_types::PrivateKeyDer::from_pem_slice(server.key.as_bytes()).unwrap();
@@ -325,7 +324,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_is_known_by_its_issuer_and_its_name() {
+    async fn issuer_and_host_name_are_verified() {
         let (authority, ca) = Authority::create().unwrap();
         let server = authority.sign_server(&["kv.example".to_owned()], 7).unwrap();
         let trust = Trust::only(ca.cert.as_bytes()).unwrap();
@@ -338,7 +337,7 @@ mod tests {
         let (_, stranger) = Authority::create().unwrap();
         let trust = Trust::only(stranger.cert.as_bytes()).unwrap();
         assert_eq!(judge(&trust, &server, "kv.example").await, Err(TrustError::UnknownIssuer));
-        // The machine that has the file needs no names.
+        // A pinned certificate is valid for any name.
         assert_eq!(
             judge(&Trust::exactly(server.cert.as_bytes()).unwrap(), &server, "other.example").await,
             Ok(())
@@ -351,9 +350,9 @@ mod tests {
         assert_eq!(Trust::only(server.key.as_bytes()).unwrap_err(), TrustError::NoCertificate);
     }
 
-    /// As `openssl req -x509` makes it, which marks it as a CA's.
+    /// `openssl req -x509` sets the CA flag on self-signed certificates.
     #[tokio::test]
-    async fn a_certificate_that_signed_itself_is_its_own_ca() {
+    async fn self_signed_certificate_is_its_own_ca() {
         let key = rcgen::KeyPair::generate().unwrap();
         let mut params = rcgen::CertificateParams::new(["kv.example".to_owned()]).unwrap();
         for is_ca in [rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained), rcgen::IsCa::NoCa] {

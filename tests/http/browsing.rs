@@ -1,4 +1,4 @@
-//! What the page at `/ui` is made of, and what it asks for: levels of a tree, changes, watches without values.
+//! The files of the Web UI and the API features that it uses: folder lists, history and watches without values.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,7 @@ use crate::support::Server;
 const NDJSON: [(&str, &str); 1] = [("Accept", "application/x-ndjson")];
 
 #[test]
-fn a_level_of_a_tree_is_paged_and_of_one_revision() {
+fn folder_pages_share_one_revision() {
     let server = Server::start();
     for key in ["a/1", "a/b/2", "a/b/3", "a/c", "a/%ff/x", "z"] {
         server.put(&format!("/v1/kv/{key}"), "v");
@@ -50,7 +50,7 @@ fn a_level_of_a_tree_is_paged_and_of_one_revision() {
 }
 
 #[test]
-fn changes_are_told_newest_first_with_or_without_values() {
+fn changes_are_listed_newest_first_with_or_without_values() {
     let server = Server::start();
     server.put("/a", "1");
     server.put("/a", "2");
@@ -83,7 +83,7 @@ fn changes_are_told_newest_first_with_or_without_values() {
 }
 
 #[test]
-fn a_watch_can_leave_the_values_out_and_others_still_get_them() {
+fn a_keys_only_watch_does_not_affect_other_watches() {
     let server = Server::start();
     server.put("/a", "value");
     for (query, has_value) in [("&keys_only=true", false), ("", true), ("&keys_only=true", false)] {
@@ -98,7 +98,7 @@ fn a_watch_can_leave_the_values_out_and_others_still_get_them() {
 }
 
 #[test]
-fn the_page_is_served_with_its_files_under_a_strict_policy() {
+fn the_web_ui_is_served_with_a_strict_content_security_policy() {
     let server = Server::start();
     let page = server.get("/ui");
     assert_eq!((page.status, page.header("content-type")), (200, "text/html; charset=utf-8"));
@@ -120,7 +120,7 @@ fn the_page_is_served_with_its_files_under_a_strict_policy() {
         let known = [("If-None-Match", file.header("etag"))];
         assert_eq!(server.send("GET", &format!("/{path}"), &known, b"").status, 304, "{path}");
     }
-    // From the page of another member, or from a chat.
+    // A link from another member's Web UI or from another site.
     let link = [("Sec-Fetch-Site", "cross-site"), ("Sec-Fetch-Mode", "navigate")];
     assert_eq!(server.send("GET", "/ui", &link, b"").status, 200);
     server.send("GET", "/ui/app.js", &link, b"").refused(403, "cross_origin");
@@ -131,7 +131,7 @@ fn the_page_is_served_with_its_files_under_a_strict_policy() {
 }
 
 #[test]
-fn the_page_can_be_read_only_or_off() {
+fn the_web_ui_can_be_read_only_or_off() {
     let read_only = Server::start_with(&["http.ui=read-only"]);
     assert!(read_only.get("/ui").text().contains("data-mode=\"read-only\""));
     let off = Server::start_with(&["http.ui=off"]);
@@ -141,7 +141,7 @@ fn the_page_can_be_read_only_or_off() {
 }
 
 #[test]
-fn every_file_of_the_page_is_served_and_the_budget_holds() {
+fn all_web_ui_files_are_served_and_within_the_size_budget() {
     let server = Server::start();
     let directory = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/ui")).unwrap();
     let (page, mut bytes) = (server.get("/ui").text(), 0);
@@ -154,13 +154,13 @@ fn every_file_of_the_page_is_served_and_the_budget_holds() {
         assert_eq!(
             server.get(&format!("/ui/{name}")).text(),
             text,
-            "{name} belongs into src/http/ui.rs"
+            "add {name} to src/http/ui.rs"
         );
         if name.ends_with(".js") {
-            // All at once, and not when another module turns out to need it.
+            // Preloading fetches all modules in parallel.
             assert!(
                 page.contains(&format!("href=\"ui/{name}\"")) || name == "app.js",
-                "{name} belongs into ui/index.html"
+                "add {name} to ui/index.html"
             );
             assert!(text.lines().count() <= 300, "{name}");
             for banned in ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval("] {

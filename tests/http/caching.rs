@@ -1,4 +1,4 @@
-//! Section 1, "Caches": who may keep an answer, and whether a proxy may hold one back.
+//! Cache control, proxy buffering and compression.
 
 use std::io::{BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ const JSON: (&str, &str) = ("Accept", "application/json");
 const NDJSON: (&str, &str) = ("Accept", "application/x-ndjson");
 
 #[test]
-fn a_found_key_is_asked_for_again_and_nothing_else_is_kept() {
+fn values_are_revalidated_and_other_responses_are_not_cached() {
     let server = Server::start();
     let found = |headers: &[(&str, &str)], target: &str| {
         for method in ["GET", "HEAD"] {
@@ -68,9 +68,8 @@ fn a_found_key_is_asked_for_again_and_nothing_else_is_kept() {
     assert_eq!(kept_by_nobody("DELETE", "/a", &[], ""), 204);
 }
 
-/// What a proxy that buffers would hold back until there is more of it.
 #[test]
-fn streams_ask_proxies_not_to_buffer_them() {
+fn streams_disable_proxy_buffering() {
     let server = Server::start();
     for (target, accept) in [
         ("/v1/watch?key=a", "text/event-stream"),
@@ -88,16 +87,16 @@ fn streams_ask_proxies_not_to_buffer_them() {
     assert_eq!(server.get("/v1/kv").header("x-accel-buffering"), "");
 }
 
-/// Refusals that are given before there is a request.
+/// These errors occur before a request is parsed.
 #[test]
-fn refusals_of_the_connection_are_kept_by_nobody() {
+fn connection_errors_are_not_cached() {
     let (server, hasty) = (Server::start(), Server::start_with(&["limits.header_timeout=2s"]));
     let send = |server: &Server, bytes: &[u8]| -> String {
         let mut stream = TcpStream::connect(&server.address).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(bytes).unwrap();
         let mut text = Vec::new();
-        // A reset may follow the answer.
+        // A reset may follow the response.
         let _ = BufReader::new(stream).read_to_end(&mut text);
         String::from_utf8(text).unwrap().to_ascii_lowercase()
     };
@@ -114,7 +113,7 @@ fn refusals_of_the_connection_are_kept_by_nobody() {
 }
 
 #[test]
-fn pages_are_compressed_for_those_who_ask_and_nothing_else_is() {
+fn only_pages_are_compressed_and_only_on_request() {
     let server = Server::start();
     let value = "v".repeat(4000);
     server.put("/a", &value);

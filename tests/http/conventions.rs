@@ -1,4 +1,4 @@
-//! Section 1: keys, values, parameters, headers of every answer, limits, origins.
+//! Conventions of all routes: key encoding, parameters, response headers, limits and origins.
 
 use serde_json::json;
 
@@ -30,7 +30,7 @@ fn a_key_is_everything_after_the_first_slash_decoded_once() {
 }
 
 #[test]
-fn every_answer_says_who_and_every_data_answer_how_far() {
+fn responses_have_the_member_id_and_data_responses_the_revision() {
     let server = Server::start();
     let cases = [
         ("GET", "/nothing"),
@@ -67,19 +67,19 @@ fn unknown_and_repeated_parameters_change_nothing() {
 }
 
 #[test]
-fn a_body_over_the_limit_is_refused_while_it_streams() {
+fn a_body_over_the_limit_is_rejected_while_it_streams() {
     let server = Server::start_with(&["limits.max_value_bytes=1000", "limits.max_request_bytes=2000"]);
     assert_eq!(server.put("/a", &"x".repeat(1000)).status, 201);
     server.put("/a", &"x".repeat(1001)).refused(413, "value_too_large");
-    // No end in sight: the answer comes before the body is complete.
+    // The response arrives before the body is complete.
     let mut endless = server.begin("PUT", "/a", &[("Transfer-Encoding", "chunked")], b"");
     endless.write(format!("3e9\r\n{}\r\n", "x".repeat(1001)).as_bytes());
     endless.finish(false).refused(413, "value_too_large");
-    // Promised too much: not even asked for.
+    // The declared length is too large, so the server sends no 100 Continue.
     let promised = server.begin("PUT", "/a", &[("Content-Length", "1001"), ("Expect", "100-continue")], b"");
     let refused = promised.finish(false);
     refused.refused(413, "value_too_large");
-    assert_eq!(refused.header("connection"), "close", "what was promised may never come");
+    assert_eq!(refused.header("connection"), "close", "the declared body may never arrive");
     server
         .post("/v1/txn", &json!({"then": [], "pad": "x".repeat(2000)}))
         .refused(413, "request_too_large");
@@ -87,7 +87,7 @@ fn a_body_over_the_limit_is_refused_while_it_streams() {
 }
 
 #[test]
-fn a_condition_that_is_not_looked_at_is_refused() {
+fn unsupported_conditions_are_rejected() {
     let server = Server::start();
     let condition = [("If-Match", "\"1\"")];
     server.send("POST", "/v1/txn", &condition, b"{}").refused(400, "invalid_request");
@@ -104,7 +104,7 @@ fn a_condition_that_is_not_looked_at_is_refused() {
 }
 
 #[test]
-fn expect_100_continue_is_answered_before_the_body_is_sent() {
+fn expect_100_continue_gets_an_interim_response() {
     let server = Server::start();
     let mut exchange = server.begin("PUT", "/a", &[("Content-Length", "1"), ("Expect", "100-continue")], b"");
     assert_eq!(exchange.head().status, 100);
@@ -113,7 +113,7 @@ fn expect_100_continue_is_answered_before_the_body_is_sent() {
 }
 
 #[test]
-fn pages_of_other_origins_and_unknown_hosts_are_kept_out() {
+fn other_origins_and_unknown_hosts_are_rejected() {
     let server = Server::start_with(&[
         "http.allowed_origins=[\"https://console.example\"]",
         "http.allowed_hosts=[\"kv.example\"]",
@@ -136,7 +136,7 @@ fn pages_of_other_origins_and_unknown_hosts_are_kept_out() {
         (listed.status, listed.header("access-control-allow-origin")),
         (200, "https://console.example")
     );
-    // A proxy rewrote `Host`, or added TLS; the browser knows whose page it is.
+    // A proxy rewrote `Host` or added TLS. `Sec-Fetch-Site` identifies the origin.
     let behind = [("Origin", "https://kv.shop.example"), ("Sec-Fetch-Site", "same-origin")];
     assert_eq!(server.send("PUT", "/page", &behind, b"x").status, 201);
     server.send("PUT", "/page", &behind[..1], b"x").refused(403, "cross_origin");
@@ -148,7 +148,7 @@ fn pages_of_other_origins_and_unknown_hosts_are_kept_out() {
 }
 
 #[test]
-fn methods_that_do_not_fit_are_405_with_allow_and_the_url_that_works() {
+fn unsupported_methods_get_405_with_allow_and_the_correct_url() {
     let server = Server::start();
     for (method, target, code, allow) in [
         ("PATCH", "/hello", "method_not_allowed", "GET, HEAD, PUT, DELETE, OPTIONS"),
@@ -171,7 +171,7 @@ fn methods_that_do_not_fit_are_405_with_allow_and_the_url_that_works() {
         server.send(method, "/v1/nope", &[], b"").refused(404, "unknown_route");
     }
     assert_eq!(server.send("OPTIONS", "/a", &[], b"").status, 204);
-    // `*` is the server as a whole, and no key.
+    // `*` addresses the server and is not a key.
     assert_eq!(server.send("OPTIONS", "*", &[], b"").status, 204);
     for method in ["GET", "PUT", "DELETE"] {
         server.send(method, "*", &[], b"").refused(400, "invalid_request");
@@ -180,7 +180,7 @@ fn methods_that_do_not_fit_are_405_with_allow_and_the_url_that_works() {
 }
 
 #[test]
-fn json_is_json_whatever_the_content_type_says() {
+fn json_is_parsed_regardless_of_the_content_type() {
     let server = Server::start();
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     assert_eq!(server.send("POST", "/v1/txn", &form, b"{}").status, 200);
@@ -211,7 +211,7 @@ fn json_has_its_fields_in_the_documented_order() {
 }
 
 #[test]
-fn a_head_that_is_too_large_is_told_which_part_of_it() {
+fn oversized_targets_and_headers_get_distinct_errors() {
     let server = Server::start();
     for length in [40_000, 70_000, 150_000] {
         server.get(&format!("/{}", "k".repeat(length))).refused(414, "uri_too_long");
@@ -221,7 +221,7 @@ fn a_head_that_is_too_large_is_told_which_part_of_it() {
         assert_eq!(answer.header("metcd-member"), "1");
     }
     server.get(&format!("/{}", "k".repeat(20_000))).refused(400, "key_too_large");
-    // The longest list there is: two keys and a token, every byte escaped.
+    // The longest valid list request: two fully escaped keys and a token.
     let bound = "%FF".repeat(4096);
     let token = "A".repeat(5_600);
     server
@@ -230,7 +230,7 @@ fn a_head_that_is_too_large_is_told_which_part_of_it() {
 }
 
 #[test]
-fn what_is_mistyped_is_named_also_where_something_else_is_missing() {
+fn a_typo_is_reported_before_a_missing_field() {
     let server = Server::start();
     let watch = server.get("/v1/watch?kye=a");
     watch.refused(400, "unknown_parameter");
@@ -277,9 +277,9 @@ fn every_request_may_have_a_timeout() {
     }
 }
 
-/// HTTP/2 has a limit of its own for lists of headers; the answer has to be the same.
+/// HTTP/2 has a separate limit for header lists.
 #[test]
-fn http2_heads_that_are_too_large_get_the_same_answer() {
+fn oversized_http2_headers_get_the_same_error() {
     use http_body_util::{BodyExt as _, Empty};
     use hyper_util::rt::{TokioExecutor, TokioIo};
     let server = Server::start();
@@ -303,9 +303,9 @@ fn http2_heads_that_are_too_large_get_the_same_answer() {
     assert_eq!(problem["code"], "headers_too_large");
 }
 
-/// A client that does not escape must not reach another key, or delete everything.
+/// An unescaped `#` must not select another key or delete all keys.
 #[test]
-fn a_hash_sign_in_a_target_is_refused() {
+fn a_hash_sign_in_a_target_is_rejected() {
     let server = Server::start();
     server.put("/color", "keep");
     for (method, target) in [
@@ -323,9 +323,9 @@ fn a_hash_sign_in_a_target_is_refused() {
     );
 }
 
-/// What a coding made of the body would be stored as the value.
+/// Otherwise the encoded body would be stored as the value.
 #[test]
-fn a_coding_other_than_chunked_is_refused() {
+fn a_coding_other_than_chunked_is_rejected() {
     let server = Server::start();
     for coding in ["gzip, chunked", "foo, chunked"] {
         let answer = server.send("PUT", "/a", &[("Transfer-Encoding", coding)], b"1\r\nx\r\n0\r\n\r\n");

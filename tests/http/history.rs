@@ -1,4 +1,4 @@
-//! History: what is kept, what goes by itself, and what happens when the store is full.
+//! History retention, automatic compaction and the store quota.
 
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ fn compacted(server: &Server) -> u64 {
 }
 
 #[test]
-fn history_beyond_the_count_is_forgotten_by_itself() {
+fn history_is_compacted_by_revision_count() {
     let server = Server::start_with(&["history.retain_revisions=10"]);
     for number in 0..50 {
         server.put("/a", &number.to_string());
@@ -21,11 +21,11 @@ fn history_beyond_the_count_is_forgotten_by_itself() {
 }
 
 #[test]
-fn history_beyond_the_time_is_forgotten_by_itself() {
+fn history_is_compacted_by_age() {
     let server = Server::start_with(&["history.retain=1s"]);
     server.put("/a", "old");
     let newest = || server.put("/a", "new").revision();
-    // Which revision was current when is sampled once a second, so it takes some writes until the first is old.
+    // The current revision is sampled once per second, so several writes are needed.
     wait_until(|| {
         newest();
         compacted(&server) > 2
@@ -36,11 +36,10 @@ fn history_beyond_the_time_is_forgotten_by_itself() {
 }
 
 #[test]
-fn a_full_store_that_nobody_writes_to_has_room_again_by_itself() {
+fn automatic_compaction_frees_an_idle_full_store() {
     let server = Server::start_with(&["limits.max_store_bytes=100KiB", "history.retain=2s"]);
     let value = "x".repeat(10_000);
-    // All within a second or little more, or some of it is forgotten before it is full: the last of it is in no sample of which revision was
-    // current when.
+    // The store must fill before the first compaction. The last writes are then newer than the last revision sample.
     wait_until(|| {
         let refused = (0..20).map(|_| server.put("/k", &value)).find(|answer| answer.status >= 400);
         refused.inspect(|refused| refused.refused(507, "quota_exceeded")).is_some()
@@ -51,20 +50,20 @@ fn a_full_store_that_nobody_writes_to_has_room_again_by_itself() {
 }
 
 #[test]
-fn a_full_store_takes_deletes_and_compaction_and_then_writes_again() {
+fn a_full_store_accepts_writes_after_deletes_and_compaction() {
     let server = Server::start_with(&["limits.max_store_bytes=100KiB"]);
     let value = "x".repeat(10_000);
     let put = |number: u32| server.put(&format!("/k{number}"), &value);
     assert_eq!(server.put("/k0", "x").status, 201);
     let keyed = |key: &str| server.send("PUT", "/k0", &[("idempotency-key", key)], value.as_bytes());
     assert_eq!(keyed("before").status, 204);
-    let full = (1..20).map(put).find(|answer| answer.status != 201).expect("a refusal");
+    let full = (1..20).map(put).find(|answer| answer.status != 201).expect("a failed put");
     full.refused(507, "quota_exceeded");
     let health = server.get("/health").json();
     assert!(health["writes_refused"].as_str().unwrap().contains("max_store_bytes"), "{health}");
     assert_eq!(full.json()["outcome"], "not_applied");
     assert_eq!(server.get("/k0").text(), value);
-    // A retry of what was done when there was room.
+    // Retry a write that succeeded before the store was full.
     let again = keyed("before");
     assert_eq!((again.status, again.header("idempotent-replayed")), (204, "true"));
     keyed("after").refused(507, "quota_exceeded");
@@ -73,15 +72,15 @@ fn a_full_store_takes_deletes_and_compaction_and_then_writes_again() {
         .refused(507, "quota_exceeded");
     assert_eq!(server.delete("/k0").status, 204);
     let revision = server.delete("/v1/kv?prefix=k").revision();
-    // What is deleted is still history, which can be read.
+    // Deleted keys use space until they are compacted.
     put(0).refused(507, "quota_exceeded");
     assert_eq!(server.post("/v1/compact", &json!({"revision": revision})).status, 200);
     assert_eq!(put(0).status, 201);
 }
 
-/// What is over a limit costs the log, and with it every member and its disk, nothing.
+/// Rejected writes must not use log space.
 #[test]
-fn what_is_over_a_limit_is_refused_before_it_is_proposed() {
+fn writes_over_a_limit_are_not_proposed() {
     const TIMES: u64 = 100;
     let server = Server::start_with(&["limits.max_store_bytes=100KiB", "limits.max_value_bytes=1KiB"]);
     let last_index = || server.get("/status").json()["wal"]["last_index"].as_u64().unwrap();
@@ -89,7 +88,7 @@ fn what_is_over_a_limit_is_refused_before_it_is_proposed() {
         let before = last_index();
         (0..TIMES).for_each(refused);
         let grown = last_index() - before;
-        // The cluster has entries of its own now and then.
+        // Allow for periodic internal entries.
         assert!(grown < 10, "{TIMES} times {what}: {grown} entries");
     };
     let put = |number: u64| json!({"put": {"key": format!("t{number}"), "value": "x"}});
@@ -97,7 +96,7 @@ fn what_is_over_a_limit_is_refused_before_it_is_proposed() {
         let puts: Vec<Value> = (0..129).map(put).collect();
         server.post("/v1/txn", &json!({"then": puts})).refused(400, "invalid_request");
     });
-    costs_nothing("too many compares", &|_| {
+    costs_nothing("too many comparisons", &|_| {
         let compare = json!({"key": "a", "target": "version", "op": "=", "value": 0});
         let txn = json!({"compare": vec![compare; 129], "then": [put(0)]});
         server.post("/v1/txn", &txn).refused(400, "invalid_request");
@@ -116,7 +115,7 @@ fn what_is_over_a_limit_is_refused_before_it_is_proposed() {
         .take_while(|number| server.put(&format!("/k{number}"), &value).status == 201)
         .count();
     assert!((50..200).contains(&written), "{written}");
-    assert!(last_index() - before >= written as u64, "what is written does cost entries");
+    assert!(last_index() - before >= written as u64, "accepted writes add entries");
     costs_nothing("a put into a full store", &|number| {
         server.put(&format!("/k{number}"), &value).refused(507, "quota_exceeded");
     });

@@ -1,4 +1,4 @@
-//! Section 2: one key.
+//! Single-key requests.
 
 use std::time::{Duration, Instant};
 
@@ -28,7 +28,7 @@ fn put_get_head_delete() {
     assert_eq!(
         got.header("content-security-policy"),
         "sandbox",
-        "no browser takes it for a page of this server"
+        "a value must not get the origin of the server"
     );
     let head = server.send("HEAD", "/a", &[], b"");
     assert_eq!(
@@ -51,7 +51,7 @@ fn put_get_head_delete() {
 }
 
 #[test]
-fn bytes_that_are_not_text_come_as_base64_in_json() {
+fn binary_data_is_base64_in_json() {
     let server = Server::start();
     server.send("PUT", "/%ff", &[], b"\0\xfe");
     let object = server.send("GET", "/%ff", &[JSON], b"").json();
@@ -60,7 +60,7 @@ fn bytes_that_are_not_text_come_as_base64_in_json() {
 }
 
 #[test]
-fn conditions_are_decided_at_apply_and_leave_everything_as_it_was() {
+fn a_failed_condition_changes_nothing() {
     let server = Server::start();
     let put = |name, tag| server.send("PUT", "/a", &[(name, tag)], b"x");
     put("If-Match", "*").refused(412, "precondition_failed");
@@ -81,10 +81,10 @@ fn conditions_are_decided_at_apply_and_leave_everything_as_it_was() {
 }
 
 #[test]
-fn a_delete_takes_if_none_match_as_a_put_does() {
+fn a_delete_supports_if_none_match() {
     let server = Server::start();
     let delete = |tag| server.send("DELETE", "/a", &[("If-None-Match", tag)], b"");
-    // Nothing is there, as it asks for; and then there is nothing to delete.
+    // The condition is true, but the key does not exist.
     delete("*").refused(404, "not_found");
     server.put("/a", "x");
     for tag in ["*", "\"2\"", "\"2-json\"", "W/\"2\"", "\"9\", \"2\""] {
@@ -97,9 +97,9 @@ fn a_delete_takes_if_none_match_as_a_put_does() {
     server.get("/a").refused(404, "not_found");
 }
 
-/// A cache, or a client that asks in two ways, must not be told that it has what it never got.
+/// A 304 must not refer to a representation that the client never received.
 #[test]
-fn a_conditional_get_is_about_the_form_that_is_asked_for() {
+fn a_conditional_get_compares_the_requested_representation() {
     let server = Server::start();
     server.put("/a", "x");
     let get = |headers: &[(&str, &str)]| server.send("GET", "/a", headers, b"");
@@ -124,9 +124,9 @@ fn a_conditional_get_is_about_the_form_that_is_asked_for() {
     }
 }
 
-/// PUT answers the raw form's tag, and a loop that asks for JSON with it goes on blocking.
+/// PUT returns the raw tag. A JSON long poll with that tag must block.
 #[test]
-fn either_form_of_a_tag_names_the_revision_to_a_wait() {
+fn a_long_poll_accepts_the_tag_of_either_representation() {
     let server = Server::start();
     server.put("/a", "x");
     for (headers, tag) in [
@@ -140,7 +140,7 @@ fn either_form_of_a_tag_names_the_revision_to_a_wait() {
 
 /// nginx makes tags weak when it compresses.
 #[test]
-fn a_weak_tag_is_refused_by_its_name() {
+fn the_error_for_a_weak_tag_names_it() {
     let server = Server::start();
     server.put("/a", "x");
     for method in ["PUT", "DELETE", "GET"] {
@@ -155,7 +155,7 @@ fn a_weak_tag_is_refused_by_its_name() {
 }
 
 #[test]
-fn raw_asks_for_the_plain_value_whatever_accept_says() {
+fn the_raw_parameter_overrides_accept() {
     let server = Server::start();
     server.put("/a", "x");
     let get = |target| server.send("GET", target, &[("Accept", "application/json, text/plain, */*")], b"");
@@ -170,9 +170,9 @@ fn raw_asks_for_the_plain_value_whatever_accept_says() {
     get("/a?raw=yes").refused(400, "invalid_request");
 }
 
-/// For clients behind a cache, which strips conditions and cannot place a 304 that nobody asked for.
+/// Caches remove condition headers and cannot handle a 304 for an unconditional request.
 #[test]
-fn a_wait_may_name_the_revision_in_the_url() {
+fn a_long_poll_accepts_the_revision_in_the_url() {
     let server = Server::start();
     server.put("/a", "one");
     let unchanged = server.get("/a?wait=50ms&after=2");
@@ -186,14 +186,14 @@ fn a_wait_may_name_the_revision_in_the_url() {
     server.put("/b", "another key");
     server.put("/a", "two");
     assert_eq!(waiting.finish(false).text(), "two");
-    // Changed since: at once.
+    // The key has already changed, so the response is immediate.
     assert_eq!(server.get("/a?wait=60s&after=3").text(), "two");
     let waiting = server.begin("GET", "/a?wait=60s&after=4", &[], b"");
     wait_until(blocked);
     server.delete("/a");
     waiting.finish(false).refused(404, "not_found");
     server.get("/a?wait=60s&after=4").refused(404, "not_found");
-    // It is gone, and stays so; then it comes back.
+    // The key stays deleted and is then recreated.
     server.get("/a?wait=50ms&after=5").refused(404, "not_found");
     let waiting = server.begin("GET", "/a?wait=60s&after=5", &[], b"");
     wait_until(blocked);
@@ -202,18 +202,18 @@ fn a_wait_may_name_the_revision_in_the_url() {
 
     server.get("/a?after=2").refused(400, "invalid_request");
     server.get("/a?wait=60s&after=99").refused(400, "future_revision");
-    // A member that is behind is waited for, as with `min_revision`.
+    // A lagging member waits for the revision, as with `min_revision`.
     server
         .get("/a?wait=60s&after=99&consistency=serializable&timeout=50ms")
         .refused(504, "timeout");
-    // History that is gone: what is there was not changed, what is not there may have been.
+    // After compaction, an existing key is known to be unchanged. A missing key may have been deleted.
     server.post("/v1/compact", &json!({"revision": 6}));
     assert_eq!(server.get("/a?wait=50ms&after=6").text(), "three");
     server.get("/b2?wait=60s&after=2").refused(404, "not_found");
 }
 
 #[test]
-fn prev_answers_with_the_key_as_it_was() {
+fn prev_returns_the_previous_version() {
     let server = Server::start();
     assert_eq!(server.put("/a?prev=true", "one").json(), json!({"revision": 2, "prev": null}));
     let second = server.put("/a?prev=true", "two");
@@ -223,7 +223,7 @@ fn prev_answers_with_the_key_as_it_was() {
 }
 
 #[test]
-fn the_past_can_be_read_until_it_is_compacted() {
+fn history_can_be_read_until_it_is_compacted() {
     let server = Server::start();
     server.put("/a", "one");
     server.put("/a", "two");
@@ -241,7 +241,7 @@ fn the_past_can_be_read_until_it_is_compacted() {
 }
 
 #[test]
-fn wait_blocks_until_the_key_is_no_longer_where_it_was() {
+fn a_long_poll_blocks_until_the_key_changes() {
     let server = Server::start();
     server.put("/a", "one");
     let at_2 = [("If-None-Match", "\"2\"")];
@@ -253,7 +253,7 @@ fn wait_blocks_until_the_key_is_no_longer_where_it_was() {
     server.put("/a", "two");
     let changed = waiting.finish(false);
     assert_eq!((changed.status, changed.text().as_str()), (200, "two"));
-    // Already elsewhere: at once.
+    // The key has already changed, so the response is immediate.
     assert_eq!(server.send("GET", "/a?wait=60s", &at_2, b"").text(), "two");
     let waiting = server.begin("GET", "/a?wait=60s", &[("If-None-Match", "\"3\"")], b"");
     server.delete("/a");
@@ -263,13 +263,13 @@ fn wait_blocks_until_the_key_is_no_longer_where_it_was() {
 }
 
 #[test]
-fn an_idempotency_key_gets_the_first_answer_again() {
+fn an_idempotency_key_replays_the_first_response() {
     let server = Server::start();
     let put = |target, body: &[u8]| server.send("PUT", target, &[("Idempotency-Key", "k1")], body);
     let first = put("/a", b"one");
     assert_eq!((first.status, first.header("idempotent-replayed")), (201, ""));
     server.put("/a", "two");
-    // The other form of the URL and another timeout are the same request.
+    // The URL form and the timeout are not part of the fingerprint.
     let again = put("/v1/kv/a?timeout=9s", b"one");
     assert_eq!(
         (again.status, again.header("idempotent-replayed"), again.header("etag")),
@@ -311,7 +311,7 @@ fn an_idempotency_key_is_bound_to_method_conditions_and_parameters() {
     let (is_3, is_new): (&[_], &[_]) = (&[("If-Match", "\"3\"")], &[("If-None-Match", "*")]);
     let is_not_2: &[_] = &[("If-None-Match", "\"2\"")];
     let both: &[_] = &[("If-Match", "\"2\""), ("If-None-Match", "\"9\"")];
-    // The first of each line is answered and remembered; each of the others, under its key, is another request. No body tells them apart.
+    // The first request of each group is stored. The remaining requests reuse its key and have the same empty body.
     let lines: [Vec<Asked<'_>>; 5] = [
         vec![
             ("PUT", "/a", none),
@@ -355,7 +355,7 @@ fn an_idempotency_key_is_bound_to_method_conditions_and_parameters() {
                 "{another:?}"
             );
         }
-        // How long a client waits is not what it asks for.
+        // The timeout is not part of the fingerprint.
         let (method, target, condition) = line[0];
         let separator = if target.contains('?') { '&' } else { '?' };
         let again = send(&key, (method, &format!("{target}{separator}timeout=9s"), condition));
@@ -368,7 +368,7 @@ fn an_idempotency_key_is_bound_to_method_conditions_and_parameters() {
 }
 
 #[test]
-fn serializable_reads_wait_for_the_revision_they_are_given() {
+fn serializable_reads_wait_for_min_revision() {
     let server = Server::start();
     let revision = server.put("/a", "x").revision();
     assert_eq!(
@@ -382,7 +382,7 @@ fn serializable_reads_wait_for_the_revision_they_are_given() {
 }
 
 #[test]
-fn a_wait_without_a_tag_waits_for_the_next_change() {
+fn a_long_poll_without_a_tag_waits_for_the_next_change() {
     let server = Server::start();
     server.put("/a", "one");
     let unchanged = server.get("/a?wait=100ms");
@@ -400,7 +400,7 @@ fn a_wait_without_a_tag_waits_for_the_next_change() {
 }
 
 #[test]
-fn a_key_with_a_ttl_takes_its_lease_along_and_a_put_that_fails_leaves_none() {
+fn a_ttl_leaves_no_orphaned_lease() {
     let server = Server::start();
     let leases = || server.get("/v1/leases").json()["leases"].as_array().unwrap().len();
     server.put("/a?ttl=60s", "x");
@@ -409,7 +409,7 @@ fn a_key_with_a_ttl_takes_its_lease_along_and_a_put_that_fails_leaves_none() {
         .send("PUT", "/a?ttl=60s", &[("If-None-Match", "*")], b"y")
         .refused(412, "precondition_failed");
     assert_eq!(leases(), 1);
-    // Rewritten with another ttl: one lease again, not two.
+    // A new TTL replaces the lease.
     server.put("/a?ttl=90s", "y");
     assert_eq!(leases(), 1);
     let shared = server.post("/v1/leases", &json!({"ttl": 60})).json()["id"]
@@ -421,13 +421,13 @@ fn a_key_with_a_ttl_takes_its_lease_along_and_a_put_that_fails_leaves_none() {
     server.put("/b?ttl=60s", "x");
     server.delete("/b");
     assert_eq!(leases(), 1);
-    // A lease that was attached stays when its key goes.
+    // An explicitly granted lease outlives its keys.
     server.delete("/a");
     assert_eq!(server.get("/v1/leases").json()["leases"], json!([{"id": shared, "ttl": 60}]));
 }
 
 #[test]
-fn every_mutation_takes_an_idempotency_key_and_what_was_decided_is_recorded() {
+fn all_writes_support_idempotency_keys() {
     let server = Server::start();
     let send = |method, target, key, body: &str| server.send(method, target, &[("Idempotency-Key", key)], body.as_bytes());
     let twice = |method, target, key, body: &str| {
@@ -451,13 +451,13 @@ fn every_mutation_takes_an_idempotency_key_and_what_was_decided_is_recorded() {
     let replayed = conditional();
     replayed.refused(412, "precondition_failed");
     assert_eq!(replayed.header("idempotent-replayed"), "true");
-    // Refused before it was decided: not recorded, and the key is free.
+    // A request that fails validation does not use up its key.
     send("PUT", "/c?ttl=1x", "refused", "x").refused(400, "invalid_request");
     assert_eq!(send("PUT", "/c", "refused", "x").status, 201);
 }
 
 #[test]
-fn a_full_table_of_idempotency_keys_refuses_new_ones_and_forgets_none_early() {
+fn a_full_idempotency_table_rejects_new_keys_and_evicts_none() {
     let server = Server::start_with(&["idempotency.max_entries=2"]);
     let put = |key| server.send("PUT", "/a", &[("Idempotency-Key", key)], b"x");
     assert_eq!((put("one").status, put("two").status), (201, 204));
@@ -472,7 +472,7 @@ fn a_full_table_of_idempotency_keys_refuses_new_ones_and_forgets_none_early() {
 }
 
 #[test]
-fn an_idempotency_key_is_free_again_after_its_time_and_not_before() {
+fn an_idempotency_key_expires_after_its_retention_time() {
     let server = Server::start_with(&["idempotency.retain=4s"]);
     let entries = || {
         let metrics = server.get("/metrics").text();
@@ -480,7 +480,7 @@ fn an_idempotency_key_is_free_again_after_its_time_and_not_before() {
         value.expect("the metric").to_owned()
     };
     let put = |body: &[u8]| server.send("PUT", "/a", &[("Idempotency-Key", "k")], body);
-    // What is asked later than this, on a slow machine, may find it forgotten.
+    // On a slow machine, the key may expire before a later request.
     let is_kept = |since: Instant| since.elapsed() < Duration::from_secs(3);
     let begun = Instant::now();
     assert_eq!(put(b"one").status, 201);
@@ -500,11 +500,11 @@ fn an_idempotency_key_is_free_again_after_its_time_and_not_before() {
     let fresh = put(b"two");
     assert_eq!((fresh.status, fresh.header("idempotent-replayed")), (204, ""));
     assert_eq!(server.get("/a").text(), "two");
-    assert!(entries() == "1" || !is_kept(begun), "and is remembered anew");
+    assert!(entries() == "1" || !is_kept(begun), "the key is stored again");
 }
 
 #[test]
-fn a_wait_goes_on_while_the_condition_names_the_key_and_ends_at_once_where_if_match_fails() {
+fn a_long_poll_waits_while_its_tag_matches_unless_if_match_fails() {
     let server = Server::start();
     server.put("/a", "1");
     server.put("/a", "2");
@@ -513,7 +513,7 @@ fn a_wait_goes_on_while_the_condition_names_the_key_and_ends_at_once_where_if_ma
     let waited = std::thread::scope(|scope| {
         let waiting = scope.spawn(|| server.send("GET", "/a?wait=30s", &[("If-None-Match", "*")], b""));
         wait_until(|| server.get("/status").json()["watchers"] == 1);
-        // Still what `*` names: no reason to answer.
+        // `*` still matches, so the long poll continues.
         server.put("/a", "3");
         server.delete("/a");
         waiting.join().unwrap()

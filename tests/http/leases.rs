@@ -1,4 +1,4 @@
-//! Section 5: leases.
+//! Leases and revision jumps.
 
 use std::time::{Duration, Instant};
 
@@ -41,14 +41,14 @@ fn a_lease_is_granted_shown_kept_alive_and_revoked() {
 }
 
 #[test]
-fn a_key_with_a_ttl_goes_by_itself_unless_it_is_rewritten() {
+fn a_key_with_a_ttl_expires_unless_it_is_rewritten() {
     let server = Server::start();
     server.put("/goes?ttl=300ms", "x");
     server.put("/stays?ttl=300ms", "x");
     server.put("/stays", "y");
     let deadline = Instant::now() + TIMEOUT;
     while server.get("/goes").status != 404 {
-        assert!(Instant::now() < deadline, "the key is still there");
+        assert!(Instant::now() < deadline, "the key did not expire");
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!(server.get("/stays").text(), "y");
@@ -58,7 +58,7 @@ fn a_key_with_a_ttl_goes_by_itself_unless_it_is_rewritten() {
 }
 
 #[test]
-fn an_expired_lease_takes_all_its_keys_in_one_revision() {
+fn an_expired_lease_deletes_its_keys_in_one_revision() {
     let server = Server::start();
     let id = server.post("/v1/leases", &json!({"ttl": 600})).json()["id"]
         .as_str()
@@ -75,7 +75,7 @@ fn an_expired_lease_takes_all_its_keys_in_one_revision() {
 }
 
 #[test]
-fn a_lease_that_is_kept_alive_stays() {
+fn a_keepalive_resets_the_ttl() {
     let server = Server::start();
     let id = server.post("/v1/leases", &json!({"ttl": 600})).json()["id"]
         .as_str()
@@ -84,7 +84,7 @@ fn a_lease_that_is_kept_alive_stays() {
     server.put(&format!("/a?lease={id}"), "x");
     let remaining = || server.get(&format!("/v1/leases/{id}")).json()["remaining"].as_f64().unwrap();
     wait_until(|| remaining() < 599.5);
-    // A renewal gives the full ttl again: more is left than before, unless it took longer to look.
+    // Repeat the check, because a slow request can hide the increase.
     wait_until(|| {
         let before = remaining();
         assert_eq!(server.post(&format!("/v1/leases/{id}/keepalive"), &json!({})).status, 200);
@@ -93,7 +93,7 @@ fn a_lease_that_is_kept_alive_stays() {
 }
 
 #[test]
-fn a_lease_moves_from_one_store_to_another_with_its_id_and_the_time_that_is_left() {
+fn a_lease_can_be_migrated_with_its_id_and_remaining_ttl() {
     let server = Server::start();
     let known = json!({"ttl": 600, "id": "7587891234567890123"});
     assert_eq!(
@@ -112,13 +112,13 @@ fn a_lease_moves_from_one_store_to_another_with_its_id_and_the_time_that_is_left
     server.post(&format!("{lease}/keepalive?remaining=1h"), &json!({}));
     assert!(
         (61.0..=600.0).contains(&remaining()),
-        "never more than it was granted: {}",
+        "the remaining TTL is limited to the granted TTL: {}",
         remaining()
     );
 }
 
 #[test]
-fn the_revision_can_leap_to_where_another_store_ended() {
+fn the_revision_can_jump_forward() {
     let server = Server::start();
     server.put("/a", "1");
     let leap = |revision: u64| server.post("/v1/compact", &json!({"revision": revision, "leap": true}));
@@ -126,7 +126,7 @@ fn the_revision_can_leap_to_where_another_store_ended() {
     assert_eq!(
         leap(5).json(),
         json!({"revision": 7_000, "compacted_revision": 7_000}),
-        "never back"
+        "the revision never decreases"
     );
     server.get("/a?revision=2").refused(410, "compacted");
     assert_eq!((server.get("/a").text().as_str(), server.put("/a", "2").revision()), ("1", 7_001));

@@ -1,5 +1,5 @@
-//! The HTTP contract, sentence by sentence, against a real single-node server over loopback. Requests are written as bytes, so that
-//! no client library normalises a path or adds a header.
+//! Tests of the HTTP API against a single-member server on loopback. Requests are written as bytes, so that no client library normalizes a
+//! path or adds a header.
 
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
 

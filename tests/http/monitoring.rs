@@ -1,4 +1,4 @@
-//! What `config/` has for Prometheus and Grafana: queries that are right, and ask for metrics that there are.
+//! Checks that the Prometheus alerts and the Grafana dashboard in `config/` use valid queries and existing metrics.
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
@@ -11,7 +11,7 @@ use crate::promql::{is_duration, metrics_of};
 
 const ALERTS: &str = "config/prometheus/alerts.yml";
 
-/// The texts of all fields of this name.
+/// Collects the string values of all fields with this name.
 fn fields(value: &Value, name: &str, found: &mut Vec<String>) {
     match value {
         Value::Object(inner) => {
@@ -23,7 +23,7 @@ fn fields(value: &Value, name: &str, found: &mut Vec<String>) {
     }
 }
 
-/// The dashboard's queries, with something for each of Grafana's variables.
+/// Returns the dashboard queries with sample values for the Grafana variables.
 fn dashboard() -> Vec<String> {
     let dashboard: Value = serde_json::from_str(&repository("config/grafana/metcd.json")).expect("the dashboard is JSON");
     let mut found = Vec::new();
@@ -38,7 +38,7 @@ fn dashboard() -> Vec<String> {
     filled
 }
 
-/// The rules of the file as it is parsed.
+/// Returns the alerting rules.
 fn rules() -> Vec<Value> {
     let file: Value = serde_norway::from_str(&repository(ALERTS)).expect("YAML");
     let groups = file["groups"].as_array().expect("groups");
@@ -53,21 +53,21 @@ fn expression(rule: &Value) -> String {
     rule["expr"].as_str().unwrap_or_else(|| panic!("{rule}")).to_owned()
 }
 
-/// docs/metrics.md has these names, and another test sees to it that a server shows them.
+/// Another test checks that the server exports exactly the metrics in docs/metrics.md.
 fn is_documented(name: &str, documented: &BTreeSet<String>) -> bool {
     let of_histogram = ["_bucket", "_sum", "_count"].iter().find_map(|suffix| name.strip_suffix(suffix));
     documented.contains(name) || of_histogram.is_some_and(|base| documented.contains(base))
 }
 
 #[test]
-fn dashboard_and_alerts_are_queries_for_metrics_that_are_documented() {
+fn dashboard_and_alerts_use_documented_metrics() {
     let documented = names_in(&repository("docs/metrics.md"));
     let alerts = rules().iter().map(expression).collect::<Vec<_>>();
     for text in dashboard().into_iter().chain(alerts) {
         let asked = metrics_of(&text).unwrap_or_else(|why| panic!("{why}: {text}"));
         assert!(!asked.is_empty(), "{text}");
         for name in asked {
-            // Prometheus makes `up` itself.
+            // Prometheus generates `up`.
             assert!(name == "up" || is_documented(&name, &documented), "{name} in {text}");
         }
     }
@@ -82,7 +82,7 @@ fn dashboard_and_alerts_are_queries_for_metrics_that_are_documented() {
 }
 
 #[test]
-fn every_alert_has_what_prometheus_takes_and_whoever_is_woken_needs() {
+fn every_alert_has_valid_fields_a_severity_and_annotations() {
     let rules = rules();
     let mut names = Vec::new();
     for rule in &rules {
@@ -115,15 +115,15 @@ fn every_alert_has_what_prometheus_takes_and_whoever_is_woken_needs() {
     }
     names.sort_unstable();
     names.dedup();
-    assert_eq!(names.len(), rules.len(), "each name once");
+    assert_eq!(names.len(), rules.len(), "alert names are unique");
 }
 
-/// The dashboard's queries as rules of their own, since promtool reads no dashboards.
+/// promtool cannot read dashboards, so the queries are converted to recording rules.
 #[test]
-fn promtool_takes_the_alerts_and_the_queries_of_the_dashboard() {
+fn promtool_accepts_the_alerts_and_the_dashboard_queries() {
     let mut recorded = "groups:\n  - name: dashboard\n    rules:\n".to_owned();
     for (number, text) in dashboard().iter().enumerate() {
-        // A string of JSON is one of YAML.
+        // A JSON string is valid YAML.
         let text = serde_json::to_string(text).unwrap();
         recorded.push_str(&format!("      - record: query:{number}\n        expr: {text}\n"));
     }
@@ -135,10 +135,10 @@ fn promtool_takes_the_alerts_and_the_queries_of_the_dashboard() {
         .args([file.path(), &alerts])
         .output()
     else {
-        // Written past the harness, which shows nothing of a test that passes.
+        // Bypass the test harness, which hides the output of passing tests.
         let _ = writeln!(
             std::io::stderr(),
-            "!!! NOT TESTED: what promtool says of config/prometheus and config/grafana. It is not here (package prometheus)"
+            "!!! NOT TESTED: config/prometheus and config/grafana with promtool, which is not installed (package prometheus)"
         );
         return;
     };

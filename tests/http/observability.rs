@@ -1,4 +1,4 @@
-//! What can be watched: metrics that are documented and say what is so, and traces.
+//! Metrics and tracing.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +12,7 @@ pub fn repository(path: &str) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Every word that begins as the name of a metric.
+/// Returns all words with a metric prefix.
 pub fn names_in(text: &str) -> BTreeSet<String> {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
     text.split(|c: char| !is_part(c))
@@ -42,12 +42,12 @@ fn every_metric_is_documented_and_nothing_else_is() {
     let gone: Vec<_> = documented.difference(&there).collect();
     assert!(
         missing.is_empty() && gone.is_empty(),
-        "not documented: {missing:?}; not there: {gone:?}"
+        "not documented: {missing:?}; not exported: {gone:?}"
     );
 }
 
 #[test]
-fn the_figures_that_operators_rely_on_are_there() {
+fn the_essential_metrics_exist() {
     let there: BTreeSet<String> = metrics().into_iter().map(|(name, _)| name).collect();
     for name in [
         "http_requests_total",
@@ -78,15 +78,14 @@ fn the_figures_that_operators_rely_on_are_there() {
     }
 }
 
-/// The value of a sample, named with its labels.
+/// Returns the value of a sample. `name` includes the labels.
 fn value_in(page: &str, name: &str) -> f64 {
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     value.unwrap_or_else(|| panic!("{name} in {page}")).parse().unwrap()
 }
 
-/// What an idle member says of itself, here and there: nothing happens between the two.
 #[test]
-fn the_metrics_of_an_idle_member_are_what_its_status_says() {
+fn the_metrics_of_an_idle_member_match_its_status() {
     let server = Server::start_with(&[
         "wal.sync=true",
         "limits.max_store_bytes=64MiB",
@@ -133,7 +132,7 @@ fn the_metrics_of_an_idle_member_are_what_its_status_says() {
     assert_eq!(value_in(&page, "metcd_disk_full"), 0.0);
     assert!(value_in(&page, "metcd_wal_sync_duration_seconds_count") >= 1.0);
     assert!(value_in(&page, "metcd_wal_append_duration_seconds_count") >= 1.0);
-    // More than 20 entries and fewer than twice as many.
+    // The log has between 20 and 40 entries.
     assert_eq!(value_in(&page, "metcd_snapshot_duration_seconds_count{kind=\"write\"}"), 1.0);
     for kind in ["send", "install"] {
         assert_eq!(
@@ -144,7 +143,7 @@ fn the_metrics_of_an_idle_member_are_what_its_status_says() {
 }
 
 #[test]
-fn metrics_follow_what_happens() {
+fn metrics_reflect_writes() {
     let server = Server::start();
     let sample = |name: &str| value_in(&server.get("/metrics").text(), name);
     server.put("/a?ttl=10m", "x");
@@ -166,7 +165,7 @@ fn metrics_follow_what_happens() {
 }
 
 #[test]
-fn a_trace_is_taken_up_or_begun_and_named_in_every_answer() {
+fn every_response_continues_or_starts_a_trace() {
     let server = Server::start();
     let traced = |given: &str| {
         let answer = server.send("GET", "/nothing", &[("traceparent", given)], b"");
@@ -178,7 +177,7 @@ fn a_trace_is_taken_up_or_begun_and_named_in_every_answer() {
         taken.starts_with("00-4bf92f3577b34da6a3ce929d0e0e4736-") && taken.ends_with("-01"),
         "{taken}"
     );
-    assert!(!taken.contains("00f067aa0ba902b7"), "the span is the server's own: {taken}");
+    assert!(!taken.contains("00f067aa0ba902b7"), "the server creates a new span: {taken}");
     let unsampled = traced("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-00");
     assert!(unsampled.ends_with("-00"), "{unsampled}");
     for bad in ["", "00-x", "00-00000000000000000000000000000000-00f067aa0ba902b7-01"] {

@@ -1,4 +1,4 @@
-//! The OpenAPI document and the server agree on parameters and on the bodies of answers.
+//! Checks parameters and response bodies against the OpenAPI document.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use crate::ports::free_ports;
 use crate::schema::Schemas;
 use crate::support::{Answer, Server};
 
-/// The description itself, behind a reference.
+/// Resolves a `$ref`.
 fn resolved<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
     let Some(reference) = value["$ref"].as_str() else {
         return value;
@@ -16,7 +16,7 @@ fn resolved<'a>(document: &'a Value, value: &'a Value) -> &'a Value {
     document.pointer(reference.trim_start_matches('#')).unwrap()
 }
 
-/// The names of an operation's parameters that stand in the query, with a value for each.
+/// Returns the query parameters of an operation with sample values.
 fn query_parameters(document: &Value, item: &Value, operation: &Value) -> Vec<(String, String)> {
     let lists = [&item["parameters"], &operation["parameters"]];
     let parameters = lists.into_iter().filter_map(Value::as_array).flatten();
@@ -27,7 +27,7 @@ fn query_parameters(document: &Value, item: &Value, operation: &Value) -> Vec<(S
         .collect()
 }
 
-/// A value that the schema allows, and for which nobody waits long.
+/// Returns a valid value that causes no long wait.
 fn plausible(document: &Value, parameter: &Value) -> String {
     if parameter["name"] == "wait" {
         return "1ms".to_owned();
@@ -47,7 +47,7 @@ fn plausible(document: &Value, parameter: &Value) -> String {
     .to_owned()
 }
 
-/// What an operation needs before it looks at anything else, unless `name` gives it: which keys, and a body.
+/// Returns the key range and body that an operation requires in addition to the parameter `name`.
 fn needed(path: &str, method: &str, name: &str) -> (&'static str, &'static str) {
     let query = match (path, method, name) {
         ("/v1/kv" | "/v1/watch" | "/v1/changes", "get" | "head" | "delete", "end") => "start=0&",
@@ -68,7 +68,7 @@ fn needed(path: &str, method: &str, name: &str) -> (&'static str, &'static str) 
     (query, body)
 }
 
-/// Head and, of a refusal, body: a watch would go on for ever.
+/// Reads the body only for errors, because a watch never completes.
 fn ask(server: &Server, method: &str, target: &str, body: &str) -> Answer {
     let mut exchange = server.begin(&method.to_uppercase(), target, &[], body.as_bytes());
     let mut answer = exchange.head();
@@ -79,12 +79,12 @@ fn ask(server: &Server, method: &str, target: &str, body: &str) -> Answer {
 }
 
 #[test]
-fn the_parameters_of_the_document_are_those_that_the_server_takes() {
+fn the_server_accepts_the_documented_parameters() {
     let server = Server::start();
     let document = server.get("/openapi.json").json();
     let (mut operations, mut asked) = (0, 0);
     for (path, item) in document["paths"].as_object().unwrap() {
-        // No member and no lease has this id: nothing is changed.
+        // No member or lease has this ID, so the requests have no effect.
         let concrete = path
             .replace("{key}", "no-such-key")
             .replace("{id}", "99")
@@ -107,9 +107,9 @@ fn the_parameters_of_the_document_are_those_that_the_server_takes() {
                 if answer.status == 400 && method != "head" {
                     assert_ne!(answer.json()["code"], "unknown_parameter", "{method} {target}: {answer:?}");
                 }
-                // What only reads is refused for nothing else either, but for a token that no page gave.
+                // Reads must succeed, except with an invalid page token.
                 if ["get", "head"].contains(&method.as_str()) && name != "after" {
-                    // For a moment it may not be ready.
+                    // The member can be briefly unready under load.
                     let is_served = answer.status < 400 || answer.status == 404 || path == "/readyz" && answer.status == 503;
                     assert!(is_served, "{method} {target}: {answer:?}");
                 }
@@ -119,7 +119,7 @@ fn the_parameters_of_the_document_are_those_that_the_server_takes() {
     assert!(operations > 50 && asked > 100, "{operations} operations, {asked} parameters");
 }
 
-/// Holds answers against the document that the server itself hands out.
+/// Validates responses against the server's OpenAPI document.
 struct Judge<'a> {
     server: &'a Server,
     schemas: Schemas<'a>,
@@ -127,7 +127,7 @@ struct Judge<'a> {
 }
 
 impl<'a> Judge<'a> {
-    /// Sends a request of the operation `path`; its answer has this status, a documented one, and a body as documented.
+    /// Sends a request for the operation at `path`. Asserts the status, and that the status and body are documented.
     #[track_caller]
     fn send(&mut self, status: u16, request: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
         let (method, target) = request.split_once(' ').unwrap();
@@ -299,7 +299,7 @@ fn users(judge: &mut Judge) {
     judge.send(201, "POST /v1/auth/tokens", "/v1/auth/tokens", &[], r#"{"user":"alice","ttl":60}"#);
     judge.send(400, "POST /v1/auth/tokens", "/v1/auth/tokens", &[], "{}");
     judge.get(200, "/v1/auth/tokens", "/v1/auth/tokens");
-    // Before it came two passwords, and a login.
+    // Two passwords and a login have used the IDs 1 to 3.
     judge.send(204, "DELETE /v1/auth/tokens/4", token, &[], "");
     judge.send(404, "DELETE /v1/auth/tokens/4", token, &[], "");
     judge.send(201, "PUT /v1/auth/users/root", user, &[], r#"{"roles":["root"]}"#);
@@ -348,7 +348,7 @@ fn refusals(judge: &mut Judge) {
     judge.send(410, "POST /v1/compact", "/v1/compact", &[], r#"{"revision":2}"#);
 }
 
-/// A watch has no end: its lines, one by one, up to the last change.
+/// Validates each message of a watch up to the last change.
 fn a_watch(judge: &mut Judge) {
     let server = judge.server;
     let first = server.put("/watched", "1").revision();
@@ -378,9 +378,9 @@ fn a_watch(judge: &mut Judge) {
     }
 }
 
-/// Both ways: nothing comes that is not documented, and what is documented does come.
+/// Every returned field is documented, and every documented field is returned.
 #[test]
-fn the_bodies_of_answers_are_as_the_document_says() {
+fn response_bodies_match_the_document() {
     let server = Server::start_with(&["limits.max_value_bytes=1KiB"]);
     let document = server.get("/openapi.json").json();
     let mut judge = Judge {
@@ -399,7 +399,7 @@ fn the_bodies_of_answers_are_as_the_document_says() {
     a_watch(&mut judge);
     assert!(judge.judged > 60, "{}", judge.judged);
 
-    // What a single node that is well never says: other tests look at these.
+    // A healthy single member never returns these fields. Other tests cover them.
     let elsewhere: BTreeSet<_> = [
         "Member.replaces",
         "Problem.health",

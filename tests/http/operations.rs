@@ -1,4 +1,4 @@
-//! Sections 6 and 7 on a single node: members, leader, probes, status, metrics.
+//! Members, leader, probes, status and metrics on a single member.
 
 use serde_json::{Value, json};
 
@@ -48,15 +48,15 @@ fn membership_requests_are_checked() {
     assert_eq!((renamed.status, &renamed.json()["name"]), (200, &json!("bob")));
 }
 
-/// As in a cluster that is to begin with users, while one of its founders has never been started: users need the second feature level.
+/// Authentication needs feature level 2. This simulates a new cluster with a root token in which one initial member has never started.
 #[test]
-fn a_member_that_serves_nobody_yet_is_not_healthy() {
+fn a_member_waiting_for_the_root_token_is_not_healthy() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("token");
     std::fs::write(&file, format!("mct_1_{}", "0123456789abcdef".repeat(4))).unwrap();
     let token = format!("auth.root_token_file={}", file.display());
     let server = Server::start_until("/livez", &[&token, "cluster.feature_level=1"]);
-    // Until there is a leader, that is the reason.
+    // Until the election, the reason is the missing leader.
     let mut health = Value::Null;
     wait_until(|| {
         let answer = server.get("/health");
@@ -69,7 +69,7 @@ fn a_member_that_serves_nobody_yet_is_not_healthy() {
 }
 
 #[test]
-fn probes_status_and_version_answer() {
+fn probes_status_and_version_respond() {
     let server = Server::start();
     assert_eq!(server.get("/livez").status, 200);
     assert_eq!(server.get("/readyz").status, 200);
@@ -126,7 +126,7 @@ fn metrics_count_requests() {
 }
 
 #[test]
-fn every_sample_of_the_metrics_has_a_type_of_its_name() {
+fn every_metric_sample_has_a_type_line() {
     let server = Server::start();
     server.put("/a", "x");
     let text = server.get("/metrics").text();
@@ -155,7 +155,7 @@ fn every_sample_of_the_metrics_has_a_type_of_its_name() {
 }
 
 #[test]
-fn a_member_that_is_ready_leads_in_every_answer_and_is_known_by_its_url() {
+fn a_ready_member_reports_its_leadership_and_url_consistently() {
     let server = Server::start();
     let status = server.get("/status").json();
     assert_eq!((&status["role"], &status["leader"]), (&json!("leader"), &json!(1)), "{status}");
@@ -166,7 +166,7 @@ fn a_member_that_is_ready_leads_in_every_answer_and_is_known_by_its_url() {
 }
 
 #[test]
-fn the_hash_is_of_the_content() {
+fn the_hash_depends_on_the_content() {
     let server = Server::start();
     let empty = server.get("/v1/hash").json();
     server.put("/a", "x");
@@ -188,12 +188,12 @@ fn the_log_filter_changes_at_run_time() {
 }
 
 #[test]
-fn a_backup_is_a_snapshot_whose_checksums_hold() {
+fn a_backup_is_a_snapshot_with_valid_checksums() {
     let server = Server::start();
     server.put("/a", "x");
     let backup = server.get("/v1/snapshot");
     assert_eq!((backup.status, backup.revision()), (200, 2));
-    assert_eq!(backup.header("content-length"), "", "its length is not known before its end");
+    assert_eq!(backup.header("content-length"), "", "the length is not known in advance");
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), &backup.body).unwrap();
     assert_eq!(metcd::snapshot::verify_file(file.path()).unwrap().revision, 2);
@@ -210,7 +210,7 @@ fn a_backup_estimates_its_length_before_it_begins() {
         (bytes, answer.body.len())
     };
     assert_eq!(estimate("GET").0, 0);
-    // History counts, on both sides.
+    // Both the estimate and the backup include history.
     for n in 0..400 {
         server.put(&format!("/key-{}", n % 100), &"v".repeat(1000));
     }

@@ -1,9 +1,9 @@
-//! Reads PromQL as far as a dashboard and alerts need it, and refuses what Prometheus would refuse: by grammar, by the types of operands and
-//! arguments, by the names of functions. promtool says the same and more, but is not everywhere.
+//! Validates the PromQL subset of the dashboard and the alerts: grammar, operand and argument types, and function names. promtool checks
+//! more, but is not always installed.
 
 use std::collections::BTreeSet;
 
-/// What an expression evaluates to.
+/// The type of an expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Type {
     Scalar,
@@ -14,7 +14,7 @@ enum Type {
 
 use Type::{Instant, Range, Scalar, Text};
 
-/// The functions that are known here, the types of their arguments and their result.
+/// Supported functions with their argument and result types.
 const FUNCTIONS: &[(&str, &[Type], Type)] = &[
     ("abs", &[Instant], Instant),
     ("absent", &[Instant], Instant),
@@ -48,7 +48,7 @@ const AGGREGATIONS: &[(&str, bool)] = &[
     ("topk", true),
 ];
 
-/// Operators of two operands, from the weakest binding to the strongest. `^` binds to the right.
+/// Binary operators in order of increasing precedence. `^` is right-associative.
 const OPERATORS: &[&[&str]] = &[
     &["or"],
     &["and", "unless"],
@@ -58,7 +58,7 @@ const OPERATORS: &[&[&str]] = &[
     &["^"],
 ];
 
-/// The metrics that an expression asks for, or why it is none.
+/// Parses an expression and returns the metrics that it uses.
 pub fn metrics_of(text: &str) -> Result<BTreeSet<String>, String> {
     let mut parser = Parser {
         tokens: tokens(text)?,
@@ -67,7 +67,7 @@ pub fn metrics_of(text: &str) -> Result<BTreeSet<String>, String> {
     };
     let kind = parser.binary(0)?;
     if parser.at < parser.tokens.len() {
-        return Err(format!("{:?} is left over", &parser.tokens[parser.at..]));
+        return Err(format!("unexpected {:?}", &parser.tokens[parser.at..]));
     }
     match kind {
         Scalar | Instant => Ok(parser.metrics),
@@ -75,7 +75,7 @@ pub fn metrics_of(text: &str) -> Result<BTreeSet<String>, String> {
     }
 }
 
-/// A duration as Prometheus writes it: `5m`, `1h30m`.
+/// Returns whether the text is a Prometheus duration, such as `5m` or `1h30m`.
 pub fn is_duration(text: &str) -> bool {
     let mut rest = text;
     while !rest.is_empty() {
@@ -114,7 +114,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
             match &rest[..length] {
                 number if number.parse::<f64>().is_ok() => (Token::Number, length),
                 duration if is_duration(duration) => (Token::Duration, length),
-                other => return Err(format!("{other} is no number and no duration")),
+                other => return Err(format!("{other} is neither a number nor a duration")),
             }
         } else if first.is_ascii_alphabetic() || first == '_' {
             let word = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == ':';
@@ -127,7 +127,7 @@ fn tokens(text: &str) -> Result<Vec<Token>, String> {
                 escaped = c == '\\' && !escaped;
                 is_end
             });
-            (Token::Text, end.ok_or_else(|| format!("no end: {rest}"))? + 2)
+            (Token::Text, end.ok_or_else(|| format!("unterminated string: {rest}"))? + 2)
         } else {
             let sign = SIGNS.iter().find(|sign| rest.starts_with(**sign));
             let sign = sign.ok_or_else(|| format!("{first:?} in {rest}"))?;
@@ -155,11 +155,11 @@ impl Parser {
     fn word(&mut self) -> Result<String, String> {
         match self.next() {
             Some(Token::Word(word)) => Ok(word),
-            other => Err(format!("{other:?} where a name belongs")),
+            other => Err(format!("expected a name, found {other:?}")),
         }
     }
 
-    /// Takes a sign or a word that reads like this, if it is the next.
+    /// Consumes the next token if it equals `wanted`.
     fn takes(&mut self, wanted: &str) -> bool {
         let is_it = match self.tokens.get(self.at) {
             Some(Token::Sign(sign)) => *sign == wanted,
@@ -173,7 +173,7 @@ impl Parser {
     fn needs(&mut self, wanted: &str) -> Result<(), String> {
         match self.takes(wanted) {
             true => Ok(()),
-            false => Err(format!("{:?} where {wanted} belongs", self.tokens.get(self.at))),
+            false => Err(format!("expected {wanted}, found {:?}", self.tokens.get(self.at))),
         }
     }
 
@@ -200,7 +200,7 @@ impl Parser {
                 return Err(format!("{operator} is for vectors"));
             }
             if is_bool && !is_comparison || is_comparison && are_scalars && !is_bool {
-                return Err(format!("bool beside {operator}"));
+                return Err(format!("missing or invalid bool modifier for {operator}"));
             }
             left = if are_scalars { Scalar } else { Instant };
         }
@@ -223,11 +223,11 @@ impl Parser {
             Some(Token::Number) => Ok(Scalar),
             Some(Token::Text) => Ok(Text),
             Some(Token::Word(word)) => self.named(word),
-            other => Err(format!("{other:?} where an expression begins")),
+            other => Err(format!("expected an expression, found {other:?}")),
         }
     }
 
-    /// What begins with a name: an aggregation, a function or a selector.
+    /// Parses an aggregation, a function call or a selector.
     fn named(&mut self, name: String) -> Result<Type, String> {
         if let Some((_, takes_number)) = AGGREGATIONS.iter().find(|(known, _)| *known == name) {
             let labels_first = self.takes("by") || self.takes("without");
@@ -243,7 +243,7 @@ impl Parser {
         }
         if self.tokens.get(self.at) == Some(&Token::Sign("(")) {
             let known = FUNCTIONS.iter().find(|(known, ..)| *known == name);
-            let (_, wanted, result) = known.ok_or_else(|| format!("no function {name} is known"))?;
+            let (_, wanted, result) = known.ok_or_else(|| format!("unknown function {name}"))?;
             self.arguments(&name, wanted)?;
             return Ok(*result);
         }
@@ -274,7 +274,7 @@ impl Parser {
     fn duration(&mut self) -> Result<(), String> {
         match self.next() {
             Some(Token::Duration) => Ok(()),
-            other => Err(format!("{other:?} where a duration belongs")),
+            other => Err(format!("expected a duration, found {other:?}")),
         }
     }
 
@@ -306,7 +306,7 @@ impl Parser {
 }
 
 #[test]
-fn what_prometheus_refuses_is_refused_here() {
+fn invalid_promql_is_rejected() {
     for good in [
         "up{job=\"a\\\"b\"} == 0",
         "max by (job) (a) == 0 or absent(a)",

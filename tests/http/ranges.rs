@@ -1,4 +1,4 @@
-//! Section 3: lists, streams, range deletes, transactions.
+//! Lists, streams, range deletes and transactions.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ fn keys(answer: &Answer) -> Vec<String> {
 }
 
 #[test]
-fn pages_are_of_one_revision_and_their_tokens_of_one_query() {
+fn pages_share_one_revision_and_tokens_are_bound_to_their_query() {
     let server = filled(5);
     let first = server.get("/v1/kv?prefix=p/&limit=2");
     assert_eq!(keys(&first), ["p/0", "p/1"]);
@@ -39,10 +39,10 @@ fn pages_are_of_one_revision_and_their_tokens_of_one_query() {
     let next = page["next"].as_str().unwrap();
     let link = format!("</v1/kv?prefix=p/&limit=2&after={next}>; rel=\"next\"");
     assert_eq!(first.header("link"), link);
-    // A proxy shows the list under a path of its own.
+    // A proxy adds a path prefix.
     let proxied = server.send("GET", "/v1/kv?prefix=p/&limit=2", &[("X-Forwarded-Prefix", "/metcd")], b"");
     assert_eq!(proxied.header("link"), link.replace("/v1/kv", ""));
-    // What happens between two pages does not show.
+    // Writes between two pages are not visible.
     server.put("/p/2", "changed");
     server.put("/p/20", "new");
     server.delete("/p/3");
@@ -67,7 +67,7 @@ fn pages_are_of_one_revision_and_their_tokens_of_one_query() {
 }
 
 #[test]
-fn ranges_orders_and_parts() {
+fn lists_support_ranges_orders_and_projections() {
     let server = filled(4);
     assert_eq!(keys(&server.get("/v1/kv")).len(), 4);
     assert_eq!(keys(&server.get("/v1/kv?prefix=")).len(), 4);
@@ -85,7 +85,7 @@ fn ranges_orders_and_parts() {
 }
 
 #[test]
-fn a_stream_holds_the_whole_range_and_says_when_it_is_complete() {
+fn a_stream_contains_the_range_and_an_end_marker() {
     let server = filled(3);
     let streamed = server.send("GET", "/v1/kv?prefix=p/", &[NDJSON], b"");
     assert_eq!((streamed.header("content-type"), streamed.revision()), ("application/x-ndjson", 4));
@@ -101,7 +101,7 @@ fn a_stream_holds_the_whole_range_and_says_when_it_is_complete() {
 }
 
 #[test]
-fn a_stream_takes_the_order_and_the_parts_that_a_page_takes() {
+fn a_stream_supports_the_parameters_of_a_page() {
     let server = filled(3);
     let lines = |query: &str| -> Vec<Value> {
         let streamed = server.send("GET", &format!("/v1/kv?prefix=p/&{query}"), &[NDJSON], b"");
@@ -129,7 +129,7 @@ fn a_stream_takes_the_order_and_the_parts_that_a_page_takes() {
 }
 
 #[test]
-fn a_page_has_a_thousand_keys_unless_told_otherwise_and_never_more_than_ten_thousand() {
+fn the_page_size_is_1000_by_default_and_at_most_10000() {
     let server = large(100);
     server.put("/zzz", "");
     let page = |query: &str| {
@@ -155,7 +155,7 @@ fn a_page_has_a_thousand_keys_unless_told_otherwise_and_never_more_than_ten_thou
 }
 
 #[test]
-fn a_stream_that_a_limit_cuts_short_says_how_to_go_on_in_either_form() {
+fn a_limited_stream_returns_a_token_for_json_and_ndjson() {
     let server = filled(5);
     let end_of = |target: &str| -> Value {
         let streamed = server.send("GET", target, &[NDJSON], b"");
@@ -181,7 +181,7 @@ fn a_stream_that_a_limit_cuts_short_says_how_to_go_on_in_either_form() {
 }
 
 #[test]
-fn a_large_stream_is_whole_and_of_one_revision() {
+fn a_large_stream_is_complete_and_consistent() {
     let server = Server::start();
     let value = "x".repeat(1000);
     for batch in 0..12 {
@@ -206,20 +206,20 @@ fn a_large_stream_is_whole_and_of_one_revision() {
 }
 
 #[test]
-fn a_range_delete_needs_a_range_and_knows_its_limit() {
+fn a_range_delete_requires_a_range_and_enforces_its_limit() {
     let server = Server::start_with(&["limits.max_range_delete=2"]);
     for key in ["a", "b", "c"] {
         server.put(&format!("/{key}"), "");
     }
     server.delete("/v1/kv").refused(400, "invalid_request");
     server.delete("/v1/kv?prefix=").refused(400, "invalid_request");
-    // A variable that was not set, and everything would be gone: the limit of this server does not say so.
+    // An unset variable must not delete all keys. Check the message, because the limit would also cause a 400.
     let bare = server.delete("/v1/kv?start=");
     bare.refused(400, "invalid_request");
     assert!(bare.text().contains("`start` is empty"), "{bare:?}");
     let bare = server.delete("/v1/kv?prefix");
     bare.refused(400, "invalid_request");
-    assert!(bare.text().contains("say so with `prefix=`"), "{bare:?}");
+    assert!(bare.text().contains("use `prefix=`"), "{bare:?}");
     let bare = server.post("/v1/txn", &json!({"then": [{"delete": {"start": ""}}]}));
     assert!(bare.text().contains("`start` is empty"), "{bare:?}");
     assert_eq!(keys(&server.get("/v1/kv")).len(), 3);
@@ -228,7 +228,7 @@ fn a_range_delete_needs_a_range_and_knows_its_limit() {
 }
 
 #[test]
-fn a_transaction_answers_what_was_there_reads_the_past_and_has_others_within_it() {
+fn a_transaction_supports_prev_historical_reads_and_nesting() {
     let server = filled(2);
     server.reaches(2);
     let txn = json!({
@@ -242,7 +242,7 @@ fn a_transaction_answers_what_was_there_reads_the_past_and_has_others_within_it(
             {"delete": {"prefix": "p/", "prev": true}},
         ],
     });
-    // The last one deletes what the first one put.
+    // The last operation deletes the key of the first.
     server.post("/v1/txn", &txn).refused(400, "invalid_request");
     let mut txn = txn;
     txn["then"][4]["delete"]["prefix"] = json!("p/1");
@@ -298,7 +298,7 @@ fn a_transaction_compares_and_runs_one_branch_in_one_revision() {
 }
 
 #[test]
-fn a_stream_goes_on_in_its_revision_while_that_is_compacted() {
+fn a_stream_continues_while_its_revision_is_compacted() {
     let server = large(100);
     let mut stream = server.begin("GET", "/v1/kv", &[NDJSON], b"");
     let revision = stream.head().revision();
@@ -313,11 +313,11 @@ fn a_stream_goes_on_in_its_revision_while_that_is_compacted() {
     assert!(body.ends_with(b"{\"end\":true,\"count\":10000}\n"));
 }
 
-/// Its revision is only not held any more.
+/// After `limits.max_stream`, the revision only loses its protection from compaction.
 #[test]
-fn a_stream_that_is_read_slowly_goes_on_while_nothing_is_compacted() {
+fn a_slow_stream_continues_without_compaction() {
     let server = large_with(200, &["limits.max_stream=3s"]);
-    // Whoever takes nothing for so long is cut off, which this thread may be if it has to wait for the processor.
+    // Retry, because the server aborts the stream if this thread is descheduled for 3 seconds.
     wait_until(|| {
         let mut stream = server.begin("GET", "/v1/kv", &[NDJSON], b"");
         assert_eq!(stream.head().status, 200);
@@ -331,11 +331,11 @@ fn a_stream_that_is_read_slowly_goes_on_while_nothing_is_compacted() {
 }
 
 #[test]
-fn a_stream_that_is_not_read_breaks_off_without_its_end() {
+fn an_unread_stream_is_aborted_without_an_end_marker() {
     let server = large_with(100, &["limits.max_stream=1s"]);
     let mut stream = server.begin("GET", "/v1/kv", &[NDJSON], b"");
     assert_eq!(stream.head().status, 200);
-    // Unread, it is more than the buffers of the sockets hold.
+    // The response exceeds the socket buffers.
     let begun = Instant::now();
     wait_until(|| begun.elapsed() > Duration::from_millis(1500));
     let (mut body, mut is_broken) = (Vec::new(), false);
@@ -349,11 +349,11 @@ fn a_stream_that_is_not_read_breaks_off_without_its_end() {
             }
         }
     }
-    assert!(is_broken, "{} bytes came, and an end", body.len());
+    assert!(is_broken, "the stream completed with {} bytes", body.len());
     assert!(!body.windows(7).any(|part| part == b"{\"end\":"));
 }
 
-/// 100 keys in each transaction, of 1,000 bytes each.
+/// Starts a server with `batches` * 100 values of 1,000 bytes.
 fn large(batches: u32) -> Server {
     large_with(batches, &[])
 }
@@ -411,9 +411,9 @@ fn a_transaction_compares_every_target_with_every_operator() {
     assert_eq!(server.get("/a").revision(), 5);
 }
 
-/// A page may come from a member that is ahead of the one that is asked for the next.
+/// The previous page may come from a member with a newer revision.
 #[test]
-fn a_serializable_page_waits_for_the_revision_of_the_page_before() {
+fn a_serializable_page_waits_for_the_revision_of_the_previous_page() {
     let (ahead, behind) = (Server::start(), Server::start());
     for server in [&ahead, &behind] {
         for key in ["/a", "/b"] {

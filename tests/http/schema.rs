@@ -1,18 +1,18 @@
-//! Judges a value by a schema of the OpenAPI document, as far as its answers use JSON Schema. It is stricter in one thing: where a schema names
-//! fields, others are refused, also where the document would let a client expect more of them.
+//! Validates values against the JSON Schema subset of the OpenAPI document. Unlike JSON Schema, it always rejects fields that `properties`
+//! does not list.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-/// A document, and which of its named fields answers had.
+/// An OpenAPI document and the schema fields seen in responses.
 pub struct Schemas<'a> {
     pub document: &'a Value,
     pub seen: BTreeSet<String>,
 }
 
 impl<'a> Schemas<'a> {
-    /// The description itself, behind a reference, and the name of the reference.
+    /// Resolves a `$ref` and returns the schema with its name.
     fn resolved(&self, schema: &'a Value) -> (&'a Value, Option<&'a str>) {
         let Some(reference) = schema["$ref"].as_str() else {
             return (schema, None);
@@ -22,11 +22,11 @@ impl<'a> Schemas<'a> {
         (found, path.rsplit('/').next())
     }
 
-    /// What is wrong with the value, if anything is; `at` says where it stands.
+    /// Validates a value. `at` is its location, for error messages.
     pub fn check(&mut self, schema: &'a Value, value: &Value, at: &str) -> Result<(), String> {
         let (schema, name) = self.resolved(schema);
         if schema["items"].is_null() && value.as_array().is_some_and(|elements| !elements.is_empty()) {
-            return Err(format!("{at}: what is in it is not documented: {value}"));
+            return Err(format!("{at}: the array items are not documented: {value}"));
         }
         for (keyword, wanted) in schema.as_object().into_iter().flatten() {
             let holds = match keyword.as_str() {
@@ -55,10 +55,10 @@ impl<'a> Schemas<'a> {
                 "oneOf" => self.fitting(wanted, value, at) == 1,
                 "anyOf" => self.fitting(wanted, value, at) >= 1,
                 "description" | "examples" | "format" | "contentEncoding" => true,
-                other => panic!("{other} is a keyword that no answer had before"),
+                other => panic!("unsupported keyword {other}"),
             };
             if !holds {
-                return Err(format!("{at}: {value} is not as {keyword} {wanted} wants"));
+                return Err(format!("{at}: {value} violates {keyword} {wanted}"));
             }
         }
         Ok(())
@@ -92,11 +92,11 @@ fn is_of(value: &Value, kind: &Value) -> bool {
         Some("number") => value.is_number(),
         Some("boolean") => value.is_boolean(),
         Some("null") => value.is_null(),
-        _ => panic!("{kind} is no type"),
+        _ => panic!("unknown type {kind}"),
     }
 }
 
-/// The one form of pattern that answers have: so many hexadecimal digits.
+/// Supports only patterns for a fixed number of hexadecimal digits.
 fn matches(text: &str, pattern: &str) -> bool {
     let digits = pattern.strip_prefix("^[0-9a-f]{").and_then(|rest| rest.strip_suffix("}$"));
     let digits: usize = digits.and_then(|digits| digits.parse().ok()).unwrap_or_else(|| panic!("{pattern}"));
@@ -104,7 +104,7 @@ fn matches(text: &str, pattern: &str) -> bool {
 }
 
 #[test]
-fn what_a_schema_does_not_allow_is_found() {
+fn schema_violations_are_detected() {
     let document = serde_json::json!({"components": {"schemas": {"One": {
         "type": "object",
         "properties": {

@@ -1,4 +1,4 @@
-//! A server of its own for each test, and a client that sends exactly what it is told.
+//! A server process per test, and a client that sends requests verbatim.
 
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -10,20 +10,20 @@ use serde_json::Value;
 
 use crate::ports::free_ports;
 
-/// How long anything may take before a test gives up.
+/// The deadline of every wait.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits for something that will be so.
+/// Polls until the condition is true.
 #[track_caller]
 pub fn wait_until(mut is_so: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !is_so() {
-        assert!(Instant::now() < deadline, "it does not happen");
+        assert!(Instant::now() < deadline, "timed out waiting for the condition");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// A running single node, stopped when dropped.
+/// A single-member server, killed on drop.
 pub struct Server {
     child: Child,
     pub address: String,
@@ -37,7 +37,7 @@ impl Drop for Server {
     }
 }
 
-/// An answer, read whole.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -64,7 +64,7 @@ impl Answer {
             .unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// Asserts a refusal with this status and code, well formed.
+    /// Asserts a well-formed problem with this status and code.
     #[track_caller]
     pub fn refused(&self, status: u16, code: &str) {
         assert_eq!(self.status, status, "{self:?}");
@@ -78,17 +78,17 @@ impl Answer {
 }
 
 impl Server {
-    /// Starts one with default settings and waits until it is ready.
+    /// Starts a server with default settings and waits until it is ready.
     pub fn start() -> Server {
         Server::start_with(&[])
     }
 
-    /// Starts one with `--set` arguments, on ports that are free now.
+    /// Starts a server with `--set` arguments on free ports.
     pub fn start_with(settings: &[&str]) -> Server {
         Server::start_until("/readyz", settings)
     }
 
-    /// The same, and waits until this probe is answered with 200.
+    /// Starts a server and waits until `probe` returns 200.
     pub fn start_until(probe: &str, settings: &[&str]) -> Server {
         for _ in 0..5 {
             if let Some(server) = Server::try_start(probe, settings) {
@@ -107,7 +107,7 @@ impl Server {
             .arg("--data-dir")
             .arg(data.path().join("d"))
             .args(["--listen-client", &client, "--listen-peer", &peer])
-            // Passwords are hashed when nothing else has to be done, and the machine may be busy.
+            // Password hashing has low priority, and the machine may be busy.
             .args(["--set", "limits.request_timeout=30s"]);
         if !settings.iter().any(|setting| setting.starts_with("wal.sync=")) {
             command.args(["--set", "wal.sync=false"]);
@@ -139,7 +139,7 @@ impl Server {
         wait_until(|| self.get("/status").json()["feature_level"].as_u64() >= Some(level));
     }
 
-    /// Ends it; its data directory stays as it is.
+    /// Kills the process and keeps its data directory.
     pub fn kill(&mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
@@ -149,7 +149,7 @@ impl Server {
         self.data.path().join("d")
     }
 
-    /// The token for whoever can read the data directory.
+    /// Returns the admin token from the data directory.
     pub fn local_token(&self) -> String {
         let file = self.data_dir().join("admin-token");
         let mode = std::os::unix::fs::PermissionsExt::mode(&file.metadata().unwrap().permissions());
@@ -173,12 +173,12 @@ impl Server {
         self.send("POST", target, &[], body.to_string().as_bytes())
     }
 
-    /// One request on a connection of its own.
+    /// Sends a request on a new connection.
     pub fn send(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
         let ask = || self.begin(method, target, headers, body).finish(method == "HEAD");
         let mut answer = ask();
         if target.starts_with("/readyz") && answer.status == 503 {
-            // One of its threads got no processor for half a second.
+            // The probe fails if a server thread is descheduled for half a second.
             wait_until(|| {
                 answer = ask();
                 answer.status != 503
@@ -187,7 +187,7 @@ impl Server {
         answer
     }
 
-    /// Sends a request and leaves the answer to be read.
+    /// Sends a request without reading the response.
     pub fn begin(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Exchange {
         let mut head = format!("{method} {target} HTTP/1.1\r\nConnection: close\r\n");
         let has = |name: &str| headers.iter().any(|(given, _)| given.eq_ignore_ascii_case(name));
@@ -212,27 +212,27 @@ impl Server {
     }
 }
 
-/// An answer on its way.
+/// A request in flight.
 pub struct Exchange {
     reader: BufReader<TcpStream>,
 }
 
 impl Exchange {
-    /// More of the request.
+    /// Sends more of the request.
     pub fn write(&mut self, bytes: &[u8]) {
         self.reader.get_mut().write_all(bytes).unwrap();
     }
 
-    /// The next line without its end; `None` at the end.
+    /// Reads a line without its terminator. Returns `None` at EOF.
     pub fn line(&mut self) -> Option<String> {
         let mut line = String::new();
         let read = self.reader.read_line(&mut line).unwrap();
         (read > 0).then(|| line.trim_end_matches(['\r', '\n']).to_owned())
     }
 
-    /// Status and headers.
+    /// Reads the status and headers.
     pub fn head(&mut self) -> Answer {
-        let status_line = self.line().expect("an answer");
+        let status_line = self.line().expect("a response");
         let status = status_line
             .split(' ')
             .nth(1)
@@ -250,12 +250,12 @@ impl Exchange {
         }
     }
 
-    /// The next chunk of a chunked body; `None` after the last one. Panics if the body breaks off.
+    /// Reads the next chunk, or `None` after the last. Panics if the body is aborted.
     pub fn chunk(&mut self) -> Option<Vec<u8>> {
         self.try_chunk().expect("a chunk")
     }
 
-    /// As [`chunk`](Self::chunk), with an error if the body breaks off.
+    /// Like [`chunk`](Self::chunk), but returns an error if the body is aborted.
     pub fn try_chunk(&mut self) -> std::io::Result<Option<Vec<u8>>> {
         let mut size = String::new();
         self.reader.read_line(&mut size)?;
@@ -266,7 +266,7 @@ impl Exchange {
         Ok((size > 0).then_some(chunk))
     }
 
-    /// The whole answer.
+    /// Reads the complete response.
     pub fn finish(mut self, head_only: bool) -> Answer {
         let mut answer = self.head();
         while answer.status == 100 {
@@ -280,7 +280,7 @@ impl Exchange {
         answer
     }
 
-    /// The body that follows this head.
+    /// Reads the body after the headers.
     pub fn body_of(&mut self, answer: &mut Answer) {
         if answer.header("transfer-encoding") == "chunked" {
             while let Some(chunk) = self.chunk() {

@@ -1,4 +1,4 @@
-//! Section 4: watches.
+//! Watches.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use crate::support::{Exchange, Server, wait_until};
 
 const NDJSON: (&str, &str) = ("Accept", "application/x-ndjson");
 
-/// Lines of a chunked body as they come.
+/// Reads the lines of a chunked body.
 struct Lines {
     exchange: Exchange,
     buffered: Vec<u8>,
@@ -31,16 +31,15 @@ impl Lines {
                 let line: Vec<u8> = self.buffered.drain(..=end).collect();
                 return String::from_utf8(line).unwrap().trim_end().to_owned();
             }
-            self.buffered.extend(self.exchange.chunk().expect("the stream goes on"));
+            self.buffered.extend(self.exchange.chunk().expect("the stream is open"));
         }
     }
 
-    /// The next message of whatever kind.
     fn message(&mut self) -> Value {
         serde_json::from_str(&self.next()).unwrap()
     }
 
-    /// The next message but for those that come when the test is slow.
+    /// Returns the next message. Skips progress notifications, which occur on a slow machine.
     fn json(&mut self) -> Value {
         loop {
             let message = self.message();
@@ -50,7 +49,7 @@ impl Lines {
         }
     }
 
-    /// The same of server-sent events, as lines. There are comments while the server is slow.
+    /// Returns the lines of the next server-sent event. Skips comments and progress notifications.
     fn event(&mut self) -> Vec<String> {
         loop {
             let lines: Vec<String> = std::iter::from_fn(|| Some(self.next()).filter(|line| !line.is_empty())).collect();
@@ -62,7 +61,7 @@ impl Lines {
 }
 
 #[test]
-fn a_watch_opens_and_sends_one_message_a_revision() {
+fn a_watch_opens_and_sends_one_message_per_revision() {
     let server = Server::start();
     server.put("/a/0", "before");
     let mut watch = Lines::open(&server, "/v1/watch?prefix=a/", &[]);
@@ -103,7 +102,7 @@ fn a_watch_resumes_where_it_stopped() {
         (from.json()["revision"].clone(), from.json()["events"][0]["type"].clone()),
         (json!(4), json!("delete"))
     );
-    // The header wins over the parameter.
+    // The header overrides the parameter.
     let mut resumed = Lines::open(&server, "/v1/watch?key=a&from_revision=2", &[NDJSON, ("Last-Event-ID", "4")]);
     assert_eq!(resumed.json(), json!({"type": "open", "revision": 4}));
     assert_eq!(resumed.json()["revision"], 5);
@@ -128,7 +127,7 @@ fn a_watch_without_changes_reports_progress_ten_seconds_after_its_last_message()
     let opened = Instant::now();
     assert_eq!(watch.json(), json!({"type": "open", "revision": 1}));
     server.put("/b", "elsewhere");
-    // Counted from when it opened, the progress would come too early.
+    // Delay the put, to detect a timer that runs from the start of the watch.
     wait_until(|| opened.elapsed() > Duration::from_secs(3));
     let changed = Instant::now();
     server.put("/a", "x");
@@ -138,7 +137,7 @@ fn a_watch_without_changes_reports_progress_ten_seconds_after_its_last_message()
     let quiet = changed.elapsed();
     assert!(quiet >= Duration::from_secs(9), "progress after {quiet:?}");
     if progress["revision"] == 3 {
-        // The put took as long.
+        // The last put took longer than the interval.
         progress = watch.message();
     }
     assert_eq!(progress, json!({"type": "progress", "revision": 4}));
@@ -158,7 +157,7 @@ fn watches_are_counted_and_checked() {
 }
 
 #[test]
-fn a_watch_of_puts_passes_deletes_over_and_still_tells_how_far_it_is() {
+fn a_watch_of_puts_skips_deletes() {
     let server = Server::start();
     let mut puts = Lines::open(&server, "/v1/watch?prefix=&only=put", &[NDJSON]);
     assert_eq!(puts.json(), json!({"type": "open", "revision": 1}));
@@ -172,11 +171,11 @@ fn a_watch_of_puts_passes_deletes_over_and_still_tells_how_far_it_is() {
 }
 
 #[test]
-fn a_reader_that_stops_is_fed_from_history_when_it_returns() {
+fn a_slow_watcher_catches_up_from_history() {
     let server = Server::start();
     let mut stopped = Lines::open(&server, "/v1/watch?prefix=k", &[NDJSON]);
     assert_eq!(stopped.json()["type"], "open");
-    // More than the sockets' buffers hold, and more revisions than a group of watchers remembers.
+    // Exceed the socket buffers and the revisions that a watcher group retains.
     let value = "x".repeat(20_000);
     for number in 0..1200u32 {
         assert!(server.put(&format!("/k{}", number % 7), &value).status < 300);
@@ -189,7 +188,7 @@ fn a_reader_that_stops_is_fed_from_history_when_it_returns() {
 }
 
 #[test]
-fn a_reader_that_stops_beyond_compaction_is_told_so_within_the_stream() {
+fn a_slow_watcher_gets_an_error_after_compaction() {
     let server = Server::start();
     let mut stopped = Lines::open(&server, "/v1/watch?prefix=k", &[NDJSON]);
     assert_eq!(stopped.json()["type"], "open");
@@ -212,6 +211,6 @@ fn a_reader_that_stops_beyond_compaction_is_told_so_within_the_stream() {
         seen += 1;
         assert_eq!((&message["type"], &message["revision"]), (&json!("change"), &json!(seen)));
     }
-    assert!(seen < last, "what was compacted cannot all have been delivered");
+    assert!(seen < last, "compacted events cannot all have been delivered");
     assert_eq!(stopped.exchange.chunk(), None);
 }

@@ -1,25 +1,23 @@
-//! The connection server of both listeners: accept, HTTP/1.1 or HTTP/2 (prior knowledge), timeouts, shutdown.
+//! The connection layer of both listeners: accept, HTTP/1.1 and HTTP/2, timeouts and shutdown.
 //!
-//! axum's own server arms no timeout and no limit, so the connections are driven here, over hyper's builder. What hyper and tower-http leave to do is
-//! said where it is done: [`timeouts`], [`body`], [`stream`], [`io`], [`problem`], [`request_line`].
+//! axum's server has no timeouts or limits, so this module drives hyper directly. [`timeouts`], [`body`], [`stream`], [`io`], [`problem`]
+//! and [`request_line`] describe what they add to hyper and tower-http.
 //!
-//! *Invariants*
-//! - From accept to the first complete HTTP/1 request head, or HTTP/2 preface, at most `header_timeout` passes, whatever was sent. The same bound
-//!   holds from the first byte of every later HTTP/1 head to its end.
-//! - A kept HTTP/1 connection without a request lives `idle_timeout`. One that speaks HTTP/2 lives as long as it answers hyper's pings, with requests
-//!   or without, and ends after `idle_timeout` without an answer: clients of gRPC connect ahead of need, and one that is paused finds its watches alive.
-//! - A client that takes no byte of its answer for `write_timeout` (or as long as the answer allows: [`WriteTimeout`]) is cut off; over HTTP/2 that answer
-//!   alone is, and the connection goes on.
-//! - A request body that stands still for `body_timeout` ends with an error in the handler ([`is_body_timeout`]). A gRPC stream may be silent for days,
-//!   and so may an HTTP/1 body whose answer has begun.
-//! - At most `max_connections` are served, and none while too many files are open ([`OpenFiles`]). Beyond that the listener still accepts and
-//!   answers a short `429` itself: a health check then hears "overloaded" at once instead of hanging in the backlog.
-//! - An answer whose end is that of its connection (HTTP/1.0, no length) ends in order or with a reset, also when the process is killed.
-//! - A client that closes its side after its request is answered (HTTP/1), except a watch; if nothing is sent to it for `half_closed_timeout`,
-//!   it is taken for gone.
-//! - A failing `accept` (out of descriptors) waits instead of spinning.
-//! - After the shutdown future resolves only who waits to be accepted still is; requests in flight are answered, and so is the next one that an
-//!   idle connection was sent before (HTTP/2: GOAWAY); at `shutdown_grace` the rest is cut off. [`serve`] returns when the last connection is gone.
+//! Invariants:
+//! - The first HTTP/1 request headers or the HTTP/2 preface must arrive within `header_timeout` after accept. Later HTTP/1 headers have the
+//!   same limit, measured from their first byte.
+//! - An idle HTTP/1 connection is closed after `idle_timeout`. An HTTP/2 connection is closed only if it ignores pings for `idle_timeout`,
+//!   because gRPC clients connect in advance and a paused client must keep its watches.
+//! - A response that is not read for `write_timeout` (or its [`WriteTimeout`]) is aborted. HTTP/2 resets only that stream.
+//! - A request body that stalls for `body_timeout` fails in the handler ([`is_body_timeout`]). gRPC requests are exempt, as are HTTP/1
+//!   requests whose response has started.
+//! - At most `max_connections` are served, and none above the [`OpenFiles`] limit. Excess connections get `429`, so health checks fail
+//!   immediately instead of waiting in the backlog.
+//! - An incomplete close-delimited response (HTTP/1.0 without a length) ends with a TCP reset, even if the process is killed.
+//! - A half-closed HTTP/1 connection still gets its response, except for a watch. It is closed after `half_closed_timeout` without a write.
+//! - If `accept` fails for lack of descriptors, the listener waits before it retries.
+//! - At shutdown, the backlog is accepted and all requests that were already sent are served. HTTP/2 connections get GOAWAY. Remaining
+//!   connections are aborted after `shutdown_grace`. [`serve`] returns when all connections are closed.
 
 mod activity;
 mod authority;
@@ -61,35 +59,35 @@ pub use stats::{ServeStats, ServeStatsView};
 use stream::Streams;
 pub use tls::Acceptor;
 
-/// Bounds of one listener.
+/// Limits of one listener.
 #[derive(Debug, Clone)]
 pub struct ServeLimits {
-    /// Connections served at a time.
+    /// Maximum number of concurrent connections.
     pub max_connections: usize,
-    /// Files that the process may have open when a connection is let in.
+    /// Open-file thresholds for new connections.
     pub open_files: OpenFiles,
-    /// From accept to the first complete request head or HTTP/2 preface, and from the first byte of a later HTTP/1 head to its end.
+    /// Time limit for the first request headers or the HTTP/2 preface after accept, and for later HTTP/1 headers after their first byte.
     pub header_timeout: Duration,
-    /// How long a connection without a request is kept, over HTTP/2 one that does not answer pings. Longer than those who connect keep theirs, so that
-    /// they close first.
+    /// Lifetime of an idle HTTP/1 connection, or of an HTTP/2 connection that ignores pings. It should exceed the idle timeout of clients,
+    /// so that they close first.
     pub idle_timeout: Duration,
-    /// Longest pause within a request body that is not a stream of its own.
+    /// Maximum pause in a non-streaming request body.
     pub body_timeout: Duration,
-    /// Longest time a client may take no byte of its answer.
+    /// Maximum time for which a client may stop reading a response.
     pub write_timeout: Duration,
-    /// How long one who has closed its side while its request is under way is waited for if nothing is sent to it. It may want its answer, and it
-    /// may be gone: that is known only from sending. For so long its request keeps what it holds.
+    /// Lifetime of a half-closed connection with a request in flight and no writes. Only a write shows whether the client still exists. The
+    /// request keeps its resources during this time.
     pub half_closed_timeout: Duration,
-    /// From the shutdown to cutting off what is still in flight.
+    /// Time after which a shutdown aborts the requests in flight.
     pub shutdown_grace: Duration,
-    /// One request head in bytes. HTTP/2: the header list; beyond: `431`. HTTP/1 buffers up to four times as much before `431`, so that
-    /// a service can refuse a long target (`414`) or long fields in its own words.
+    /// Size limit of the request headers. hyper buffers four times this size before it returns `431`, so that the service can return a more
+    /// specific error, such as `414`.
     pub max_header_bytes: usize,
     /// Concurrent requests of one HTTP/2 connection.
     pub max_streams: u32,
-    /// Put [`Remote`] into each request's extensions (one allocation; for access logs), not only into those with credentials.
+    /// Adds [`Remote`] to all requests instead of only those with credentials. The access log needs it. Costs one allocation.
     pub expose_remote_addr: bool,
-    /// Member id for `Metcd-Member` in the answers given here; left out while it is 0, which it may be until the member has joined.
+    /// Member ID for the `Metcd-Member` header of this module's responses. While it is 0 (before joining), the header is omitted.
     pub member: Arc<AtomicU64>,
 }
 
@@ -112,13 +110,13 @@ impl Default for ServeLimits {
     }
 }
 
-/// How many files the process may have open, beyond which descriptors are left to those who cannot do without. A connection's own descriptor
-/// tells how many there are, for the kernel gives out the lowest free number.
+/// Thresholds that reserve file descriptors for the rest of the process. The kernel assigns the lowest free descriptor, so the descriptor
+/// of a new connection indicates the number of open files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OpenFiles {
-    /// With more a connection is answered `429`.
+    /// From this number on, new connections get `429`.
     pub serving: u64,
-    /// With more it is answered and closed at once, and nobody waits until it has read that.
+    /// From this number on, new connections are closed without waiting for the client to read the `429`.
     pub answering: u64,
 }
 
@@ -131,11 +129,11 @@ impl Default for OpenFiles {
     }
 }
 
-/// The service a listener serves: every axum `Router` is one.
+/// A service that a listener can serve, for example an axum `Router`.
 pub trait HttpService:
     tower::Service<Request<RequestBody>, Response = Response<Self::Body>, Error = Infallible, Future: Send + 'static> + Clone + Send + 'static
 {
-    /// Body of the answers.
+    /// Type of the response body.
     type Body: axum::body::HttpBody<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static;
 }
 
@@ -147,12 +145,12 @@ where
     type Body = B;
 }
 
-/// [`serve_with`] plain connections, and counters that nobody reads.
+/// Like [`serve_with`], without TLS and statistics.
 pub async fn serve<S: HttpService>(listener: TcpListener, service: S, limits: ServeLimits, shutdown: impl Future<Output = ()>) {
     serve_with(listener, None, service, limits, Arc::default(), shutdown).await;
 }
 
-/// Serves until `shutdown` resolves and the connections are gone, counting into `stats`. See the module for what is bounded.
+/// Serves until `shutdown` resolves and all connections are closed. The module documentation lists the limits.
 pub async fn serve_with<S: HttpService>(
     listener: TcpListener,
     tls: Option<Arc<Acceptor>>,
@@ -164,7 +162,7 @@ pub async fn serve_with<S: HttpService>(
     let shared = Arc::new(Shared {
         http: http_builder(&limits, &stats),
         places: Arc::new(Semaphore::new(limits.max_connections.min(Semaphore::MAX_PERMITS))),
-        turning_away: Arc::new(Semaphore::new(problem::MAX_TURNING_AWAY)),
+        lingering: Arc::new(Semaphore::new(problem::MAX_LINGERING)),
         turns: Semaphore::new(background_turns()),
         draining: Arc::default(),
         tls,
@@ -176,17 +174,17 @@ pub async fn serve_with<S: HttpService>(
         () = shutdown => {}
         () = accept_all(&listener, &service, &shared) => {}
     }
-    // Who has connected already waits to be accepted, and would be cut off.
+    // Closing the listener would reset the connections in its backlog.
     let _ = timeout(LAST_ACCEPTS, accept_all(&listener, &service, &shared)).await;
     drop(listener);
     drain(&shared).await;
 }
 
-/// For so long connections are accepted after the shutdown began.
+/// Time for accepting the backlog at shutdown.
 const LAST_ACCEPTS: Duration = Duration::from_millis(5);
 
-/// Accepts for as long as it is polled. Errors of one connection are skipped; when the process is out of descriptors or memory, trying
-/// again at once would only burn the processor that could free them.
+/// Accepts connections until it is dropped. Errors of a single connection are ignored. If descriptors or memory run out, it sleeps to avoid
+/// a busy loop.
 async fn accept_all<S: HttpService>(listener: &TcpListener, service: &S, shared: &Arc<Shared>) {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     loop {
@@ -195,7 +193,7 @@ async fn accept_all<S: HttpService>(listener: &TcpListener, service: &S, shared:
             Err(err) if matches!(err.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted) => {}
             Err(err) => {
                 shared.stats.note_accept_error();
-                tracing::warn!(error = %err, "cannot accept a connection, waiting 100 ms");
+                tracing::warn!(error = %err, "cannot accept a connection, retrying in 100 ms");
                 sleep(Duration::from_millis(100)).await;
             }
         }
@@ -205,21 +203,21 @@ async fn accept_all<S: HttpService>(listener: &TcpListener, service: &S, shared:
 fn start_connection<S: HttpService>(stream: TcpStream, remote: SocketAddr, service: &S, shared: &Arc<Shared>) {
     let open_files = u64::try_from(stream.as_raw_fd()).unwrap_or_default();
     if open_files >= shared.limits.open_files.answering {
-        return problem::turn_away_at_once(&stream, shared);
+        return problem::reject_immediately(&stream, shared);
     }
     if open_files >= shared.limits.open_files.serving {
-        return problem::turn_away(stream, shared);
+        return problem::reject(stream, shared);
     }
-    // An answer is one write; waiting for more to send would only cost latency. A socket that refuses is about to fail anyway.
+    // A response is one write, so Nagle's algorithm would only add latency. If an option fails, the socket is already broken.
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
     match Place::take(shared) {
         Some(place) => drop(tokio::spawn(run_connection(stream, remote, service.clone(), place, shared.clone()))),
-        None => problem::turn_away(stream, shared),
+        None => problem::reject(stream, shared),
     }
 }
 
-/// One whose other end is gone without a word is noticed after two minutes.
+/// Detects the dead peer of an idle connection after two minutes.
 fn keepalive() -> TcpKeepalive {
     TcpKeepalive::new()
         .with_time(Duration::from_secs(60))
@@ -227,34 +225,36 @@ fn keepalive() -> TcpKeepalive {
         .with_retries(4)
 }
 
-/// Asks every connection to finish, and waits until they have. At the end of the grace they cut themselves off.
+/// Signals shutdown to all connections and waits for them. Each connection aborts itself after the grace period.
 async fn drain(shared: &Shared) {
-    // It is set once.
     let _ = shared.draining.set(());
     let all = u32::try_from(shared.limits.max_connections).unwrap_or(u32::MAX);
     let mut gone = pin!(shared.places.acquire_many(all));
     if timeout(shared.limits.shutdown_grace, gone.as_mut()).await.is_err() {
         let left = shared.stats.view().open;
-        tracing::warn!(connections = left, "cut off at the end of the shutdown's grace");
+        tracing::warn!(
+            connections = left,
+            "shutdown grace period expired, aborting the remaining connections"
+        );
         let _ = gone.await;
     }
 }
 
 /// The HTTP/1 read buffer in multiples of `max_header_bytes`.
-const HEAD_ROOM: usize = 4;
+const HEADER_BUFFER_FACTOR: usize = 4;
 
-/// hyper's settings. Its timer for HTTP/1 heads stays off, see [`timeouts`].
+/// Configures hyper. Its HTTP/1 header timer is disabled; see [`timeouts`].
 fn http_builder(limits: &ServeLimits, stats: &Arc<ServeStats>) -> auto::Builder<Streams> {
     let mut builder = auto::Builder::new(Streams(stats.clone()));
-    // The read buffer bounds the head; bodies pass through it in pieces of at most that size. hyper panics below 8 KiB. A head over
-    // the buffer is all one to hyper (431); with room above the limit it, and the service, can tell a long target (414) from it.
+    // The read buffer limits the headers and the size of body chunks. hyper panics below 8 KiB. It reports any overflow as 431, so the
+    // buffer is larger than the limit to distinguish a long target (414).
     builder
         .http1()
         .timer(TokioTimer::new())
         .header_read_timeout(None)
         .half_close(true)
-        .max_buf_size((HEAD_ROOM * limits.max_header_bytes).max(8 * 1024));
-    // A ping that is answered shows that the client lives; it has the rest of the time to answer, so that it may be paused for a while.
+        .max_buf_size((HEADER_BUFFER_FACTOR * limits.max_header_bytes).max(8 * 1024));
+    // The client has the rest of `idle_timeout` to acknowledge a ping, which tolerates pauses.
     let ping_interval = limits.idle_timeout / 8;
     builder
         .http2()
@@ -262,15 +262,15 @@ fn http_builder(limits: &ServeLimits, stats: &Arc<ServeStats>) -> auto::Builder<
         .keep_alive_interval(ping_interval)
         .keep_alive_timeout(limits.idle_timeout - ping_interval)
         .max_concurrent_streams(limits.max_streams)
-        // With the same room: a stream that this setting refuses is answered by hyper, with a bare status.
-        .max_header_list_size(u32::try_from(HEAD_ROOM * limits.max_header_bytes).unwrap_or(u32::MAX))
+        // The same margin applies here, because hyper rejects larger headers without a problem document.
+        .max_header_list_size(u32::try_from(HEADER_BUFFER_FACTOR * limits.max_header_bytes).unwrap_or(u32::MAX))
         // "Rapid reset": streams reset by the client before they were served, and by us because the client erred.
         .max_pending_accept_reset_streams(20)
         .max_local_error_reset_streams(128);
     builder
 }
 
-/// Reads a whole request body of at most `max_bytes` into one buffer of its own: hyper's read buffer is not kept alive by it.
+/// Reads a request body of at most `max_bytes` into a new buffer, which does not keep hyper's read buffer alive.
 pub async fn read_body<B>(body: B, max_bytes: usize) -> Result<bytes::Bytes, ReadBodyError<B::Error>>
 where
     B: axum::body::HttpBody<Data = bytes::Bytes> + Unpin,
@@ -280,7 +280,7 @@ where
     if announced > max_bytes {
         return Err(ReadBodyError::TooLarge);
     }
-    // The announcement is not trusted with memory: a large body grows as it arrives.
+    // `Content-Length` is untrusted, so a large buffer grows as data arrives.
     let mut buffer = Vec::with_capacity(announced.min(256 * 1024));
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame.map_err(ReadBodyError::Broken)?.into_data() else {
@@ -294,14 +294,14 @@ where
     Ok(buffer.into())
 }
 
-/// Why [`read_body`] stopped.
+/// Error of [`read_body`].
 #[derive(Debug, thiserror::Error)]
 pub enum ReadBodyError<E> {
-    /// More than allowed.
+    /// The body exceeds the limit.
     #[error("the body is too large")]
     TooLarge,
-    /// The connection or a timeout ended it.
-    #[error("the body broke off")]
+    /// The connection failed or timed out.
+    #[error("the body was aborted")]
     Broken(E),
 }
 

@@ -1,4 +1,4 @@
-//! Few or no descriptors left: a process of its own, because the limit is the process's.
+//! Exhaustion of file descriptors. These tests have their own binary because the limit is per process.
 
 use std::{
     sync::{Arc, Mutex, PoisonError},
@@ -14,10 +14,9 @@ use tokio::{
     time::timeout,
 };
 
-/// For whatever must come.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What one test opens the other counts.
+/// Serializes the tests, because they share the descriptor table.
 static TURN: Mutex<()> = Mutex::new(());
 
 fn alone(test: impl Future<Output = ()>) {
@@ -27,12 +26,12 @@ fn alone(test: impl Future<Output = ()>) {
 }
 
 #[test]
-fn a_listener_out_of_descriptors_waits_and_goes_on() {
+fn listener_recovers_from_descriptor_exhaustion() {
     alone(out_of_descriptors());
 }
 
 #[test]
-fn connections_that_would_take_the_last_descriptors_are_told_so() {
+fn connections_near_the_descriptor_limit_get_429() {
     alone(few_descriptors());
 }
 
@@ -56,7 +55,7 @@ async fn out_of_descriptors() {
     let address = listener.local_addr().expect("address");
     let mut clients = Vec::new();
     for _ in 0..30 {
-        clients.push(TcpStream::connect(address).await.expect("the backlog takes it"));
+        clients.push(TcpStream::connect(address).await.expect("queued in the backlog"));
     }
     limit_descriptors(open_descriptors() + 10);
     let stats = Arc::new(ServeStats::default());
@@ -71,14 +70,14 @@ async fn out_of_descriptors() {
     ));
     let begin = Instant::now();
     while stats.view().accept_errors < 3 {
-        assert!(begin.elapsed() < TIMEOUT, "it never ran out of descriptors");
+        assert!(begin.elapsed() < TIMEOUT, "the listener did not run out of descriptors");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(
         begin.elapsed() >= Duration::from_millis(200),
-        "it does not wait between its attempts"
+        "the listener retries without a delay"
     );
-    // The first in the backlog were accepted: with them goes the shortage.
+    // Closing the accepted connections frees descriptors.
     clients.drain(..20);
     let client = clients.last_mut().expect("some are left");
     client
@@ -89,15 +88,15 @@ async fn out_of_descriptors() {
     timeout(TIMEOUT, client.read_to_string(&mut answer))
         .await
         .expect("in time")
-        .expect("an answer");
+        .expect("a response");
     assert!(answer.ends_with("hello"), "{answer}");
     limit_descriptors(before);
 }
 
-/// What a listener says to a request on this connection, until it closes.
+/// Sends a request and returns the first bytes of the response.
 async fn ask(client: &mut TcpStream) -> String {
     let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
-    // It may be closed already.
+    // The connection may already be closed.
     let _ = client.write_all(request).await;
     let mut answer = vec![0; 4096];
     let read = timeout(TIMEOUT, client.read(&mut answer)).await.expect("in time");
@@ -118,7 +117,7 @@ async fn few_descriptors() {
     };
     let router = Router::new().route("/", get(|| async { "hello" }));
     tokio::spawn(serve_with(listener, None, router, limits, stats.clone(), std::future::pending()));
-    // Both ends are this process's.
+    // Each connection uses two descriptors of this process.
     let (mut served, mut refused) = (Vec::new(), 0);
     for _ in 0..20 {
         let mut client = TcpStream::connect(address).await.expect("connect");
@@ -132,13 +131,16 @@ async fn few_descriptors() {
     }
     assert!((5..=12).contains(&served.len()) && refused >= 8, "{} served", served.len());
     assert_eq!(stats.view().turned_away, refused);
-    // Something else in the process opens files: what is left is not even lent to those who are turned away.
+    // With more open files, rejected connections are closed without lingering.
     let files: Vec<_> = (0..20).map(|_| std::fs::File::open("/dev/null").expect("a file")).collect();
     let mut client = TcpStream::connect(address).await.expect("connect");
     let answer = ask(&mut client).await;
     assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 429 "), "{answer}");
     drop((files, client));
-    assert!(ask(&mut served[0]).await.ends_with("hello"), "who was served still is");
+    assert!(
+        ask(&mut served[0]).await.ends_with("hello"),
+        "existing connections are still served"
+    );
     served.clear();
     let begin = Instant::now();
     loop {
@@ -146,6 +148,6 @@ async fn few_descriptors() {
         if ask(&mut client).await.ends_with("hello") {
             return;
         }
-        assert!(begin.elapsed() < TIMEOUT, "no room although all have gone");
+        assert!(begin.elapsed() < TIMEOUT, "still rejected after all connections were closed");
     }
 }

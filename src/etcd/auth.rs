@@ -1,4 +1,4 @@
-//! Users, their roles, and what those permit: the same as `/v1/auth` has, in etcd's words.
+//! The `Auth` service. It manages the same users, roles and permissions as `/v1/auth`.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -23,11 +23,11 @@ use crate::api::{
     PutUser, Refusal, Refused, SignedIn,
 };
 
-/// The user and the role that etcd wants to be there.
+/// Name of the user and the role that etcd requires while authentication is enabled.
 const ROOT: &str = "root";
 
 impl Front {
-    /// Answers a call of the service `Auth`.
+    /// Dispatches a call of the `Auth` service.
     pub(super) async fn answer_auth(&self, call: &Call, method: &str, messages: Stream<Bytes>) -> Result<Answer, Status> {
         let front = self;
         match method {
@@ -48,7 +48,7 @@ impl Front {
             "RoleDelete" => one(messages, |request| front.role_delete(call, request)).await,
             "RoleGrantPermission" => one(messages, |request| front.role_grant_permission(call, request)).await,
             "RoleRevokePermission" => one(messages, |request| front.role_revoke_permission(call, request)).await,
-            _ => Err(Status::unimplemented(format!("there is no call etcdserverpb.Auth/{method}"))),
+            _ => Err(Status::unimplemented(format!("unknown method etcdserverpb.Auth/{method}"))),
         }
     }
 
@@ -56,7 +56,7 @@ impl Front {
         self.header(self.api.revision())
     }
 
-    // ---- on and off, and signing in
+    // ---- authentication status and login
 
     async fn auth_enable(&self, call: &Call) -> Result<AuthEnableResponse, Status> {
         let context = call.context();
@@ -88,13 +88,13 @@ impl Front {
         })
     }
 
-    /// A token comes back as it is: with it as the password, programs sign in that know of nothing else.
+    /// A token that is sent as the password is returned unchanged. This lets clients that support only passwords use tokens.
     async fn authenticate(&self, call: &Call, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
         let AuthenticateRequest { name, password } = request;
         let mut context = call.context();
-        // A member that lags may not know it yet.
+        // A lagging member may not have applied `auth enable` yet.
         if !self.api.has_users() && !self.api.auth_status(&context).await.map_err(error::refused)?.enabled {
-            // Clients take it for "go on without".
+            // After this error, clients continue without credentials.
             return Err(unmet("authentication is not enabled"));
         }
         let credentials = Credentials::new(Some(&name), &password);
@@ -130,7 +130,7 @@ impl Front {
             NewPassword::Text(&password)
         };
         let put = PutUser {
-            // In etcd every certificate does.
+            // In etcd, every user can authenticate with a client certificate.
             certificate: Some(name != ANONYMOUS),
             name,
             conditions: Some(is_new()),
@@ -173,10 +173,10 @@ impl Front {
         Ok(AuthUserDeleteResponse { header })
     }
 
-    /// While users are on, etcd lets nobody take `root` away, whoever else may everything.
+    /// Rejects the removal of `root` while authentication is enabled. etcd does this even if other administrators exist.
     async fn keep_root(&self, call: &Call) -> Result<(), Status> {
         if self.api.has_users() {
-            // Who may not hears that first.
+            // A permission error takes precedence.
             self.api.users(&call.context()).await.map_err(error::refused)?;
             return Err(error::invalid("invalid auth management"));
         }
@@ -243,7 +243,7 @@ impl Front {
             conditions: Some(is_new()),
         };
         let added = self.api.put_role(&call.context(), put).await;
-        // Also if it is built in.
+        // `Invalid` is the error for a built-in role.
         let is_there = |refused: &Refused| {
             matches!(
                 refused.refusal,
@@ -276,7 +276,7 @@ impl Front {
     async fn role_list(&self, call: &Call) -> Result<AuthRoleListResponse, Status> {
         let roles = self.api.roles(&call.context()).await.map_err(error::refused)?;
         let mut roles: Vec<String> = roles.into_iter().map(|role| role.name).collect();
-        // The built-in ones come first.
+        // The API lists built-in roles first.
         roles.sort_unstable();
         let header = self.header_now();
         Ok(AuthRoleListResponse { header, roles })
@@ -305,7 +305,7 @@ impl Front {
         let granted = permission(perm.ok_or_else(|| error::invalid("permission not given"))?)?;
         let context = call.context();
         if name == ROOT {
-            // It may everything already. Who may not ask for it hears that.
+            // The role already has all permissions. Only the caller's permission is checked.
             self.api.roles(&context).await.map_err(error::refused)?;
         } else {
             let grant = |permissions: &mut Vec<Permission>| {
@@ -342,7 +342,7 @@ impl Front {
     }
 }
 
-/// Who signed in by this call, if it is the one for that.
+/// Returns the user who logged in if the call is `Authenticate`.
 pub(super) fn signed_in_by(name: &str, answer: &Bytes) -> Option<SignedIn> {
     if name != "etcdserverpb.Auth/Authenticate" {
         return None;
@@ -366,7 +366,7 @@ fn is_new() -> Conditions {
     }
 }
 
-/// etcd's members send each other hashes of their own kind; clients send passwords.
+/// Rejects `hashedPassword`, which etcd uses only between its own members.
 fn refuse_hash(hash: &str) -> Result<(), Status> {
     match hash {
         "" => Ok(()),
@@ -374,7 +374,7 @@ fn refuse_hash(hash: &str) -> Result<(), Status> {
     }
 }
 
-/// A right as it is granted.
+/// Converts a permission from etcd's format.
 fn permission(granted: authpb::Permission) -> Result<Permission, Status> {
     let access = KeyAccess::try_from(granted.perm_type).map_err(|_| error::invalid("invalid auth management"))?;
     let span = range::span(granted.key, granted.range_end);
@@ -388,7 +388,7 @@ fn permission(granted: authpb::Permission) -> Result<Permission, Status> {
     })
 }
 
-/// A right as it is told.
+/// Converts a permission to etcd's format.
 fn described(permission: Permission) -> authpb::Permission {
     let KeySpan { start, end } = permission.span;
     let is_single = end == KeySpan::single(&start).end;

@@ -1,4 +1,4 @@
-//! What every call brings besides its message: how long it may take, and whether it wants a leader.
+//! Call metadata: credentials, deadline and the require-leader flag.
 
 use std::future::Future;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 static TOKEN: HeaderName = HeaderName::from_static("token");
 static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 
-/// What a call says besides its messages, and where it comes from.
+/// Metadata and client address of a call.
 #[derive(Clone, Copy)]
 pub(super) struct Head<'a> {
     pub(super) headers: &'a HeaderMap,
@@ -29,14 +29,14 @@ pub(super) struct Head<'a> {
 }
 
 impl<'a> Head<'a> {
-    /// Of a request, with its own headers or what becomes of them.
+    /// `headers` are the request headers or, for JSON, their translation to gRPC metadata.
     pub(super) fn of(parts: &Parts, headers: &'a HeaderMap) -> Head<'a> {
         let address = parts.extensions.get::<Remote>().map(|remote| remote.addr);
         Head { headers, address }
     }
 }
 
-/// One call on its way through a handler.
+/// Per-call state of a handler.
 pub(super) struct Call {
     pub(super) caller: Caller,
     address: Option<SocketAddr>,
@@ -44,7 +44,7 @@ pub(super) struct Call {
     stages: Stages,
 }
 
-/// Who a call says it is from. What is no token is nobody's: it must not pass for a call without one.
+/// Returns the unverified caller. A malformed token yields invalid credentials and is never treated as anonymous.
 pub fn caller_of(headers: &HeaderMap) -> Caller {
     let Some(value) = headers.get(&TOKEN).or_else(|| headers.get(AUTHORIZATION)) else {
         return Caller::Anybody;
@@ -57,7 +57,7 @@ pub fn caller_of(headers: &HeaderMap) -> Caller {
     Caller::Known(Arc::new(Credentials::new(None, token)))
 }
 
-/// Bounds that the client set.
+/// Timeout and require-leader flag set by the client.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bounds {
     arrived: Instant,
@@ -66,10 +66,10 @@ pub(super) struct Bounds {
 }
 
 impl Bounds {
-    /// Refused at once if it wants a leader and there is none.
+    /// Parses the headers. Fails if the call requires a leader and the member has none.
     pub(super) fn of(api: &Api, headers: &HeaderMap) -> Result<Bounds, Status> {
         let timeout = match headers.get(&GRPC_TIMEOUT) {
-            Some(text) => Some(parse_timeout(text.as_bytes()).ok_or_else(|| Status::internal("the grpc-timeout cannot be read"))?),
+            Some(text) => Some(parse_timeout(text.as_bytes()).ok_or_else(|| Status::internal("malformed grpc-timeout header"))?),
             None => None,
         };
         let needs_leader = headers.get(&HAS_LEADER).is_some_and(|value| value == "true");
@@ -87,7 +87,7 @@ impl Bounds {
         self.timeout.and_then(|timeout| self.arrived.checked_add(timeout))
     }
 
-    /// Ends an answer, or a stream that goes on, when the client's time is over; a stream that needs a leader also when there is none.
+    /// Applies the client's deadline to a unary or streaming response. A stream that requires a leader also ends if the leader is lost.
     pub(super) async fn bound(self, api: &Api, answer: impl Future<Output = Result<Answer, Status>>) -> Result<Answer, Status> {
         let answer = match self.end() {
             None => answer.await?,
@@ -100,7 +100,7 @@ impl Bounds {
         })
     }
 
-    /// Resolves when a stream has to end.
+    /// Resolves with the final status when the stream must end.
     async fn over(self, api: Api) -> Status {
         let end = self.end();
         tokio::select! {
@@ -110,7 +110,7 @@ impl Bounds {
     }
 }
 
-/// A stream that ends with a status of its own at some time.
+/// Forwards `items` until `over` resolves, then ends with its status.
 fn until<T: Send + 'static>(
     items: Stream<T>,
     over: impl Future<Output = Status> + Send + 'static,
@@ -125,7 +125,7 @@ fn until<T: Send + 'static>(
     })
 }
 
-/// A number of at most eight digits and its unit.
+/// Parses a `grpc-timeout` value: at most eight digits and a unit.
 fn parse_timeout(text: &[u8]) -> Option<Duration> {
     let (unit, digits) = text.split_last()?;
     if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
@@ -144,7 +144,7 @@ fn parse_timeout(text: &[u8]) -> Option<Duration> {
 }
 
 impl Front {
-    /// The call of these bounds.
+    /// Creates a call with the client's deadline.
     pub(super) fn call(&self, bounds: Bounds) -> Call {
         Call {
             caller: self.caller.clone(),
@@ -154,7 +154,7 @@ impl Front {
         }
     }
 
-    /// For a piece of a stream, which has a time of its own.
+    /// Creates a call with the default timeout, for one step of a stream.
     pub(super) fn call_now(&self) -> Call {
         Call {
             caller: self.caller.clone(),
@@ -166,12 +166,12 @@ impl Front {
 }
 
 impl Call {
-    /// Of a change, or a linearizable read.
+    /// Returns the context for a write or a linearizable read.
     pub(super) fn context(&self) -> Context<'_> {
         self.read(false)
     }
 
-    /// Of a read that may ask this member's state alone.
+    /// Returns the context for a read with the given consistency.
     pub(super) fn read(&self, serializable: bool) -> Context<'_> {
         Context {
             caller: self.caller.clone(),
@@ -193,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_comes_in_either_header_with_or_without_its_scheme() {
+    fn token_is_accepted_in_both_headers_with_optional_scheme() {
         let caller = |name: &'static str, value| {
             caller_of(&HeaderMap::from_iter([(
                 HeaderName::from_static(name),
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn timeouts_are_read_as_grpc_writes_them() {
+    fn parses_grpc_timeouts() {
         assert_eq!(parse_timeout(b"500m"), Some(Duration::from_millis(500)));
         assert_eq!(parse_timeout(b"99999999H"), Some(Duration::from_secs(99_999_999 * 3600)));
         for wrong in ["", "5", "m", "123456789S", "-1S", "1.5S", "5x"] {

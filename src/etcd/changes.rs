@@ -1,4 +1,4 @@
-//! No key may be changed twice where both can run: etcd refuses such a transaction, and its clients count on that.
+//! Rejects transactions that can modify a key twice. Clients rely on this check of etcd.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,11 +8,11 @@ use bytes::Bytes;
 use super::error;
 use crate::api::{KeySpan, Txn, TxnOp, TxnOpBody};
 
-/// What a branch may change, whichever way the transactions within it go.
+/// Keys that a branch can modify, for any result of its nested transactions.
 #[derive(Default)]
 struct Changes {
     puts: BTreeSet<Bytes>,
-    /// Spans that neither meet nor overlap, by their beginnings: there may be many.
+    /// Disjoint, non-adjacent key ranges, indexed by start key for fast lookup.
     deletes: BTreeMap<Bytes, Bytes>,
 }
 
@@ -23,13 +23,13 @@ pub(super) fn changes_each_key_once(txn: &Txn) -> Result<(), Status> {
     Ok(())
 }
 
-/// Puts meet the deletes of their own list, wherever those stand, and what earlier transactions of the list delete; not what later ones do.
+/// A put conflicts with all deletes in its own list and with deletes of earlier nested transactions, but not of later ones.
 fn changes_of(ops: &[TxnOp]) -> Result<Changes, Status> {
     let bodies = || ops.iter().filter_map(|op| op.body.as_ref());
     let mut changes = Changes::default();
     for body in bodies() {
         if let TxnOpBody::Delete(delete) = body {
-            // One of everything from a key on is no conflict: "delete all, then put" is a way to write.
+            // An open-ended delete never conflicts, so that "delete all, then put" is possible.
             if let KeySpan { start, end: Some(end) } = &delete.span {
                 changes.delete(start, end);
             }
@@ -38,7 +38,7 @@ fn changes_of(ops: &[TxnOp]) -> Result<Changes, Status> {
     for body in bodies() {
         if let TxnOpBody::Txn(txn) = body {
             let (then, or_else) = (changes_of(&txn.then)?, changes_of(&txn.or_else)?);
-            // One of the two runs: a key may be put by both.
+            // Only one branch runs, so both may put the same key.
             for key in then.puts.union(&or_else.puts) {
                 changes.put(key)?;
             }
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deletes_become_one_where_they_meet() {
+    fn adjacent_and_overlapping_deletes_are_merged() {
         let mut changes = Changes::default();
         let delete = |changes: &mut Changes, start: &'static str, end: &'static str| changes.delete(&start.into(), &end.into());
         for (start, end) in [("c", "d"), ("f", "g"), ("x", "x"), ("h", "k"), ("i", "j")] {

@@ -1,6 +1,6 @@
-//! The other side: calls to a server of etcd, for those who move in from one.
+//! Minimal gRPC client for importing data from etcd.
 //!
-//! A connection is HTTP/2 to one server; who uses it decides what to do when it breaks. Answers are bounded before they are buffered.
+//! Each connection uses HTTP/2 to one server. The caller handles reconnection. Response sizes are checked before buffering.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -24,26 +24,26 @@ pub(crate) use super::status::{Code, Status};
 use crate::member_url::MemberUrl;
 use crate::tls::{Trust, secure};
 
-/// A server that is silent for as long while it owes something is asked for a sign of life. etcd hangs up on who asks every 5 s or more often.
+/// Ping interval while a call is in flight. etcd disconnects clients that ping every 5 s or more often.
 const PING_AFTER: Duration = Duration::from_secs(10);
-/// The connection is given up if none comes.
+/// The connection is closed if a ping is not acknowledged within this time.
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// What may be on its way in one answer, and in all.
+/// Flow control window of one response.
 const STREAM_WINDOW: u32 = 8 << 20;
 const CONNECTION_WINDOW: u32 = 64 << 20;
-/// Requests of a stream that wait to be sent; whoever has more of them waits.
+/// Capacity of a stream's request queue. Senders wait while it is full.
 const REQUESTS: usize = 4;
 
 type Outgoing = UnsyncBoxBody<Bytes, Infallible>;
 
-/// Why a call was not answered.
+/// Error of a call.
 #[derive(Debug)]
 pub(crate) enum Trouble {
-    /// There is no connection, or it broke off: another server may answer.
+    /// The connection failed or was lost. The call can be retried on another server.
     Lost(String),
-    /// What the server said.
+    /// The server returned an error status.
     Refused(Status),
-    /// The answer has so many bytes, and was not read.
+    /// The response has this size in bytes, which exceeds the limit. It was not read.
     TooLarge(usize),
 }
 
@@ -52,7 +52,7 @@ impl fmt::Display for Trouble {
         match self {
             Self::Lost(cause) => f.write_str(cause),
             Self::Refused(status) => write!(f, "{} ({})", status.message, status.code.name()),
-            Self::TooLarge(bytes) => write!(f, "an answer of {bytes} bytes"),
+            Self::TooLarge(bytes) => write!(f, "a response of {bytes} bytes"),
         }
     }
 }
@@ -74,7 +74,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects; `trust` is one [for HTTP/2](Trust::for_http2).
+    /// Connects to `url`. `trust` must come from [`Trust::for_http2`].
     pub(crate) async fn open(url: &MemberUrl, trust: &Trust) -> Result<Connection, Trouble> {
         let url = url.to_string();
         let uri: Uri = url.parse().map_err(|error| lost(&error))?;
@@ -82,7 +82,7 @@ impl Connection {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let tcp = TcpStream::connect((host, port)).await.map_err(|error| lost(&error))?;
-        // Only a delay is at stake.
+        // A failure affects only latency.
         let _ = tcp.set_nodelay(true);
         let socket = secure(tcp, &uri, trust).await.map_err(|error| lost(&*error))?;
         let (sender, connection) = Builder::new(TokioExecutor::new())
@@ -94,30 +94,30 @@ impl Connection {
             .handshake(TokioIo::new(socket))
             .await
             .map_err(|error| lost(&error))?;
-        // Ends with the last clone of the sender; why it ended, each call on it is told.
+        // The task ends when the last sender is dropped. Connection errors are reported to each call.
         tokio::spawn(connection);
         Ok(Connection { sender, url, token: None })
     }
 
-    /// Signs in with a token of `Authenticate` from now on.
+    /// Sends this token from `Authenticate` with all later calls.
     pub(crate) fn sign_in(&mut self, token: &str) -> Result<(), Trouble> {
         let token = HeaderValue::try_from(token).map_err(|error| lost(&error))?;
         self.token = Some(token);
         Ok(())
     }
 
-    /// A call of one message that has one answer, of at most `max_bytes`. `name` is like `etcdserverpb.KV/Range`.
+    /// Makes a unary call, such as `etcdserverpb.KV/Range`, with a response of at most `max_bytes`.
     pub(crate) async fn call<A: Message + Default>(&self, name: &str, request: &impl Message, max_bytes: usize) -> Result<A, Trouble> {
         let mut answers = self.send(name, Full::new(frame(request)).boxed_unsync(), max_bytes).await?;
         let answer = answers.next().await?;
         match answer {
-            // The status comes behind it.
+            // Read the status from the trailers.
             Some(answer) => answers.next().await.map(|_: Option<A>| answer),
-            None => Err(Trouble::Lost("the answer is empty".to_owned())),
+            None => Err(Trouble::Lost("the response is empty".to_owned())),
         }
     }
 
-    /// A call of many messages that has many answers. A server may say nothing before it has the first one.
+    /// Opens a bidirectional stream. `first` is sent immediately because a server may delay its response headers until then.
     pub(crate) async fn converse<Q: Message + 'static>(
         &self,
         name: &str,
@@ -125,7 +125,7 @@ impl Connection {
         max_bytes: usize,
     ) -> Result<(mpsc::Sender<Q>, Answers), Trouble> {
         let (requests_tx, requests) = mpsc::channel::<Q>(REQUESTS);
-        // There is room.
+        // The new queue is empty.
         let _ = requests_tx.try_send(first);
         let frames = stream::unfold(requests, |mut requests| async {
             let request = requests.recv().await?;
@@ -142,7 +142,7 @@ impl Connection {
         let headers = request.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         headers.insert("te", HeaderValue::from_static("trailers"));
-        // A member without a leader says so rather than nothing.
+        // A member without a leader then fails the call instead of blocking it.
         headers.insert("hasleader", HeaderValue::from_static("true"));
         if let Some(token) = &self.token {
             headers.insert("token", token.clone());
@@ -153,7 +153,7 @@ impl Connection {
         }
         let is_grpc = |value: &HeaderValue| value.as_bytes().starts_with(b"application/grpc");
         if answer.status() != StatusCode::OK || !answer.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
-            return Err(Trouble::Lost(format!("it is no etcd: it answers with status {}", answer.status())));
+            return Err(Trouble::Lost(format!("not an etcd server: HTTP status {}", answer.status())));
         }
         Ok(Answers {
             body: answer.into_body(),
@@ -163,7 +163,7 @@ impl Connection {
     }
 }
 
-/// The answers of a call as they come.
+/// Response messages of a call.
 #[derive(Debug)]
 pub(crate) struct Answers {
     body: Incoming,
@@ -172,14 +172,14 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
-    /// The next one; `None` at the proper end. May be cancelled: nothing is lost.
+    /// Returns the next message, or `None` after a successful end. Cancellation safe.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Trouble> {
         loop {
             if let Some(message) = self.take()? {
                 return A::decode(message).map(Some).map_err(|error| lost(&error));
             }
             let Some(frame) = self.body.frame().await else {
-                return Err(Trouble::Lost("the answer broke off".to_owned()));
+                return Err(Trouble::Lost("the response was aborted".to_owned()));
             };
             match frame.map_err(|error| lost(&error))?.into_data() {
                 Ok(data) => self.buffer.extend_from_slice(&data),
@@ -195,13 +195,13 @@ impl Answers {
         let is_compressed = head.get_u8() != 0;
         let length = head.get_u32() as usize;
         if is_compressed {
-            return Err(Trouble::Lost("the answer is compressed, which nobody asked for".to_owned()));
+            return Err(Trouble::Lost("the response is compressed, which is not supported".to_owned()));
         }
         if length > self.max_bytes {
             return Err(Trouble::TooLarge(length));
         }
         if self.buffer.len() < FRAME_HEAD + length {
-            // Once, however many pieces it comes in.
+            // Allocate once for the whole message.
             self.buffer.reserve(FRAME_HEAD + length - self.buffer.len());
             return Ok(None);
         }
@@ -210,11 +210,11 @@ impl Answers {
     }
 }
 
-/// What stands behind the last answer.
+/// Converts the trailers to the result of the call.
 fn ended<A>(trailers: Option<&HeaderMap>) -> Result<Option<A>, Trouble> {
     match trailers.and_then(Status::read) {
         Some(Status { code: Code::Ok, .. }) => Ok(None),
         Some(status) => Err(Trouble::Refused(status)),
-        None => Err(Trouble::Lost("the answer has no end".to_owned())),
+        None => Err(Trouble::Lost("the response has no gRPC status".to_owned())),
     }
 }

@@ -1,4 +1,4 @@
-//! The members, as etcd lists them: with one URL of each kind.
+//! The `Cluster` service. Each member has one peer URL and one client URL.
 
 use super::call::Call;
 use super::proto::etcdserverpb::{
@@ -89,7 +89,7 @@ impl Front {
     }
 }
 
-/// A member that never started has neither a name nor a client URL: whoever looks for endpoints passes it over.
+/// A member that has never started has no name and no client URL, so endpoint discovery skips it.
 fn listed(member: api::Member) -> Member {
     let urls = |url: String| Some(url).filter(|url| !url.is_empty()).into_iter().collect();
     Member {
@@ -101,7 +101,7 @@ fn listed(member: api::Member) -> Member {
     }
 }
 
-/// The one address of a member.
+/// Requires exactly one valid peer URL.
 fn peer_url(urls: &[String]) -> Result<String, Status> {
     match urls {
         [url] => parse_peer_url(url).map_err(|_| error::invalid("given member URLs are invalid")),

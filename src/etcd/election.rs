@@ -1,4 +1,4 @@
-//! Elections for clients that have no library for them: whoever is first in the queue leads, and its value says who that is.
+//! The `Election` service. The first candidate in the queue is the leader, and its value identifies it.
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -53,7 +53,7 @@ impl Front {
         }
     }
 
-    /// Begins with whoever leads now.
+    /// Streams the current leader, then each change.
     pub(super) fn observe(&self, request: LeaderRequest) -> Stream<LeaderResponse> {
         let observer = Observer {
             front: self.clone(),
@@ -82,7 +82,7 @@ fn given(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
 }
 
 impl Front {
-    /// Sets the value of whoever is still in its place.
+    /// Updates a candidate's value if its key still exists.
     async fn proclaim_value(&self, leader: &LeaderKey, value: Bytes) -> Result<u64, Status> {
         let put = Put {
             key: leader.key.clone(),
@@ -111,18 +111,18 @@ impl Front {
     }
 }
 
-/// Follows who leads, and what it proclaims.
+/// Tracks the leader of an election and its value.
 struct Observer {
     front: Front,
     name: Bytes,
-    /// The leader that was told last: its key and revision, and the revision at which it was read.
+    /// Key, modification revision and read revision of the last reported leader.
     seen: Option<(Bytes, u64, u64)>,
 }
 
 impl Observer {
     async fn next(&mut self) -> Result<LeaderResponse, Refused> {
         loop {
-            match self.look().await {
+            match self.check().await {
                 Ok(Some(leader)) => return Ok(leader),
                 Ok(None) => {}
                 Err(refused) => pass(refused).await?,
@@ -130,8 +130,8 @@ impl Observer {
         }
     }
 
-    /// Who leads now, if that is news; else waits for a change.
-    async fn look(&mut self) -> Result<Option<LeaderResponse>, Refused> {
+    /// Waits for a change. Returns the leader if it differs from the last reported one.
+    async fn check(&mut self) -> Result<Option<LeaderResponse>, Refused> {
         if let Some((key, _, revision)) = &self.seen {
             self.front.next_change(KeySpan::single(key), true, *revision).await?;
         }
@@ -141,11 +141,11 @@ impl Observer {
             self.front.next_arrival(&self.name, revision).await?;
             return Ok(None);
         };
-        let is_news = self
+        let has_changed = self
             .seen
             .as_ref()
             .is_none_or(|(key, changed, _)| (key, *changed) != (&kv.key, kv.mod_revision));
         self.seen = Some((kv.key.clone(), kv.mod_revision, revision));
-        Ok(is_news.then(|| self.front.leads(revision, kv)))
+        Ok(has_changed.then(|| self.front.leads(revision, kv)))
     }
 }

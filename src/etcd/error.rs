@@ -1,11 +1,10 @@
-//! Refusals in etcd's words. Clients compare codes and whole messages: what they know is written as etcd writes it, the rest says what
-//! happened.
+//! Maps API errors to gRPC statuses. Clients compare codes and complete messages, so errors that etcd has must match etcd's text exactly.
 
 use super::status::{Code, Status};
 
 use crate::api::{AuthRefusal, ConflictCode, Refusal, Refused};
 
-/// A message that clients know; its beginning is the same everywhere.
+/// Creates a status with etcd's message prefix.
 pub(super) fn known(code: Code, message: &str) -> Status {
     Status::new(code, format!("etcdserver: {message}"))
 }
@@ -22,17 +21,17 @@ pub(super) fn stopped() -> Status {
     known(Code::Unavailable, "server stopped")
 }
 
-/// The call's own time is over, as gRPC itself says it.
+/// The client's deadline has passed. The text matches grpc-go.
 pub(super) fn deadline_exceeded() -> Status {
     Status::new(Code::DeadlineExceeded, "context deadline exceeded")
 }
 
-/// Of a read, a lease call or a question: clients ask another member after `UNAVAILABLE`.
+/// Maps the error of a read or lease call. After `UNAVAILABLE`, clients retry on another member.
 pub(super) fn refused(refused: Refused) -> Status {
     of(refused.refusal)
 }
 
-/// Of a change: one that found no leader was not made, and one whose outcome is unknown says so.
+/// Maps the error of a write. A write that found no leader was not applied and gets a different code than an unknown outcome.
 pub(super) fn refused_change(refused: Refused) -> Status {
     if refused.refusal == Refusal::NoLeader {
         return deadline_exceeded();
@@ -45,7 +44,7 @@ pub(super) fn of(refusal: Refusal) -> Status {
         Refusal::Invalid(detail) => invalid(&detail),
         Refusal::EmptyKey => invalid("key is not provided"),
         Refusal::KeyTooLarge { .. } | Refusal::ValueTooLarge { .. } => invalid("request is too large"),
-        // Of a put that keeps the value or the lease of a key.
+        // Returned by a put with `ignore_value` or `ignore_lease`.
         Refusal::NotFound => invalid("key not found"),
         Refusal::LeaseNotFound { .. } => known(Code::NotFound, "requested lease not found"),
         Refusal::LeaseExists { .. } => known(Code::FailedPrecondition, "lease already exists"),
@@ -75,7 +74,7 @@ pub(super) fn of(refusal: Refusal) -> Status {
     }
 }
 
-/// metcd's own bounds, which etcd does not have.
+/// Creates the status for a limit that etcd does not have.
 pub(super) fn exhausted(detail: &str) -> Status {
     known(Code::ResourceExhausted, detail)
 }
@@ -83,7 +82,7 @@ pub(super) fn exhausted(detail: &str) -> Status {
 const NO_TOKEN: &str = "invalid auth token";
 const NO_RIGHT: &str = "permission denied";
 
-/// Whether somebody may not do something, whatever the code says.
+/// Returns whether the message reports an invalid token or a missing permission, regardless of the code.
 pub(super) fn is_for_rights(status: &Status) -> bool {
     let message = status.message.strip_prefix("etcdserver: ");
     message.is_some_and(|message| [NO_TOKEN, NO_RIGHT].contains(&message))

@@ -20,7 +20,7 @@ static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
     calls.collect()
 });
 
-/// What a client of etcd sends: as protobuf, and as JSON after a byte that says which message it is.
+/// Decodes the input as a protobuf request and as a JSON request. For JSON, the first byte selects the message type.
 pub(crate) fn messages(data: &[u8]) {
     parse(&Bytes::copy_from_slice(data));
     let Some((&which, json)) = data.split_first() else { return };
@@ -30,10 +30,10 @@ pub(crate) fn messages(data: &[u8]) {
     let frame = [&[0; FRAME_HEAD], &message[..]].concat();
     let written = codec::write(descriptor.clone(), frame.into());
     let again = written.and_then(|json| codec::read(descriptor, &json));
-    assert_eq!(again, Ok(message), "what was read can be written, and read again");
+    assert_eq!(again, Ok(message), "the JSON round trip changed the message");
 }
 
-/// All that is made of a message before anything is asked. It must only not panic.
+/// Runs all request conversions. They must not panic.
 fn parse(message: &Bytes) {
     let _ = decode(message.clone()).map(range::query);
     let _ = decode(message.clone()).map(kv::put);

@@ -1,4 +1,4 @@
-//! Calls over HTTP/2: frames in the bodies, and the status behind them.
+//! gRPC over HTTP/2: length-prefixed messages in the body, and the status in the trailers.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -21,22 +21,22 @@ use super::{Etcd, error};
 use crate::serve::WriteTimeout;
 
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
-/// Messages that are sent together are not more than this and the last of them.
+/// A batch of messages is closed when it reaches this size.
 const GATHERED_BYTES: usize = 16 << 10;
 
-/// Whether a request is a call of gRPC. A web page of another origin cannot send one: this content type has it ask first.
+/// Returns whether a request is a gRPC call. Cross-origin pages cannot send one, because the content type requires a CORS preflight.
 pub fn is_grpc(parts: &Parts) -> bool {
     let content_type = parts.headers.get(CONTENT_TYPE);
     parts.version == Version::HTTP_2 && content_type.is_some_and(|value| value.as_bytes().starts_with(GRPC.as_bytes()))
 }
 
-/// What a member that is not there yet answers: clients try the next one.
+/// Returns the response of a member that is still starting. Clients retry on another member.
 pub fn unavailable() -> Response {
     refuse(&error::stopped())
 }
 
 impl Etcd {
-    /// Serves a call of gRPC.
+    /// Serves a gRPC call.
     pub async fn grpc(&self, request: Request<Body>) -> Response {
         let (parts, body) = request.into_parts();
         let name = parts.uri.path().trim_start_matches('/');
@@ -47,28 +47,28 @@ impl Etcd {
                 signed_in = signed_in_by(name, &frame);
                 (Frames::One(frame), false)
             }
-            Ok(Answer::Many(frames)) => (Frames::Many(together(name, frames)), true),
+            Ok(Answer::Many(frames)) => (Frames::Many(batch(name, frames)), true),
             Err(status) => return refuse(&status),
         };
-        let mut response = Response::new(Body::new(AnswerBody { frames }));
+        let mut response = Response::new(Body::new(ResponseBody { frames }));
         response.headers_mut().insert(CONTENT_TYPE, GRPC);
         if let Some(signed_in) = signed_in {
             response.extensions_mut().insert(signed_in);
         }
         if is_stream {
-            // Who does not read it for a while, because it is paused, finds it open: what comes next is made when it does.
+            // The stream of a paused client stays open. Messages are produced only when the client reads.
             response.extensions_mut().insert(WriteTimeout(None));
         }
         response
     }
 }
 
-/// A stream of many watches has a message for each of them when something changes. What is ready together costs HTTP/2 as much as one.
-fn together(name: &str, mut frames: Stream<Bytes>) -> Stream<Bytes> {
+/// Batches watch messages that are ready at the same time. One change can produce a message for each watch on the stream.
+fn batch(name: &str, mut frames: Stream<Bytes>) -> Stream<Bytes> {
     if name != "etcdserverpb.Watch/Watch" {
         return frames;
     }
-    // What came behind the frames that were gathered: an error, or the end.
+    // The error or end of stream that followed the last batch.
     let mut end = None;
     let gathered = stream::poll_fn(move |cx| {
         if let Some(end) = end.take() {
@@ -102,21 +102,21 @@ fn refuse(status: &Status) -> Response {
     response
 }
 
-/// Frames, then the status.
-struct AnswerBody {
+/// Response body: messages followed by trailers.
+struct ResponseBody {
     frames: Frames,
 }
 
 enum Frames {
     One(Bytes),
     Many(Stream<Bytes>),
-    /// All are sent.
+    /// All messages were sent.
     Sent,
-    /// The status, too.
+    /// The trailers were sent.
     Ended,
 }
 
-impl HttpBody for AnswerBody {
+impl HttpBody for ResponseBody {
     type Data = Bytes;
     type Error = std::convert::Infallible;
 

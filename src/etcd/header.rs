@@ -1,4 +1,4 @@
-//! Headers and pairs as etcd has them: its numbers are signed.
+//! Converts response headers and key-value pairs to etcd's format, which uses signed integers.
 
 use super::Front;
 use super::proto::etcdserverpb::ResponseHeader;
@@ -6,7 +6,7 @@ use super::proto::mvccpb;
 use crate::api::KeyValue;
 
 impl Front {
-    /// Who answers, and the revision that the answer reflects.
+    /// Returns this member's response header for `revision`.
     pub(super) fn header(&self, revision: u64) -> Option<ResponseHeader> {
         let standing = self.api.standing();
         Some(ResponseHeader {
@@ -18,12 +18,12 @@ impl Front {
     }
 }
 
-/// A revision, version or id; none that exists is beyond.
+/// Converts a revision, version or ID. Existing values always fit.
 pub(super) fn signed(number: u64) -> i64 {
     number.cast_signed()
 }
 
-/// A pair.
+/// Converts a key-value pair.
 pub(super) fn pair(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: kv.key,

@@ -1,5 +1,5 @@
-//! The same calls as JSON, by `POST /v3/…`: each is translated to the one of gRPC and back, by the descriptions of the messages. Clients
-//! test for the absence of fields, so what is zero, false or empty is left out.
+//! The JSON gateway (`POST /v3/…`). Requests and responses are translated to and from protobuf using the message descriptors. Fields that
+//! are zero, false or empty are omitted, because clients test for their absence.
 
 pub(super) mod codec;
 mod once;
@@ -28,13 +28,13 @@ use crate::serve::{ReadBodyError, read_body};
 
 const DESCRIPTORS: &[u8] = include_bytes!("proto/descriptors.bin");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
-/// A header that becomes one of gRPC without this.
+/// Prefix of headers that are passed on as gRPC metadata.
 const METADATA: &str = "grpc-metadata-";
 static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
-/// A larger answer is written on a thread that may take its time.
+/// Larger responses are serialized on a blocking thread.
 const LARGE_ANSWER: usize = 256 << 10;
 
-/// Which call a path is; below `/v3/` and, as older clients have it, below `/v3beta/`.
+/// Path, service and method of each call. Paths are relative to `/v3/` or, for older clients, `/v3beta/`.
 const PATHS: &[(&str, &str, &str)] = &[
     ("kv/range", "etcdserverpb.KV", "Range"),
     ("kv/put", "etcdserverpb.KV", "Put"),
@@ -89,13 +89,13 @@ const PATHS: &[(&str, &str, &str)] = &[
     ("election/resign", "v3electionpb.Election", "Resign"),
 ];
 
-/// Whether a path is that of a call.
+/// Returns whether the JSON gateway serves this path.
 pub fn is_call(path: &str) -> bool {
     let rest = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
     rest.is_some_and(|rest| PATHS.iter().any(|(known, _, _)| *known == rest))
 }
 
-/// Service and name of the call at a path, if it is one of JSON.
+/// Returns the service and method for a gateway path.
 pub(super) fn named(path: &str) -> Option<(&'static str, &'static str)> {
     let rest = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
     PATHS
@@ -104,18 +104,18 @@ pub(super) fn named(path: &str) -> Option<(&'static str, &'static str)> {
         .map(|&(_, service, name)| (service, name))
 }
 
-/// Who a call that comes as JSON says it is from.
+/// Returns the unverified caller of a gateway request.
 pub fn caller_of_json(headers: &HeaderMap) -> Caller {
     caller_of(&metadata(headers))
 }
 
-/// What the calls and their messages are.
+/// Returns the descriptors of all services and messages.
 pub(super) fn descriptions() -> DescriptorPool {
-    // They are compiled in, and a test reads them.
+    // The descriptors are compiled in and checked by a test.
     DescriptorPool::decode(DESCRIPTORS).unwrap_or_default()
 }
 
-/// All calls by the names that gRPC has for them, each with whether it is a stream.
+/// Returns the gRPC name of each method and whether it is streaming.
 pub(super) fn names(descriptions: &DescriptorPool) -> impl Iterator<Item = (String, bool)> {
     let methods = descriptions.services().flat_map(|service| service.methods().collect::<Vec<_>>());
     methods.map(|method| {
@@ -130,28 +130,28 @@ fn is_stream(method: &MethodDescriptor) -> bool {
     method.is_client_streaming() || method.is_server_streaming()
 }
 
-/// The calls by their paths.
+/// Gateway methods by path.
 pub(super) struct Calls(HashMap<&'static str, Call>);
 
-/// One that can be made as JSON.
+/// A gateway method.
 struct Call {
-    /// As gRPC has it, without its first `/`.
+    /// gRPC path without the leading `/`.
     name: String,
     request: MessageDescriptor,
     answer: MessageDescriptor,
-    /// In either direction.
+    /// The request or the response is a stream.
     is_stream: bool,
 }
 
 impl Call {
-    /// Longest body of it, or longest message of a stream: the largest message in base64, with room for its names.
+    /// Maximum size of a JSON request: the largest message in base64, plus field names.
     fn max_bytes(&self) -> usize {
         max_message_bytes(&self.name) * 3 / 2
     }
 }
 
 impl Calls {
-    /// Those that are described.
+    /// Resolves [`PATHS`] against the descriptors.
     pub(super) fn new(descriptions: &DescriptorPool) -> Calls {
         let find = |service: &str, name: &str| -> Option<MethodDescriptor> {
             descriptions
@@ -174,7 +174,7 @@ impl Calls {
 }
 
 impl Etcd {
-    /// Serves a call that comes as JSON, whose path begins with `/v3/` or `/v3beta/`.
+    /// Serves a JSON request below `/v3/` or `/v3beta/`.
     pub async fn json(&self, parts: &Parts, body: Body) -> Response {
         let path = parts.uri.path();
         let rest = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
@@ -203,17 +203,17 @@ impl Etcd {
 
     async fn unary(&self, call: &Call, head: Head<'_>, body: Body) -> Result<(Bytes, Option<SignedIn>), Status> {
         let (descriptor, max_bytes) = (call.request.clone(), call.max_bytes());
-        // Read when somebody has signed in, if that is needed.
+        // The body is read only after authentication.
         let message = async move {
             let body = read_body(body, max_bytes).await.map_err(|error| match error {
                 ReadBodyError::TooLarge => error::invalid("request is too large"),
-                ReadBodyError::Broken(_) => Status::new(Code::Cancelled, "the request's body broke off"),
+                ReadBodyError::Broken(_) => Status::new(Code::Cancelled, "the request body was aborted"),
             })?;
             codec::read(&descriptor, &body)
         };
         let messages = futures_util::stream::once(message).boxed();
         let Answer::One(frame) = self.answer(&call.name, head, messages).await? else {
-            return Err(Status::internal("a call that is no stream answered with one"));
+            return Err(Status::internal("a unary method returned a stream"));
         };
         let signed_in = signed_in_by(&call.name, &frame);
         let descriptor = call.answer.clone();
@@ -221,13 +221,13 @@ impl Etcd {
             codec::write(descriptor, frame)
         } else {
             let written = tokio::task::spawn_blocking(move || codec::write(descriptor, frame)).await;
-            written.unwrap_or_else(|_| Err(Status::internal("the answer could not be written")))
+            written.unwrap_or_else(|_| Err(Status::internal("cannot serialize the response")))
         };
         Ok((written?, signed_in))
     }
 }
 
-/// The headers that mean something to a call: as they are, or marked as what gRPC would send.
+/// Extracts gRPC metadata: `Authorization`, `Grpc-Timeout` and headers with the metadata prefix.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -249,18 +249,18 @@ fn document(status: StatusCode, body: Body) -> Response {
     response
 }
 
-/// A refusal as clients of any age know it.
+/// Builds an error response with the fields of both old and new gateway versions.
 fn refuse(status: StatusCode, refusal: &Status) -> Response {
     let (code, message) = (refusal.code as i32, &refusal.message);
     let body = json!({"error": message, "code": code, "message": message});
     document(status, body.to_string().into())
 }
 
-/// The status of HTTP that goes with a code of gRPC.
+/// Maps a gRPC code to an HTTP status.
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        // What nginx calls a client that went away.
+        // nginx's status for a request that the client closed.
         Code::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
@@ -280,7 +280,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_path_has_its_call() {
+    fn every_path_has_a_method() {
         assert_eq!(Calls::new(&descriptions()).0.len(), PATHS.len());
     }
 }

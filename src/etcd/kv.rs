@@ -1,4 +1,4 @@
-//! Keys: Range, Put, DeleteRange, Compact.
+//! The `KV` service.
 
 use futures_util::{StreamExt as _, stream};
 use prost::Message;
@@ -16,8 +16,8 @@ use crate::api::{DeleteRange, Put, RangePage, RangeQuery, RangeStream};
 
 /// A larger write is refused.
 const MAX_WRITE_BYTES: usize = 1_572_864;
-/// One message of a stream, if it has more than one pair.
-const PIECE_BYTES: usize = 1 << 20;
+/// Maximum size of a streamed message that contains more than one key.
+const CHUNK_BYTES: usize = 1 << 20;
 
 impl Front {
     pub(super) async fn range(&self, call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
@@ -27,7 +27,7 @@ impl Front {
         let context = call.read(serializable);
         let answer = self.api.range(&context, query, answer_range).await;
         let (revision, answer) = answer.map_err(error::refused)?;
-        // Whoever goes on with a watch must not miss what came after the read.
+        // A watch that starts after the header's revision must not miss changes made after the read.
         let revision = if is_current { revision } else { self.api.revision() };
         Ok(RangeResponse {
             header: self.header(revision),
@@ -35,11 +35,11 @@ impl Front {
         })
     }
 
-    /// In pieces as they are read, all of one revision; the last has what is true of the whole.
+    /// Streams a range in chunks, all at one revision. The last chunk carries the header, `count` and `more`.
     pub(super) async fn range_stream(&self, call: &Call, request: RangeRequest) -> Result<Stream<RangeStreamResponse>, Status> {
         range::check(&request)?;
         if range::is_sorted(&request) {
-            return Ok(stream::iter(in_pieces(self.range(call, request).await?).into_iter().map(Ok)).boxed());
+            return Ok(stream::iter(split_range(self.range(call, request).await?).into_iter().map(Ok)).boxed());
         }
         if !range::is_plain(&request) {
             return Err(Status::unimplemented(
@@ -95,7 +95,7 @@ impl Front {
         })
     }
 
-    /// Answers when the history is gone, or when its space is free, too.
+    /// Compacts the history. With `physical`, also waits until the space is freed.
     pub(super) async fn compact(&self, call: &Call, request: CompactionRequest) -> Result<CompactionResponse, Status> {
         let revision = u64::try_from(request.revision).unwrap_or(0);
         let applied = self.api.compact(&call.context(), revision, None).await;
@@ -110,7 +110,7 @@ impl Front {
     }
 }
 
-/// Refuses what etcd would: its clients know the limit.
+/// Enforces `etcd.max_request_bytes`.
 fn check_size(request: &impl Message) -> Result<(), Status> {
     if request.encoded_len() > MAX_WRITE_BYTES {
         return Err(error::invalid("request is too large"));
@@ -118,12 +118,12 @@ fn check_size(request: &impl Message) -> Result<(), Status> {
     Ok(())
 }
 
-/// A range on its way out.
+/// State of a streamed range.
 struct Pages {
     front: Front,
     pages: RangeStream,
     is_current: bool,
-    /// Of the whole range, from the first page.
+    /// Number of keys in the whole range, taken from the first page.
     count: Option<u64>,
 }
 
@@ -157,13 +157,13 @@ impl Pages {
     }
 }
 
-/// A range that was read as a whole, in messages of which each is small enough for any client.
-fn in_pieces(mut whole: RangeResponse) -> Vec<RangeStreamResponse> {
+/// Splits a complete range response into messages below the default receive limit of clients.
+fn split_range(mut whole: RangeResponse) -> Vec<RangeStreamResponse> {
     let mut pieces = Vec::new();
     let (mut kvs, mut bytes) = (Vec::new(), 0);
     for pair in std::mem::take(&mut whole.kvs) {
         let more = pair.encoded_len();
-        if bytes + more > PIECE_BYTES && !kvs.is_empty() {
+        if bytes + more > CHUNK_BYTES && !kvs.is_empty() {
             pieces.push(RangeResponse {
                 kvs: std::mem::take(&mut kvs),
                 ..RangeResponse::default()
@@ -180,7 +180,7 @@ fn in_pieces(mut whole: RangeResponse) -> Vec<RangeStreamResponse> {
     pieces.into_iter().map(message).collect()
 }
 
-/// The answer without its header, made where the page was read; with the revision that it is of.
+/// Returns the page's revision and the response without its header. Runs on the thread that read the page.
 fn answer_range(_query: &RangeQuery, page: RangePage) -> (u64, Result<RangeResponse, Status>) {
     if page.is_cut {
         let max = range::MAX_ANSWER_BYTES >> 20;
@@ -196,7 +196,7 @@ fn answer_range(_query: &RangeQuery, page: RangePage) -> (u64, Result<RangeRespo
     (page.revision, Ok(answer))
 }
 
-/// A delete as the state knows it.
+/// Converts a delete request to a command.
 pub(super) fn delete(request: DeleteRangeRequest) -> Result<DeleteRange, Status> {
     if request.key.is_empty() {
         return Err(error::invalid("key is not provided"));
@@ -208,7 +208,7 @@ pub(super) fn delete(request: DeleteRangeRequest) -> Result<DeleteRange, Status>
     })
 }
 
-/// A put as the state knows it.
+/// Converts a put request to a command.
 pub(super) fn put(request: PutRequest) -> Result<Put, Status> {
     if request.key.is_empty() {
         return Err(error::invalid("key is not provided"));

@@ -1,4 +1,4 @@
-//! Leases. One that is gone is an answer, not an error, to whoever renews it or asks for its time.
+//! The `Lease` service. `LeaseKeepAlive` and `LeaseTimeToLive` report a missing lease in the response instead of failing.
 
 use futures_util::StreamExt as _;
 
@@ -13,7 +13,7 @@ use super::status::{Code, Status};
 use super::{Front, error};
 use crate::api::{LeaseGrant, MAX_TTL, Refusal};
 
-/// Renewals of one stream that are under way at a time: each waits for the leader.
+/// Concurrent renewals per stream. Each renewal waits for the leader.
 const RENEWALS: usize = 64;
 
 impl Front {
@@ -44,7 +44,7 @@ impl Front {
         })
     }
 
-    /// One answer a request, in their order.
+    /// Returns one response per request, in request order.
     pub(super) fn lease_keep_alive(&self, requests: Stream<LeaseKeepAliveRequest>) -> Stream<LeaseKeepAliveResponse> {
         let front = self.clone();
         let renewals = requests.map(move |request| {
@@ -92,7 +92,7 @@ impl Front {
 impl Front {
     async fn renew(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
         let call = self.call_now();
-        // As it was before: whatever the lease's keys were then, they are kept.
+        // Read the revision first: a successful renewal proves that the lease had not expired at this revision.
         let header = self.header(self.api.revision());
         let ttl = match self.api.keep_lease_alive(&call.context(), id.cast_unsigned(), None).await {
             Ok(ttl_ms) => seconds(ttl_ms),

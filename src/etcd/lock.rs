@@ -1,4 +1,4 @@
-//! Locks for clients that have no library for them: the same recipe, so that all of them meet.
+//! The `Lock` service. It uses the same keys as etcd's client-side mutex, so both exclude each other.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use super::status::Status;
 use crate::api::{DeleteRange, KeySpan};
 
 impl Front {
-    /// Waits for the lock, without limit.
+    /// Waits for the lock without a timeout.
     pub(super) async fn lock(&self, request: LockRequest) -> Result<LockResponse, Status> {
         let place = self.queue_up(request.name, request.lease, Bytes::new()).await?;
         let (place, revision) = place.turn().await?;

@@ -1,4 +1,4 @@
-//! How a member is, and what people do with it by hand.
+//! The `Maintenance` service.
 
 use super::call::Call;
 use super::header::signed;
@@ -14,7 +14,7 @@ impl Front {
     pub(super) async fn alarm(&self, call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => self.alarms(call)?,
-            // They end by themselves: what is over can be put away, and what is not cannot.
+            // Alarms clear automatically, so deactivation has no effect.
             Ok(AlarmAction::Deactivate) => {
                 self.api.look_after_store(&call.context()).await.map_err(error::refused)?;
                 Vec::new()
@@ -44,7 +44,7 @@ impl Front {
                 .iter()
                 .map(|alarm| format!("memberID:{} alarm:{}", alarm.member_id, alarm.alarm().as_str_name())),
         );
-        // etcdctl divides by it.
+        // etcdctl divides by this value.
         let bytes = signed(status.store_bytes.max(1));
         Ok(StatusResponse {
             header: self.header(status.revision),
@@ -63,7 +63,7 @@ impl Front {
         })
     }
 
-    /// Space is freed all the time.
+    /// Checks only the caller's permission, because space is reclaimed continuously.
     pub(super) async fn defragment(&self, call: &Call, _request: DefragmentRequest) -> Result<DefragmentResponse, Status> {
         self.api.look_after_store(&call.context()).await.map_err(error::refused)?;
         Ok(DefragmentResponse { header: None })
@@ -102,7 +102,7 @@ impl Front {
 }
 
 impl Front {
-    /// What is wrong with this member.
+    /// Returns the active alarms of this member.
     fn alarms(&self, call: &Call) -> Result<Vec<AlarmMember>, Status> {
         let status = self.api.status(&call.caller).map_err(error::refused)?;
         let alarm = |alarm: AlarmType| AlarmMember {
@@ -115,7 +115,7 @@ impl Front {
     }
 }
 
-/// The state's hash in the 32 bits that there are: equal on all members, and not equal to etcd's.
+/// Folds the state hash to 32 bits. The result is equal on all members but differs from etcd's hash.
 fn fold(hash: u128) -> u32 {
     (0..4).fold(0, |folded, part| folded ^ (hash >> (32 * part)) as u32)
 }

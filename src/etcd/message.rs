@@ -1,4 +1,4 @@
-//! Messages on their way: each in a frame that says how long it is.
+//! Framing of length-prefixed gRPC messages.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::stream::BoxStream;
@@ -10,37 +10,37 @@ use super::status::{Code, Status};
 
 /// Largest message that is taken in. etcd's clients send at most 2 MiB; what is too large for a write is told them in etcd's words.
 pub(super) const MAX_MESSAGE_BYTES: usize = (2 << 20) + (64 << 10);
-/// Before each message: whether it is compressed, and its length.
+/// Size of the message prefix: compression flag and length.
 pub(super) const FRAME_HEAD: usize = 5;
 
-/// The messages of a client, or the frames of an answer.
+/// A stream of request messages or response frames.
 pub(super) type Stream<T> = BoxStream<'static, Result<T, Status>>;
 
-/// What a call answers, in frames.
+/// The framed response of a call.
 pub(super) enum Answer {
     One(Bytes),
     Many(Stream<Bytes>),
 }
 
-/// A message in its frame.
+/// Encodes a message with its prefix.
 pub(super) fn frame(message: &impl Message) -> Bytes {
     frame_with(message, &[])
 }
 
-/// The same with more fields of the message, which are encoded already.
+/// Like [`frame`], and appends fields that are already encoded.
 pub(super) fn frame_with(message: &impl Message, fields: &[u8]) -> Bytes {
     let length = message.encoded_len() + fields.len();
     let mut frame = BytesMut::with_capacity(FRAME_HEAD + length);
     frame.put_u8(0);
-    // Answers are bounded far below.
+    // Response limits are far below 4 GiB.
     frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-    // There is room: it was made for it.
+    // The buffer has sufficient capacity.
     let _ = message.encode(&mut frame);
     frame.extend_from_slice(fields);
     frame.freeze()
 }
 
-/// The messages of a request's body, each bounded before it is buffered.
+/// Splits a request body into messages. The size of each message is checked before it is buffered.
 pub(super) fn read(body: axum::body::Body, max_bytes: usize) -> Stream<Bytes> {
     let frames = Frames {
         body,
@@ -71,9 +71,9 @@ impl Frames {
             }
             match self.body.frame().await {
                 Some(Ok(frame)) => self.buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
-                Some(Err(_)) => return Err(Status::new(Code::Cancelled, "the request broke off")),
+                Some(Err(_)) => return Err(Status::new(Code::Cancelled, "the request was aborted")),
                 None if self.buffer.is_empty() => return Ok(None),
-                None => return Err(Status::internal("the request ends within a message")),
+                None => return Err(Status::internal("the request ends in the middle of a message")),
             }
         }
         Ok(None)
@@ -99,17 +99,17 @@ impl Frames {
     }
 }
 
-/// A message that can be read.
+/// Decodes a request message.
 pub(super) fn decode<T: Message + Default>(message: Bytes) -> Result<T, Status> {
-    T::decode(message).map_err(|error| Status::internal(format!("the message cannot be read: {error}")))
+    T::decode(message).map_err(|error| Status::internal(format!("cannot decode the request: {error}")))
 }
 
-/// Messages of one kind.
+/// Decodes a stream of requests.
 pub(super) fn decode_all<T: Message + Default + 'static>(messages: Stream<Bytes>) -> Stream<T> {
     messages.map(|message| decode(message?)).boxed()
 }
 
-/// Answers of one kind.
+/// Encodes a stream of responses.
 pub(super) fn encode_all<T: Message + 'static>(answers: Stream<T>) -> Answer {
     Answer::Many(answers.map(|answer| Ok(frame(&answer?))).boxed())
 }
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn messages_are_found_however_the_body_is_cut() {
+    async fn messages_are_independent_of_chunk_boundaries() {
         let two = b"\0\0\0\0\x02ab\0\0\0\0\0";
         let expected = vec![Ok("ab".into()), Ok(Bytes::new())];
         assert_eq!(messages(&[two]).await, expected);
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_message_ends_the_stream() {
+    async fn invalid_message_ends_the_stream() {
         assert_eq!(messages(&[b"\0\0\0\0\x02a"]).await, [Err(Code::Internal)]);
         assert_eq!(messages(&[b"\x01\0\0\0\0\0\0\0\0\0"]).await, [Err(Code::Unimplemented)]);
         assert_eq!(messages(&[b"\0\xff\0\0\0"]).await, [Err(Code::ResourceExhausted)]);

@@ -1,4 +1,4 @@
-//! Figures under the names that dashboards and alerts for etcd ask for.
+//! Metrics with the names that etcd's dashboards and alerts use.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,7 +17,7 @@ use super::message::{Answer, Stream};
 use super::status::{CODES, Code, Status};
 use crate::api::{Figures, Status as MemberStatus};
 
-/// How the calls ended, by their names.
+/// Completed calls by method and status code.
 pub(super) struct Handled(BTreeMap<String, Counts>);
 
 #[derive(Default)]
@@ -27,7 +27,7 @@ struct Counts {
 }
 
 impl Handled {
-    /// For these calls, each with whether it is a stream.
+    /// Creates counters from method names and their streaming flags.
     pub(super) fn new(calls: impl Iterator<Item = (String, bool)>) -> Handled {
         let counts = calls.map(|(name, is_stream)| {
             let by_code = Default::default();
@@ -42,7 +42,7 @@ impl Handled {
         }
     }
 
-    /// Counts a call when it is over: a stream at its end, or when its client is gone.
+    /// Counts a completed call. A stream is counted when it ends or its client disconnects.
     pub(super) fn count(self: &Arc<Self>, name: &str, answer: Result<Answer, Status>) -> Result<Answer, Status> {
         match answer {
             Ok(Answer::Many(frames)) => {
@@ -74,7 +74,7 @@ fn counted<T: Send + 'static>(items: Stream<T>, call: Ending) -> Stream<T> {
     items.boxed()
 }
 
-/// A stream that is counted when it is let go.
+/// Counts a stream when dropped.
 struct Ending {
     handled: Arc<Handled>,
     name: String,
@@ -95,7 +95,7 @@ struct Scrape {
 }
 
 impl Etcd {
-    /// The figures of a moment, for a page without a prefix.
+    /// Returns a collector of the current values, for a registry without a name prefix.
     pub fn figures(&self, status: MemberStatus, figures: Figures) -> Box<dyn Collector> {
         Box::new(Scrape {
             handled: self.handled.clone(),
@@ -121,10 +121,10 @@ impl Collector for Scrape {
                 u64::from(status.node.leader.is_some()),
             ),
             ("etcd_server_quota_backend_bytes", "limits.max_store_bytes", figures.max_store_bytes),
-            ("etcd_mvcc_db_total_size_in_bytes", "As metcd_store_bytes", status.store_bytes),
+            ("etcd_mvcc_db_total_size_in_bytes", "Same as metcd_store_bytes", status.store_bytes),
             (
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
-                "As metcd_store_bytes",
+                "Same as metcd_store_bytes",
                 status.store_bytes,
             ),
         ];
@@ -135,19 +135,19 @@ impl Collector for Scrape {
         let counters = [
             (
                 "etcd_server_leader_changes_seen",
-                "As metcd_raft_leader_changes_total",
+                "Same as metcd_raft_leader_changes_total",
                 figures.leader_changes,
             ),
             (
                 "etcd_server_proposals_failed",
-                "Changes that found no leader, or whose outcome was not known in time",
+                "Writes that found no leader or timed out",
                 figures.failed_proposals,
             ),
         ];
         for (name, help, value) in counters {
             ConstCounter::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
-        let (name, help) = ("etcd_disk_wal_fsync_duration_seconds", "As metcd_wal_sync_duration_seconds");
+        let (name, help) = ("etcd_disk_wal_fsync_duration_seconds", "Same as metcd_wal_sync_duration_seconds");
         let syncs = &figures.wal_syncs;
         encoder
             .encode_descriptor(name, help, None, MetricType::Histogram)?
@@ -158,7 +158,7 @@ impl Collector for Scrape {
 
 impl Scrape {
     fn encode_handled(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "Calls of etcd's clients that are over, JSON ones, too";
+        let help = "Completed calls of the etcd API, including the JSON gateway";
         let mut family = encoder.encode_descriptor("grpc_server_handled", help, None, MetricType::Counter)?;
         for (call, counts) in &self.handled.0 {
             let (service, method) = call.split_once('/').unwrap_or_default();

@@ -1,14 +1,13 @@
-//! etcd v3 for unmodified clients, on the client port and over the same keys: gRPC, and JSON below `/v3/`.
+//! The etcd v3 API on the client port: gRPC, and JSON below `/v3/`. It shares its keys with the HTTP API.
 //!
-//! A request is taken apart by [`grpc`] or [`json`], which translate to the same messages; [`services`] finds the handler, which parses,
-//! asks the [`Api`], and answers in etcd's words ([`error`]). A file for each service.
+//! [`grpc`] and [`json`] convert requests to protobuf messages. [`services`] selects the handler, which calls the [`Api`] and maps errors
+//! with [`error`]. Each service has its own file.
 //!
 //! Invariants:
-//! - Nothing of the state, the node or the leader is reached but through the [`Api`], and no handler composes several commands to one that
-//!   should be atomic.
-//! - A message is bounded ([`message::MAX_MESSAGE_BYTES`]) before it is buffered.
-//! - Every refusal is a status of gRPC: a page of HTTP would reach clients without its text.
-//! - What a stream sends next is made when its client takes it.
+//! - Handlers reach the state and the leader only through the [`Api`]. An atomic operation is always a single command.
+//! - The size of a message is checked before it is buffered and while it is decompressed.
+//! - Every error is a gRPC status, because clients discard the body of an HTTP error.
+//! - A stream produces its next message only when the client reads.
 
 mod auth;
 mod call;
@@ -46,7 +45,7 @@ pub use self::services::Kind;
 use crate::api::{Api, Caller};
 use crate::config::Config;
 
-/// The release of etcd that metcd is like, for clients that go by it.
+/// The etcd version reported to clients, which use it for feature detection.
 pub(crate) const VERSION: &str = "3.7.0";
 
 /// The services of etcd. Cheap to clone.
@@ -57,19 +56,18 @@ pub struct Etcd {
     handled: Arc<metrics::Handled>,
 }
 
-/// What the handlers share.
+/// State shared by the handlers.
 #[derive(Clone)]
 struct Front {
     api: Api,
     config: Arc<Config>,
-    /// Who makes the call.
     caller: Caller,
-    /// Where it comes from, if that is known.
+    /// Client address, if known.
     address: Option<SocketAddr>,
 }
 
 impl Etcd {
-    /// Over what a member can be asked, with a checked configuration.
+    /// Creates the services. `config` must be validated.
     pub fn new(api: Api, config: Arc<Config>) -> Etcd {
         let descriptions = json::descriptions();
         Etcd {

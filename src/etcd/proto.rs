@@ -1,4 +1,4 @@
-//! The messages of etcd as code, made of the `.proto` files in `proto/` by what is beside them.
+//! etcd's message types, generated from `proto/*.proto` by `proto/generate.rs`.
 
 #![allow(
     dead_code,
@@ -9,17 +9,17 @@
     unreachable_pub
 )]
 
-/// Pairs and their changes.
+/// Key-value pairs and events.
 pub mod mvccpb {
     include!("proto/mvccpb.rs");
 }
 
-/// Users and their rights.
+/// Users and permissions.
 pub mod authpb {
     include!("proto/authpb.rs");
 }
 
-/// What the services of etcd v3 say.
+/// Requests and responses of the etcd v3 services.
 pub mod etcdserverpb {
     include!("proto/etcdserverpb.rs");
 }
@@ -34,7 +34,7 @@ pub mod v3electionpb {
     include!("proto/v3electionpb.rs");
 }
 
-/// Whether the server serves.
+/// gRPC health checking.
 pub mod health {
     include!("proto/grpc.health.v1.rs");
 }

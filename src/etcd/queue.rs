@@ -1,5 +1,5 @@
-//! A queue under a name, as etcd's clients share it: a key for each who waits, `name/` and its lease in hex. Whoever was created first has
-//! its turn.
+//! The wait queue behind locks and elections, compatible with etcd's clients. Each waiter has the key `<name>/<lease ID in hex>`. The key
+//! with the lowest create revision is first.
 
 use std::time::Duration;
 
@@ -13,37 +13,37 @@ use crate::api::{
     RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody, TxnResponse, WatchFilter,
 };
 
-/// The lease of who brings none. Nobody renews it.
+/// TTL of the lease granted for a request without a lease. It is never renewed.
 const OWN_LEASE: Duration = Duration::from_secs(60);
-/// After a look that failed.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
-/// So long nothing is looked at while nothing changes. Whoever waits may have lost the right to that.
-const SILENT_FOR: Duration = Duration::from_secs(300);
+/// Delay before a failed read is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Interval at which an unchanged queue is read again, which also checks the waiter's permission.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
-/// A place in a queue. Dropped before its turn, it is given up.
+/// A queue entry. Its key is deleted if the entry is dropped while waiting.
 pub(super) struct Place {
     front: Front,
     name: Bytes,
     pub(super) key: Bytes,
     pub(super) lease: u64,
-    /// That created its key.
+    /// Create revision of the key.
     pub(super) created: u64,
-    /// What the key held when it was there before.
+    /// Value of the key if it already existed.
     pub(super) value: Option<Bytes>,
     is_waiting: bool,
 }
 
-/// All failures look alike to clients, but for their words.
+/// Maps an error to `UNKNOWN`, as etcd does for locks and elections.
 pub(super) fn failed(refused: Refused) -> Status {
     Status::unknown(error::refused(refused).message)
 }
 
-/// What a queue's keys begin with.
+/// Returns the key range of a queue.
 fn prefix(name: &[u8]) -> KeySpan {
     KeySpan::prefix(&[name, b"/"].concat())
 }
 
-/// A key that is there since this revision.
+/// Returns a comparison of a key's create revision.
 pub(super) fn is_created_at(key: &Bytes, revision: u64) -> Compare {
     Compare {
         key: key.clone(),
@@ -59,7 +59,7 @@ pub(super) fn operation(body: TxnOpBody) -> Vec<TxnOp> {
 }
 
 impl Front {
-    /// Takes a place, or finds the one that this lease has already.
+    /// Adds an entry to the queue, or returns the existing entry of this lease.
     pub(super) async fn queue_up(&self, name: Bytes, lease: i64, value: Bytes) -> Result<Place, Status> {
         let call = self.call_now();
         let lease = match lease {
@@ -106,7 +106,7 @@ impl Front {
         })
     }
 
-    /// Whose turn it is in a queue, with the revision that this was read at.
+    /// Returns the read revision and the first entry of a queue.
     pub(super) async fn first(&self, name: &[u8]) -> Result<(u64, Option<KeyValue>), Refused> {
         let query = RangeQuery {
             limit: 1,
@@ -122,7 +122,7 @@ impl Front {
         self.api.range(&call.context(), query, first).await
     }
 
-    /// The next changes of some keys after a revision.
+    /// Waits for a change in a key range after a revision.
     pub(super) async fn next_change(&self, span: KeySpan, puts: bool, after: u64) -> Result<(), Refused> {
         let filter = WatchFilter {
             span,
@@ -132,16 +132,16 @@ impl Front {
         };
         let call = self.call_now();
         let mut watch = self.api.watch(&call.read(true), filter, Some(after))?.open()?;
-        watch.next(Instant::now() + SILENT_FOR).await.map(drop)
+        watch.next(Instant::now() + RECHECK_INTERVAL).await.map(drop)
     }
 
-    /// The same of whoever comes or goes in a queue.
+    /// Waits for a change of any entry in a queue.
     pub(super) async fn next_arrival(&self, name: &[u8], after: u64) -> Result<(), Refused> {
         self.next_change(prefix(name), true, after).await
     }
 }
 
-/// Returns when it is time to look again: waiting has no end, whatever a leader's absence or a compaction makes of one look.
+/// Sleeps before a retry if the error is transient, such as a missing leader or a compaction. Returns other errors.
 pub(super) async fn pass(refused: Refused) -> Result<(), Refused> {
     let is_passing = matches!(
         refused.refusal,
@@ -150,15 +150,15 @@ pub(super) async fn pass(refused: Refused) -> Result<(), Refused> {
     if !is_passing {
         return Err(refused);
     }
-    sleep(LOOK_AGAIN).await;
+    sleep(RETRY_DELAY).await;
     Ok(())
 }
 
 impl Place {
-    /// Waits for its turn, without limit; with the revision at which it had come.
+    /// Waits without a timeout until the entry is first. Returns the revision at which this was observed.
     pub(super) async fn turn(mut self) -> Result<(Place, u64), Status> {
         loop {
-            match self.look().await {
+            match self.check().await {
                 Ok(Some(revision)) => {
                     self.is_waiting = false;
                     return Ok((self, revision));
@@ -169,8 +169,8 @@ impl Place {
         }
     }
 
-    /// Finds nobody before it, or waits until the last of those is gone.
-    async fn look(&self) -> Result<Option<u64>, Refused> {
+    /// Returns the revision if the entry is first. Otherwise waits for the deletion of its predecessor.
+    async fn check(&self) -> Result<Option<u64>, Refused> {
         let before = RangeQuery {
             limit: 1,
             descending: true,
@@ -190,7 +190,7 @@ impl Place {
         }
     }
 
-    /// Whether its key is still there.
+    /// Returns whether the entry's key still exists.
     pub(super) async fn is_kept(&self) -> Result<bool, Status> {
         let (_, kv) = self.front.one(RangeQuery::of(KeySpan::single(&self.key))).await.map_err(failed)?;
         Ok(kv.is_some_and(|kv| kv.create_revision == self.created))
@@ -204,14 +204,14 @@ impl Drop for Place {
         }
         let (front, key, created) = (self.front.clone(), self.key.clone(), self.created);
         tokio::spawn(async move {
-            // If it fails the key goes with its lease.
+            // After a failure, the key is deleted when its lease expires.
             let _ = front.leave(&key, created).await;
         });
     }
 }
 
 impl Front {
-    /// Deletes a key that is there since this revision; with the revision that this made.
+    /// Deletes a key if it has this create revision. Returns the resulting revision.
     pub(super) async fn leave(&self, key: &Bytes, created: u64) -> Result<u64, Refused> {
         let delete = DeleteRange {
             span: KeySpan::single(key),

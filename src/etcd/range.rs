@@ -1,4 +1,4 @@
-//! Ranges of keys as requests name them, and what is asked of one.
+//! Converts etcd's key ranges and range options.
 
 use bytes::Bytes;
 
@@ -8,10 +8,10 @@ use super::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use super::status::Status;
 use crate::api::{KeySpan, RangeQuery, RevisionFilter, SortBy};
 
-/// Answers in one message end here, larger ones are refused: they are made in memory.
+/// Maximum size of a unary range response, which is built in memory.
 pub(super) const MAX_ANSWER_BYTES: usize = 128 << 20;
 
-/// One key; with an end, all keys from `key` up to it; an end of one zero byte is none.
+/// Converts a key range. An empty `range_end` selects one key, and a single zero byte means no upper bound.
 pub(super) fn span(key: Bytes, range_end: Bytes) -> KeySpan {
     match &range_end[..] {
         b"" => KeySpan::single(&key),
@@ -23,12 +23,12 @@ pub(super) fn span(key: Bytes, range_end: Bytes) -> KeySpan {
     }
 }
 
-/// A revision to read at: 0 is now, and so is a negative one.
+/// Converts a read revision. Zero and negative values select the current revision.
 pub(super) fn revision(number: i64) -> Option<u64> {
     u64::try_from(number).ok().filter(|&revision| revision > 0)
 }
 
-/// Refuses what no range can be.
+/// Validates the key and the sort options.
 pub(super) fn check(request: &RangeRequest) -> Result<(), Status> {
     if request.key.is_empty() {
         return Err(error::invalid("key is not provided"));
@@ -39,15 +39,15 @@ pub(super) fn check(request: &RangeRequest) -> Result<(), Status> {
     Ok(())
 }
 
-/// Whether a range is asked for in the order of its keys, all of them.
+/// Returns whether the request has ascending key order and no filter.
 pub(super) fn is_plain(request: &RangeRequest) -> bool {
     let is_ascending = request.sort_order() != SortOrder::Descend;
-    // A target without an order has one, too.
+    // A sort target without an order implies ascending order.
     let by_key = request.sort_target() == SortTarget::Key;
     is_ascending && by_key && filter(request).is_none()
 }
 
-/// Whether a range has a sort target and no order, and no filter: sorted as a whole.
+/// Returns whether the request has a sort target other than the key, no order and no filter. Such a range is sorted in memory.
 pub(super) fn is_sorted(request: &RangeRequest) -> bool {
     request.sort_order() == SortOrder::None && request.sort_target() != SortTarget::Key && filter(request).is_none()
 }
@@ -66,7 +66,7 @@ pub(super) fn sort_by(request: &RangeRequest) -> SortBy {
     }
 }
 
-/// Bounds of revisions; each is off at 0. Nothing is below a negative one.
+/// Converts the revision filters. Zero disables a bound, and a negative maximum matches no key.
 pub(super) fn filter(request: &RangeRequest) -> Option<RevisionFilter> {
     let bound = |number: i64| (number != 0).then(|| u64::try_from(number).unwrap_or(0));
     let filter = RevisionFilter {
@@ -78,7 +78,7 @@ pub(super) fn filter(request: &RangeRequest) -> Option<RevisionFilter> {
     (filter != RevisionFilter::default()).then_some(filter)
 }
 
-/// What is asked of the state.
+/// Converts a range request to a query.
 pub(super) fn query(request: RangeRequest) -> Result<RangeQuery, Status> {
     check(&request)?;
     Ok(RangeQuery {

@@ -1,4 +1,4 @@
-//! Which handler serves which call.
+//! Dispatches calls to their handlers.
 
 use std::future::Future;
 
@@ -13,7 +13,7 @@ use super::{Etcd, Front, error};
 use crate::telemetry::AUDIT_TARGET;
 
 impl Etcd {
-    /// Answers a call, named as in `etcdserverpb.KV/Range`, within the bounds that its headers set.
+    /// Serves a method such as `etcdserverpb.KV/Range` within the client's deadline.
     pub(super) async fn answer(&self, name: &str, head: Head<'_>, messages: Stream<Bytes>) -> Result<Answer, Status> {
         let front = Front {
             caller: caller_of(head.headers),
@@ -36,7 +36,7 @@ impl Etcd {
     }
 }
 
-/// What nobody has to sign in for. A watch is refused by a message of its stream.
+/// Methods that start without authentication. `Watch` reports authentication errors in a response message.
 const OPEN: [&str; 5] = [
     "etcdserverpb.Auth/AuthStatus",
     "etcdserverpb.Auth/Authenticate",
@@ -45,29 +45,29 @@ const OPEN: [&str; 5] = [
     "grpc.health.v1.Health/Watch",
 ];
 
-/// Largest message of what nobody has to sign in for, and of a watch: a name and a password, or two keys.
+/// Maximum request size of the [`OPEN`] methods. It fits a name and a password, or two keys.
 const MAX_OPEN_BYTES: usize = 64 << 10;
 
-/// Largest message of a call.
+/// Returns the maximum request size of a method.
 pub(super) fn max_message_bytes(name: &str) -> usize {
     if OPEN.contains(&name) { MAX_OPEN_BYTES } else { MAX_MESSAGE_BYTES }
 }
 
-/// What there is to know of a call besides its answer, while users are on. By its path, as gRPC or as JSON.
+/// Category of a method, for authentication and the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Needs nobody.
+    /// Needs no credentials.
     Open,
-    /// Neither, and finds out who somebody is.
+    /// Needs no token and logs a user in.
     SignIn,
-    /// Reads or changes the content.
+    /// Reads or writes data.
     Ordinary,
     /// Changes the cluster.
     Administration,
 }
 
 impl Kind {
-    /// Of the call at this path.
+    /// Returns the category of a gRPC or JSON path.
     pub fn of(path: &str) -> Kind {
         let name = super::json::named(path).or_else(|| path.strip_prefix('/')?.split_once('/'));
         match name {
@@ -83,19 +83,19 @@ impl Kind {
         }
     }
 
-    /// Whether it is answered to those who do not sign in.
+    /// Returns whether anonymous callers are served.
     pub fn is_open(self) -> bool {
         matches!(self, Kind::Open | Kind::SignIn)
     }
 
-    /// Whether it belongs in the audit log, refused or not.
+    /// Returns whether successful calls are also written to the audit log.
     pub fn is_remembered(self) -> bool {
         matches!(self, Kind::SignIn | Kind::Administration)
     }
 }
 
 impl Front {
-    /// Clients keep a stream open for longer than a token is valid that is not used.
+    /// Renews the caller's token while a stream is open, because streams outlive the token's idle timeout.
     fn stay_signed_in(&self, answer: Answer) -> Answer {
         let Answer::Many(frames) = answer else { return answer };
         let Some(stays) = self.api.stay_signed_in(&self.caller) else {
@@ -108,14 +108,14 @@ impl Front {
         Answer::Many(frames.boxed())
     }
 
-    /// Locks and elections answer all failures alike. Those for want of a right are remembered here, the others where calls come in.
+    /// Audits permission errors of locks and elections. Their code is `UNKNOWN`, so the HTTP layer cannot recognize them.
     pub(super) fn note_failure(&self, name: &str, status: &Status) {
         if status.code == Code::Unknown && error::is_for_rights(status) {
             self.note_refusal(name);
         }
     }
 
-    /// Remembers a refusal that cannot be seen from outside.
+    /// Audits a rejection that is not visible in the response status.
     pub(super) fn note_refusal(&self, name: &str) {
         let Front { api, caller, address, .. } = self;
         let client = address.map(tracing::field::display);
@@ -127,7 +127,7 @@ impl Front {
         let front = self;
         let call = &front.call(bounds);
         if front.api.has_users() && !OPEN.contains(&name) {
-            // Only tokens come here, so that the caller stays who it is.
+            // The credentials are always a token, so authentication returns the same caller.
             front.api.sign_in(&call.context()).await.map_err(error::refused)?;
         }
         match name {
@@ -171,19 +171,19 @@ impl Front {
             "grpc.health.v1.Health/Watch" => Ok(encode_all(front.watch_health(first(messages).await?))),
             _ => match name.strip_prefix("etcdserverpb.Auth/") {
                 Some(method) => front.answer_auth(call, method, messages).await,
-                None => Err(Status::unimplemented(format!("there is no call {name}"))),
+                None => Err(Status::unimplemented(format!("unknown method {name}"))),
             },
         }
     }
 }
 
-/// The message of a call that has one.
+/// Reads the single request message of a call.
 pub(super) async fn first<Q: Message + Default>(mut messages: Stream<Bytes>) -> Result<Q, Status> {
     let message = messages.next().await;
-    decode(message.ok_or_else(|| Status::internal("the call has no message"))??)
+    decode(message.ok_or_else(|| Status::internal("the request has no message"))??)
 }
 
-/// A call of one message that has one answer.
+/// Serves a unary call.
 pub(super) async fn one<Q, A, F>(messages: Stream<Bytes>, handle: impl FnOnce(Q) -> F) -> Result<Answer, Status>
 where
     Q: Message + Default,
@@ -199,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_known_by_its_path_as_grpc_and_as_json() {
+    fn kind_is_derived_from_grpc_and_json_paths() {
         for (path, kind) in [
             ("/etcdserverpb.Cluster/MemberAdd", Kind::Administration),
             ("/v3/cluster/member/add", Kind::Administration),

@@ -1,4 +1,4 @@
-//! How a call ended, as gRPC says it.
+//! gRPC status codes and their encoding in headers.
 
 use std::fmt::Write as _;
 
@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 static GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
-/// The codes that there are.
+/// A gRPC status code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(usize)]
 pub(crate) enum Code {
@@ -30,7 +30,7 @@ pub(crate) enum Code {
     Unauthenticated = 16,
 }
 
-/// Each at its number.
+/// Codes indexed by number.
 const ALL: [Code; 17] = [
     Code::Ok,
     Code::Cancelled,
@@ -51,7 +51,7 @@ const ALL: [Code; 17] = [
     Code::Unauthenticated,
 ];
 
-/// Their names, each at its number.
+/// Code names indexed by number.
 pub(super) const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -78,7 +78,7 @@ impl Code {
     }
 }
 
-/// A refusal: its code and the message that clients compare.
+/// A status code with its message. Clients compare both.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Status {
     pub(crate) code: Code,
@@ -105,7 +105,7 @@ impl Status {
         Status::new(Code::Unknown, message)
     }
 
-    /// In the head of an answer that has nothing else, or behind one.
+    /// Writes the status to the trailers, or to the headers of a response without messages.
     pub(super) fn write(&self, headers: &mut HeaderMap) {
         headers.insert(&GRPC_STATUS, HeaderValue::from(self.code as u16));
         if let Ok(message) = HeaderValue::try_from(escape(&self.message)) {
@@ -115,7 +115,7 @@ impl Status {
 }
 
 impl Status {
-    /// In the head or behind the end of an answer; `None` if nothing is said there.
+    /// Reads the status from headers or trailers, if present.
     pub(super) fn read(headers: &HeaderMap) -> Option<Status> {
         let text = |name: &HeaderName| {
             headers
@@ -128,7 +128,7 @@ impl Status {
     }
 }
 
-/// Behind an answer that is all there.
+/// Writes the trailers of a successful response.
 pub(super) fn write_ok(headers: &mut HeaderMap) {
     headers.insert(&GRPC_STATUS, HeaderValue::from_static("0"));
 }
@@ -151,7 +151,7 @@ fn unescape(message: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Percent-encoded: what is not printable ASCII, and the percent sign.
+/// Percent-encodes `%` and all bytes that are not printable ASCII.
 fn escape(message: &str) -> String {
     let mut escaped = String::with_capacity(message.len());
     for byte in message.bytes() {
@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_survive_a_header() {
+    fn status_round_trips_through_headers() {
         let mut headers = HeaderMap::new();
         Status::new(Code::NotFound, "100 % of \"ü\"\n").write(&mut headers);
         assert_eq!(headers["grpc-status"], "5");

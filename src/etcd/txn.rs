@@ -1,4 +1,4 @@
-//! Transactions: compares, and operations of every other kind, transactions among them.
+//! Converts transactions, including nested transactions.
 
 use super::status::Status;
 use bytes::Bytes;
@@ -16,14 +16,14 @@ use super::proto::etcdserverpb::{
 use super::{error, range};
 use crate::api::{Compare, CompareOp, CompareTarget, Txn, TxnGet, TxnOp, TxnOpBody, TxnResponse, TxnResult};
 
-/// A transaction as the state knows it. `max` is how many compares, or operations of a branch, it may have; one within it has what is left.
+/// Converts a request to a command. `max` limits the comparisons and the operations per branch. Nested transactions get the remainder.
 pub(super) fn txn(request: TxnRequest, max: usize) -> Result<Txn, Status> {
     let txn = parse(request, max)?;
     changes_each_key_once(&txn)?;
     Ok(txn)
 }
 
-/// Whether this member's own state will do: for gets alone, all of which say so.
+/// Returns whether the transaction consists only of serializable reads.
 pub(super) fn is_serializable(request: &TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some() && ops.all(|op| matches!(&op.request, Some(Op::RequestRange(get)) if get.serializable))
@@ -78,7 +78,7 @@ fn compare(compare: EtcdCompare) -> Result<Compare, Status> {
     let (Ok(target), Ok(result)) = (Target::try_from(compare.target), CompareResult::try_from(compare.result)) else {
         return Err(error::invalid("invalid compare"));
     };
-    // A right side of another kind than the left one counts as none.
+    // An operand that does not match the target is treated as zero or empty.
     let (target, number, value) = match (target, compare.target_union) {
         (Target::Version, Some(TargetUnion::Version(number))) => (CompareTarget::Version, number, Bytes::new()),
         (Target::Version, _) => (CompareTarget::Version, 0, Bytes::new()),
@@ -109,7 +109,7 @@ fn compare(compare: EtcdCompare) -> Result<Compare, Status> {
     })
 }
 
-/// The responses in etcd's form. `revision` is that of the whole; what is before the first change saw the one before.
+/// Converts the result of a transaction at `revision`. Operations before the first change report the previous revision.
 pub(super) fn answer(result: TxnResult, revision: u64) -> EtcdTxnResponse {
     let is_changed = result.responses.iter().any(TxnResponse::has_changed);
     let mut seen = if is_changed { revision - 1 } else { revision };
@@ -131,7 +131,7 @@ fn answer_level(result: TxnResult, seen: &mut u64, revision: u64) -> EtcdTxnResp
 
 fn answer_one(response: TxnResponse, seen: &mut u64, revision: u64) -> Answer {
     let is_change = response.has_changed();
-    // Within a transaction the first change decides, which comes with its own response.
+    // A nested transaction advances the revision at its own first change.
     if is_change && !matches!(response, TxnResponse::Txn { .. }) {
         *seen = revision;
     }

@@ -1,10 +1,12 @@
-//! Watches: many on one stream.
+//! The `Watch` service, which multiplexes watches on one stream.
 //!
-//! A [`Session`] makes the next message when the stream is ready for it. Each watch is a future that ends with what it has to say
-//! ([`feed`]), and begins again when that was taken over: only those with news cost time.
+//! A [`Session`] produces the next message when the stream is ready. Each watch is a future ([`feed`]) that resolves with its next update
+//! and is then restarted, so idle watches use no CPU time.
 //!
-//! Invariants: `created` comes before any event of its watch; a message holds whole revisions, or is the next piece of a split one; a
-//! progress message names no revision above an event that is still to come, nor below one that was sent.
+//! Invariants:
+//! - `created` precedes all events of its watch.
+//! - A message contains complete revisions, or is the next fragment of a split message.
+//! - The revision of a progress notification is not above any pending event and not below any sent event.
 
 mod feed;
 mod message;
@@ -17,7 +19,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::oneshot;
 
-use self::feed::{Fed, News};
+use self::feed::{Feed, Update};
 use self::message::Message;
 use super::message::Stream;
 use super::proto::etcdserverpb::watch_create_request::FilterType;
@@ -27,13 +29,13 @@ use super::status::Status;
 use super::{Front, error, range};
 use crate::api::{self, Caller, KeySpan, Refusal, Refused, WatchFilter, WatchMark, check_key_size};
 
-/// Why a watch is refused that begins before the first revision. One that begins below the history says where that begins instead.
+/// Cancel reason for a negative start revision. A compacted start revision is reported in `compact_revision` instead.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
-/// The id of a message that is of no watch, or of all.
+/// Watch ID of a message that concerns no watch or all watches.
 const NO_WATCH: i64 = -1;
 
 impl Front {
-    /// In frames.
+    /// Serves a watch stream and returns its framed responses.
     pub(super) fn watch(&self, requests: Stream<WatchRequest>) -> Stream<Bytes> {
         let session = Session::new(self.clone(), requests);
         let messages = stream::unfold(session, |mut session| async {
@@ -47,28 +49,28 @@ impl Front {
 /// A stream of watches.
 struct Session {
     front: Front,
-    /// `None` once the client has said all it has to say; its watches go on.
+    /// `None` after the client has closed its side. The watches continue.
     requests: Option<Stream<WatchRequest>>,
     open: BTreeMap<i64, Open>,
-    feeds: FuturesUnordered<BoxFuture<'static, Option<Fed>>>,
+    feeds: FuturesUnordered<BoxFuture<'static, Option<Feed>>>,
     messages: VecDeque<Message>,
     next_id: i64,
     is_over: bool,
 }
 
-/// A watch as the stream knows it.
+/// An open watch.
 struct Open {
     span: KeySpan,
     fragment: bool,
-    /// How far it is.
+    /// Progress of the watch.
     mark: WatchMark,
-    /// Its end ends the feed.
+    /// Dropping the sender cancels the feed.
     _feed: oneshot::Sender<()>,
 }
 
 enum Step {
     Request(Option<Result<WatchRequest, Status>>),
-    Fed(Option<Fed>),
+    Feed(Option<Feed>),
 }
 
 impl Session {
@@ -103,7 +105,7 @@ impl Session {
         }
     }
 
-    /// Whether the client may still have a message: it may have been slow, and have lost the right to its changes meanwhile.
+    /// Checks the permission again before events are sent. It may have been revoked while a slow client was not reading.
     fn confirm(&self, message: &Message) -> Result<(), Refused> {
         match self.open.get(&message.response.watch_id) {
             Some(open) if !message.events.is_empty() => self.front.api.confirm_watch(&self.front.caller, &open.span),
@@ -111,7 +113,7 @@ impl Session {
         }
     }
 
-    /// Ends a watch without what it had to say. A client drops what it has of a split message.
+    /// Cancels a watch and discards its queued messages. Clients discard incomplete fragments.
     fn revoke(&mut self, id: i64, refusal: Refusal) {
         self.messages.retain(|message| message.response.watch_id != id);
         self.cancel(id, 0, &not_permitted(refusal));
@@ -127,19 +129,19 @@ impl Session {
         };
         let step = tokio::select! {
             request = request => Step::Request(request),
-            Some(fed) = self.feeds.next() => Step::Fed(fed),
+            Some(feed) = self.feeds.next() => Step::Feed(feed),
         };
         match step {
             Step::Request(None) => self.requests = None,
             Step::Request(Some(request)) => match request?.request_union {
                 Some(RequestUnion::CreateRequest(request)) => self.create(request).await?,
                 Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id, 0, ""),
-                Some(RequestUnion::ProgressRequest(_)) => self.tell_progress(),
+                Some(RequestUnion::ProgressRequest(_)) => self.report_progress(),
                 None => {}
             },
-            // Of a watch that was canceled.
-            Step::Fed(None) => {}
-            Step::Fed(Some(fed)) => self.pass(fed)?,
+            // The watch was canceled.
+            Step::Feed(None) => {}
+            Step::Feed(Some(feed)) => self.pass(feed)?,
         }
         Ok(())
     }
@@ -169,13 +171,13 @@ impl Session {
         }
     }
 
-    /// One that is compacted is made, and ends at once. What concerns the watch alone leaves the stream open.
+    /// Reports a failed create request. A compacted watch is created and canceled immediately. Errors of one watch leave the stream open.
     fn not_opened(&mut self, wanted: i64, refusal: Refusal) -> Result<(), Status> {
         if let Refusal::Compacted { compacted_revision } = refusal {
             let id = self.created(wanted, self.front.api.revision());
             self.canceled(id, compacted_revision, "");
         } else if let Refusal::Auth(_) = refusal {
-            // The answer as a whole is no refusal. Who signs in with nothing is remembered where the call comes in.
+            // The response status does not show this rejection. The HTTP layer already audits anonymous callers.
             if self.front.caller != Caller::Anybody {
                 self.front.note_refusal("etcdserverpb.Watch/Watch");
             }
@@ -188,7 +190,7 @@ impl Session {
         Ok(())
     }
 
-    /// Says that there is a watch, under the id that its client wants or the next one.
+    /// Queues the `created` response with the requested ID or the next free ID.
     fn created(&mut self, wanted: i64, revision: u64) -> i64 {
         let id = if wanted == 0 { self.free_id() } else { wanted };
         let message = WatchResponse {
@@ -211,7 +213,7 @@ impl Session {
         };
         self.open.insert(id, open);
         let progress = progress_notify.then_some(self.front.config.etcd.progress_interval);
-        self.run(Fed::new(id, watch, progress, canceled));
+        self.run(Feed::new(id, watch, progress, canceled));
     }
 
     fn free_id(&mut self) -> i64 {
@@ -234,7 +236,7 @@ impl Session {
         self.messages.push_back(message.into());
     }
 
-    /// Ends a watch; of an unknown one nothing is said.
+    /// Cancels a watch. Unknown IDs are ignored.
     fn cancel(&mut self, id: i64, compact_revision: u64, reason: &str) {
         if self.open.remove(&id).is_some() {
             self.canceled(id, compact_revision, reason);
@@ -253,31 +255,31 @@ impl Session {
         self.messages.push_back(message.into());
     }
 
-    fn run(&self, fed: Fed) {
-        self.feeds.push(Box::pin(fed.next()));
+    fn run(&self, feed: Feed) {
+        self.feeds.push(Box::pin(feed.next()));
     }
 
-    /// Takes over what a watch has to say, and lets it go on.
-    fn pass(&mut self, mut fed: Fed) -> Result<(), Status> {
-        let id = fed.id();
-        match fed.take_news() {
-            News::None => {}
-            News::Progress(revision) => self.progress(id, revision),
-            News::Changes(changes) => {
+    /// Queues the update of a watch and restarts its feed.
+    fn pass(&mut self, mut feed: Feed) -> Result<(), Status> {
+        let id = feed.id();
+        match feed.take_update() {
+            Update::None => {}
+            Update::Progress(revision) => self.progress(id, revision),
+            Update::Changes(changes) => {
                 let Some(open) = self.open.get(&id) else { return Ok(()) };
                 message::push(&mut self.messages, &self.front, id, &changes, open.fragment);
             }
-            News::Refused(Refusal::Compacted { compacted_revision }) => {
+            Update::Refused(Refusal::Compacted { compacted_revision }) => {
                 self.cancel(id, compacted_revision, "");
                 return Ok(());
             }
-            News::Refused(refusal @ Refusal::Auth(_)) => {
+            Update::Refused(refusal @ Refusal::Auth(_)) => {
                 self.cancel(id, 0, &not_permitted(refusal));
                 return Ok(());
             }
-            News::Refused(refusal) => return Err(error::of(refusal)),
+            Update::Refused(refusal) => return Err(error::of(refusal)),
         }
-        self.run(fed);
+        self.run(feed);
         Ok(())
     }
 
@@ -290,21 +292,21 @@ impl Session {
         self.messages.push_back(message.into());
     }
 
-    /// One message that speaks for all watches, or none while one of them has something to say, or begins later: its client asks again.
-    fn tell_progress(&mut self) {
+    /// Queues one progress notification for all watches. If a watch has pending events or starts in the future, the client must retry.
+    fn report_progress(&mut self) {
         if let Some(revision) = WatchMark::common_position(self.open.values().map(|open| &open.mark)) {
             self.progress(NO_WATCH, revision);
         }
     }
 }
 
-/// As clients read it out of a text.
+/// Formats a cancel reason in the syntax that clients parse.
 fn not_permitted(refusal: Refusal) -> String {
     let status = error::of(refusal);
     format!("rpc error: code = {} desc = {}", status.code.name(), status.message)
 }
 
-/// What is watched, and the revision from which on, if not from now; or why that cannot be.
+/// Converts a create request to a filter and an optional start revision. The error is the cancel reason.
 pub(super) fn filter(request: WatchCreateRequest) -> Result<(WatchFilter, Option<u64>), String> {
     if request.start_revision < 0 {
         return Err(COMPACTED.to_owned());

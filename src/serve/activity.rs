@@ -1,4 +1,4 @@
-//! What one connection is doing: written by its byte stream, its service and its answers, read by its timeouts.
+//! Connection state that the socket, the service and the response bodies update and the timeouts read.
 
 use std::{
     sync::{
@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::SetOnce;
 
-/// One fact. Relaxed is enough: over HTTP/1 one task does it all, over HTTP/2 a fact that is seen late makes a timeout late.
+/// A shared flag. Relaxed ordering is sufficient: HTTP/1 uses one task, and with HTTP/2 a stale value only delays a timeout.
 #[derive(Default)]
 pub(super) struct Flag(AtomicBool);
 
@@ -24,48 +24,48 @@ impl Flag {
     }
 }
 
-/// One connection.
+/// State of one connection.
 pub(super) struct Activity {
     in_flight: AtomicU32,
     requests: AtomicU32,
     writes: AtomicU32,
     write_timeout_ms: AtomicU64,
-    /// It speaks HTTP/2: the preface was there.
+    /// The HTTP/2 preface was received.
     pub(super) http2: Flag,
-    /// HTTP/2: what is written and flushed is kept, for there may be more to send with it. Whoever sets this polls the connection once more without it.
+    /// HTTP/2: flushes are deferred to batch writes. After clearing this flag, the connection must be polled again.
     pub(super) gathers: Flag,
-    /// Something is kept.
+    /// Batched data is waiting to be sent.
     pub(super) has_gathered: Flag,
-    /// Bytes of a request head came, and not all of it.
+    /// The request headers are incomplete.
     pub(super) head_begun: Flag,
-    /// The head did not arrive in time.
+    /// The request headers timed out.
     pub(super) head_late: Flag,
-    /// HTTP/1: the head of the answer was handed over.
+    /// HTTP/1: the response headers were passed to hyper.
     pub(super) answered: Flag,
-    /// The client takes nothing of what is written.
+    /// The last write blocked.
     pub(super) write_stalled: Flag,
-    /// The client has closed its side while its request is under way.
+    /// The client closed its side with a request in flight.
     pub(super) half_closed: Flag,
-    /// The answer under way takes turns with others of its kind ([`Background`](super::Background)).
+    /// The current response is a [`Background`](super::Background) response.
     pub(super) background: Flag,
-    /// The answer under way has no end but the connection's, and is not over yet.
+    /// The current response is close-delimited and incomplete.
     pub(super) open_ended: Flag,
-    /// Set when all connections of the listener are told to end.
+    /// Set when the listener shuts down.
     pub(super) draining: Arc<SetOnce<()>>,
 }
 
-/// What a connection is waiting for. The number tells one such wait from the next.
+/// The event that a connection waits for. The counter distinguishes consecutive waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// The first request head, or the rest of a later one.
+    /// The first request headers, or the rest of later headers.
     Head(u32),
     /// The next request.
     Idle(u32),
     /// The service.
     Service,
-    /// The service, for a client that has closed its side. Since the last write.
+    /// The service, on a half-closed connection. Each write restarts the timeout.
     HalfClosed(u32),
-    /// The client, to take what is written. Since the last write.
+    /// A writable socket. Each write restarts the timeout.
     Write(u32),
 }
 
@@ -106,17 +106,17 @@ impl Activity {
         }
     }
 
-    /// A complete request head arrived.
+    /// Records complete request headers.
     pub(super) fn begin_request(&self) {
         self.in_flight.fetch_add(1, Relaxed);
         self.requests.fetch_add(1, Relaxed);
         self.head_begun.set(false);
         self.answered.set(false);
-        // What was sent together with the request before may be all there is, and is looked for again.
+        // A pipelined request can follow a half-close, which is then detected again.
         self.half_closed.set(false);
     }
 
-    /// Its answer was handed over completely, or given up.
+    /// Records a completed or aborted response.
     pub(super) fn end_request(&self) {
         self.in_flight.fetch_sub(1, Relaxed);
     }
@@ -131,13 +131,13 @@ impl Activity {
         self.requests.load(Relaxed)
     }
 
-    /// The client took something.
+    /// Records a completed write.
     pub(super) fn note_written(&self) {
         self.writes.fetch_add(1, Relaxed);
         self.write_stalled.set(false);
     }
 
-    /// How long a client may take nothing of the answer under way.
+    /// Returns the write timeout of the current response.
     pub(super) fn write_timeout(&self) -> Duration {
         Duration::from_millis(self.write_timeout_ms.load(Relaxed))
     }

@@ -1,4 +1,4 @@
-//! Bodies on their way through: a request's with an idle timeout, an answer's that tells when it is done.
+//! Body wrappers: an idle timeout for requests and completion tracking for responses.
 
 use std::{
     error::Error as StdError,
@@ -20,19 +20,19 @@ use tokio::{
 use super::{
     activity::Activity,
     stream,
-    timeouts::{DRAIN_TIMEOUT, FOR_EVER},
+    timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT},
 };
 
-/// A request body that fails when nothing arrives for a while, which is shorter once the process is to end. Over HTTP/1 it may stay open as long as it
-/// likes when the answer has begun: then it is a stream in both directions.
+/// A request body with an idle timeout, which is shortened at shutdown. With HTTP/1, the timeout ends when the response starts, because the
+/// exchange is then a bidirectional stream.
 ///
-/// tower-http's `RequestBodyTimeout` arms a timer for each piece and knows no end of the process. This one exists only while a reader waits: a body that
-/// came with its head costs none.
+/// tower-http's `RequestBodyTimeout` starts a timer for each chunk and ignores shutdown. This type creates a timer only if a reader waits,
+/// so a body that arrives with its headers needs none.
 pub struct RequestBody {
     inner: Incoming,
     timeout: Duration,
     activity: Arc<Activity>,
-    waiting: Option<StandStill>,
+    waiting: Option<StallTimer>,
 }
 
 impl RequestBody {
@@ -46,18 +46,18 @@ impl RequestBody {
     }
 }
 
-/// Something that does not go on, and the end of the time it has for that.
-pub(super) struct StandStill {
+/// Timeout for a stalled transfer.
+pub(super) struct StallTimer {
     timeout: Duration,
     timer: Pin<Box<Sleep>>,
-    /// `None` once the process is to end.
+    /// `None` after the shutdown has started.
     drained: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
 }
 
-impl StandStill {
-    pub(super) fn new(timeout: Duration, draining: &Arc<SetOnce<()>>) -> StandStill {
-        let (timeout, draining) = (timeout.min(FOR_EVER), draining.clone());
-        StandStill {
+impl StallTimer {
+    pub(super) fn new(timeout: Duration, draining: &Arc<SetOnce<()>>) -> StallTimer {
+        let (timeout, draining) = (timeout.min(NO_TIMEOUT), draining.clone());
+        StallTimer {
             timeout,
             timer: Box::pin(sleep(timeout)),
             drained: Some(Box::pin(async move {
@@ -66,12 +66,12 @@ impl StandStill {
         }
     }
 
-    /// It has gone on.
+    /// Restarts the timeout after progress.
     pub(super) fn restart(&mut self) {
         self.timer.as_mut().reset(Instant::now() + self.timeout);
     }
 
-    /// Ready when it has stood still for too long, with how long that was.
+    /// Resolves with the timeout when it expires.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Duration> {
         if let Some(drained) = &mut self.drained
             && drained.as_mut().poll(cx).is_ready()
@@ -84,10 +84,10 @@ impl StandStill {
     }
 }
 
-/// Why a request body broke off.
+/// Error while reading a request body.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
-    /// Nothing came for the body timeout: `408`.
+    /// No data arrived within the body timeout (`408`).
     #[error("no data for {} ms", .0.as_millis())]
     Timeout(Duration),
     /// The connection failed or the framing is wrong.
@@ -95,7 +95,7 @@ pub enum BodyError {
     Connection(#[from] hyper::Error),
 }
 
-/// Whether an error, or one of its sources, is a body that stood still: `408 request_timeout`.
+/// Returns whether an error or one of its sources is a body timeout (`408 request_timeout`).
 pub fn is_body_timeout(error: &(dyn StdError + 'static)) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
@@ -120,13 +120,13 @@ impl HttpBody for RequestBody {
             return Poll::Ready(frame.map(|result| result.map_err(BodyError::from)));
         }
         let draining = &this.activity.draining;
-        let waiting = this.waiting.get_or_insert_with(|| StandStill::new(this.timeout, draining));
-        let mut stood_still = waiting.poll(cx);
-        if stood_still.is_ready() && this.activity.answered.is_set() && !draining.initialized() {
-            *waiting = StandStill::new(FOR_EVER, draining);
-            stood_still = waiting.poll(cx);
+        let waiting = this.waiting.get_or_insert_with(|| StallTimer::new(this.timeout, draining));
+        let mut stalled = waiting.poll(cx);
+        if stalled.is_ready() && this.activity.answered.is_set() && !draining.initialized() {
+            *waiting = StallTimer::new(NO_TIMEOUT, draining);
+            stalled = waiting.poll(cx);
         }
-        stood_still.map(|timeout| Some(Err(BodyError::Timeout(timeout))))
+        stalled.map(|timeout| Some(Err(BodyError::Timeout(timeout))))
     }
 
     fn is_end_stream(&self) -> bool {
@@ -154,24 +154,24 @@ impl Drop for InFlight {
     }
 }
 
-/// At most so much of an answer is handed to HTTP/2 at once, which takes it whole however little of it the client takes: what is left of a large
-/// value is held here, where its timeout sees it. Its frames are no larger.
-const HTTP2_PIECE: usize = 16 * 1024;
+/// Maximum chunk passed to HTTP/2, equal to its frame size. HTTP/2 buffers a whole chunk even if the client does not read, so the rest of a
+/// large value stays here, where the write timeout applies.
+const HTTP2_CHUNK: usize = 16 * 1024;
 
 pin_project_lite::pin_project! {
-    /// An answer's body; the request is in flight until it is dropped.
-    pub(super) struct AnswerBody<B> {
+    /// A response body. The request is in flight until the body is dropped.
+    pub(super) struct ResponseBody<B> {
         #[pin]
         inner: B,
         in_flight: InFlight,
-        // Over HTTP/2: of the last piece of `inner`.
+        // HTTP/2: unsent part of the last chunk of `inner`.
         rest: Bytes,
     }
 }
 
-impl<B> AnswerBody<B> {
-    pub(super) fn new(inner: B, in_flight: InFlight) -> AnswerBody<B> {
-        AnswerBody {
+impl<B> ResponseBody<B> {
+    pub(super) fn new(inner: B, in_flight: InFlight) -> ResponseBody<B> {
+        ResponseBody {
             inner,
             in_flight,
             rest: Bytes::new(),
@@ -179,7 +179,7 @@ impl<B> AnswerBody<B> {
     }
 }
 
-impl<B: HttpBody<Data = Bytes>> HttpBody for AnswerBody<B> {
+impl<B: HttpBody<Data = Bytes>> HttpBody for ResponseBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
@@ -188,7 +188,7 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for AnswerBody<B> {
         let activity = &this.in_flight.0;
         if !activity.http2.is_set() {
             let polled = this.inner.as_mut().poll_frame(cx);
-            // hyper does not ask again when it is told that this was all.
+            // hyper does not poll again after `is_end_stream` returns true.
             if matches!(&polled, Poll::Ready(None)) || matches!(&polled, Poll::Ready(Some(Ok(_))) if this.inner.is_end_stream()) {
                 activity.open_ended.set(false);
             }
@@ -196,7 +196,7 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for AnswerBody<B> {
         }
         if this.rest.is_empty() {
             let polled = this.inner.poll_frame(cx);
-            stream::tell_asked(polled.is_ready());
+            stream::report_poll(polled.is_ready());
             match polled.map(|frame| frame.map(|result| result.map(Frame::into_data))) {
                 Poll::Ready(Some(Ok(Ok(data)))) => *this.rest = data,
                 Poll::Ready(Some(Ok(Err(other)))) => return Poll::Ready(Some(Ok(other))),
@@ -205,9 +205,9 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for AnswerBody<B> {
                 Poll::Pending => return Poll::Pending,
             }
         } else {
-            stream::tell_asked(true);
+            stream::report_poll(true);
         }
-        let piece = this.rest.split_to(this.rest.len().min(HTTP2_PIECE));
+        let piece = this.rest.split_to(this.rest.len().min(HTTP2_CHUNK));
         Poll::Ready(Some(Ok(Frame::data(piece))))
     }
 
@@ -216,7 +216,7 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for AnswerBody<B> {
     }
 
     fn size_hint(&self) -> SizeHint {
-        // Asked for before the first piece.
+        // hyper calls this only before the first chunk.
         self.inner.size_hint()
     }
 }

@@ -1,4 +1,4 @@
-//! One connection from its handshake to its end.
+//! Drives one connection from the handshake until it closes.
 
 use std::{
     future::{Future, poll_fn},
@@ -26,60 +26,59 @@ use tower::util::Oneshot;
 use super::{
     HttpService, Remote, ServeLimits, ServeStats,
     activity::{Activity, Phase},
-    body::{AnswerBody, InFlight, RequestBody},
+    body::{InFlight, RequestBody, ResponseBody},
     io::Watched,
     others::Others,
     problem,
     stream::{self, Streams},
-    timeouts::{DRAIN_TIMEOUT, FOR_EVER, Timeouts},
+    timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT, Timeouts},
     tls::{Accepted, Acceptor, Socket},
 };
 
-/// What the connections of a listener have in common.
+/// State shared by the connections of a listener.
 pub(super) struct Shared {
     pub(super) http: auto::Builder<Streams>,
     pub(super) limits: ServeLimits,
     pub(super) stats: Arc<ServeStats>,
-    /// One for each connection that may be served.
+    /// Permits for served connections.
     pub(super) places: Arc<Semaphore>,
-    /// One for each connection that may be turned away politely.
-    pub(super) turning_away: Arc<Semaphore>,
-    /// Turns of the connections whose answers are [`Background`]: so many of them run at a time.
+    /// Permits for rejected connections that wait for the client to read the `429`.
+    pub(super) lingering: Arc<Semaphore>,
+    /// Limits the [`Background`] connections that run concurrently.
     pub(super) turns: Semaphore,
-    /// Set when all connections are told to end.
+    /// Set when the listener shuts down.
     pub(super) draining: Arc<SetOnce<()>>,
     pub(super) tls: Option<Arc<Acceptor>>,
 }
 
-/// An extension of a response that goes on for long and whose pieces nobody waits for more than anybody else: a watch. While it is
-/// under way its connection takes turns with the others of that kind, [`background_turns`] of them at a time, so that ten thousand of them that are
-/// woken by one change do not stand in the runtime's queue before the requests that come meanwhile. Not over HTTP/2, where others share the connection.
+/// Response extension for long-lived, low-priority responses such as watches. At most [`background_turns`] such connections run
+/// concurrently, so that 10,000 watches woken by one change do not delay other requests. Ignored for HTTP/2, where requests share the
+/// connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Background;
 
-/// An extension of a response: how long its reader may take nothing of it, if that is not [`ServeLimits::write_timeout`]; `None` for as
-/// long as it likes. Only for bodies that are made while they are taken, so that one who waits costs what the socket holds.
+/// Response extension that overrides [`ServeLimits::write_timeout`]. `None` disables the timeout. Use it only for bodies that are produced
+/// on demand, so that a stalled client costs only the socket buffers.
 #[derive(Debug, Clone, Copy)]
 pub struct WriteTimeout(pub Option<Duration>);
 
-/// An extension of a request that came over TLS.
+/// Request extension that marks a TLS connection.
 #[derive(Debug, Clone, Copy)]
 pub struct OverTls;
 
-/// A connection that is told to end and has nothing to do is looked at once more after this time: what its client sent before is read, and
-/// answered, and not lost with the connection.
-const LAST_LOOK: Duration = Duration::from_millis(5);
+/// Delay before an idle connection is shut down, so that a request that was already sent is still served.
+const IDLE_CLOSE_DELAY: Duration = Duration::from_millis(5);
 
-/// Half of the runtime's threads, but one at least.
+/// Returns half the number of worker threads, and at least one.
 pub(super) fn background_turns() -> usize {
     (tokio::runtime::Handle::current().metrics().num_workers() / 2).max(1)
 }
 
-/// A place among the connections; given back however the connection's task ends.
+/// A connection permit, released on drop.
 pub(super) struct Place(Option<OwnedSemaphorePermit>, Arc<ServeStats>);
 
 impl Place {
-    /// `None` if there are too many.
+    /// Returns `None` at the connection limit.
     pub(super) fn take(shared: &Shared) -> Option<Place> {
         let permit = shared.places.clone().try_acquire_owned().ok()?;
         shared.stats.note_opened();
@@ -89,30 +88,30 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        // Whoever sees that one is gone finds room.
+        // Release the permit first, so that it is available when the metric decreases.
         self.0 = None;
         self.1.note_closed();
     }
 }
 
-/// The connection after its handshake, if it has one. `None` if it is over.
+/// Performs the TLS handshake if TLS is configured. Returns `None` if the connection was rejected or closed.
 async fn secure(socket: TcpStream, remote: SocketAddr, shared: &Shared) -> Option<Socket> {
     let Some(tls) = &shared.tls else {
         return Some(Either::Left(socket));
     };
-    let told_to_end = async {
+    let shutdown = async {
         shared.draining.wait().await;
         sleep(DRAIN_TIMEOUT).await;
     };
     let accepted = tokio::select! {
         accepted = timeout(shared.limits.header_timeout, tls.accept(socket)) => accepted,
-        () = told_to_end => return None,
+        () = shutdown => return None,
     };
     match accepted {
         Ok(Ok(Accepted::Served(socket))) => return Some(socket),
         Ok(Ok(Accepted::Plain(socket))) => problem::refuse_plain(socket, remote, &shared.limits.member, tls).await,
         Ok(Err(error)) if tls.is_for_members() && tls.may_warn() => {
-            tracing::warn!(%remote, %error, "refused at the port for members: do all of them have the same secret (tls.peer.secret_file)?");
+            tracing::warn!(%remote, %error, "TLS handshake failed on the peer port: check that all members have the same secret (tls.peer.secret_file)");
         }
         Ok(Err(error)) => tracing::debug!(%remote, %error, "TLS handshake failed"),
         Err(_elapsed) => shared.stats.note_head_timeout(),
@@ -144,14 +143,14 @@ pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, remote: So
     let timer = pin!(sleep(shared.limits.header_timeout));
     let mut timeouts = Timeouts::new(&shared.limits, &activity, timer);
     let is_to_end = || shared.draining.initialized() || endings.as_ref().is_some_and(|endings| endings.has_changed().unwrap_or(false));
-    let mut told_to_end = pin!(async {
+    let mut shutdown = pin!(async {
         let others = async {
             if let Some(mut endings) = endings.clone()
                 && endings.changed().await.is_ok()
             {
                 return;
             }
-            // Only the listener ends this one.
+            // Only the listener's shutdown ends this connection.
             std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -159,7 +158,7 @@ pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, remote: So
             () = others => {}
         }
         if activity.is_waiting() {
-            sleep(LAST_LOOK).await;
+            sleep(IDLE_CLOSE_DELAY).await;
         }
     });
     let mut has_listened = false;
@@ -168,7 +167,7 @@ pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, remote: So
     let mut others = Others::default();
     poll_fn(|cx| {
         let mut polled = if activity.http2.is_set() {
-            // Answers are made by tasks of their own, each of which wakes this one: what they have made by now leaves in one write.
+            // Each response has its own task, which wakes this one. Let all ready tasks run, then send their output in one write.
             ready!(others.poll(cx));
             activity.gathers.set(true);
             let polled = connection.as_mut().poll(cx);
@@ -182,15 +181,15 @@ pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, remote: So
             connection.as_mut().poll(cx)
         } else if let Poll::Ready(_turn) = turn.as_mut().poll(cx) {
             turn.set(shared.turns.acquire());
-            // The turn is held while the connection runs, which is not for long: it stops when its buffers are full.
+            // The permit is held for one poll, which ends when the buffers are full.
             connection.as_mut().poll(cx)
         } else {
             Poll::Pending
         };
-        // The task's waker stays the same: once it is known there, there is nothing to ask until the order is given.
+        // The task's waker never changes. After it is registered, polling is needed only when the shutdown starts.
         if !is_draining && (!has_listened || is_to_end()) {
             has_listened = true;
-            is_draining = told_to_end.as_mut().poll(cx).is_ready();
+            is_draining = shutdown.as_mut().poll(cx).is_ready();
             if is_draining && polled.is_pending() {
                 timeouts.drain();
                 connection.as_mut().graceful_shutdown();
@@ -198,7 +197,7 @@ pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, remote: So
             }
         }
         if let Poll::Ready(outcome) = polled {
-            // How a connection fails is its client's affair; what matters here is that it is over.
+            // Clients cause these errors, so they are logged only at trace level.
             if let Err(err) = outcome {
                 tracing::trace!(%remote, error = %err, "connection ended");
             }
@@ -208,7 +207,7 @@ pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, remote: So
             Phase::Head(_) if !is_draining => {
                 shared.stats.note_head_timeout();
                 activity.head_late.set(true);
-                // It says so and ends.
+                // This poll sends the 408 response.
                 let _ = connection.as_mut().poll(cx);
             }
             Phase::Write(_) => shared.stats.note_write_timeout(),
@@ -219,7 +218,7 @@ pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, remote: So
     .await;
 }
 
-/// The service with its requests counted.
+/// Service wrapper that tracks requests in flight.
 struct Tracked<S> {
     inner: S,
     activity: Arc<Activity>,
@@ -231,23 +230,23 @@ struct Tracked<S> {
     secure: Option<OverTls>,
 }
 
-/// A gRPC stream sends when it has something to say, for days.
+/// gRPC requests have no body timeout here, because a stream can be idle for days.
 fn is_grpc(request: &Request<Incoming>) -> bool {
     let content_type = request.headers().get(CONTENT_TYPE);
     request.version() == Version::HTTP_2 && content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
 }
 
 impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
-    type Response = Response<AnswerBody<S::Body>>;
+    type Response = Response<ResponseBody<S::Body>>;
     type Error = std::convert::Infallible;
     type Future = TrackedFuture<Oneshot<S, Request<RequestBody>>>;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
         let in_flight = InFlight::begin(&self.activity);
         let may_be_open_ended = request.version() == Version::HTTP_10 && request.method() != Method::HEAD;
-        let body_timeout = if is_grpc(&request) { FOR_EVER } else { self.body_timeout };
+        let body_timeout = if is_grpc(&request) { NO_TIMEOUT } else { self.body_timeout };
         let mut request = request.map(|body| RequestBody::new(body, body_timeout, self.activity.clone()));
-        // Some credentials are believed only from this machine.
+        // Some credentials are valid only from a loopback address.
         if self.exposes_remote || self.stats.tells_addresses() || request.headers().contains_key(AUTHORIZATION) {
             request.extensions_mut().insert(self.remote.clone());
         }
@@ -265,7 +264,7 @@ impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
 }
 
 pin_project_lite::pin_project! {
-    /// The answer on its way; hands the in-flight mark over to the answer's body.
+    /// Response future that moves the in-flight guard into the response body.
     struct TrackedFuture<F> {
         #[pin]
         inner: F,
@@ -281,17 +280,17 @@ where
     F: Future<Output = Result<Response<B>, E>>,
     B: axum::body::HttpBody,
 {
-    type Output = Result<Response<AnswerBody<B>>, E>;
+    type Output = Result<Response<ResponseBody<B>>, E>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let response = ready!(this.inner.poll(cx))?;
         let timeout = match response.extensions().get() {
-            Some(WriteTimeout(timeout)) => timeout.unwrap_or(FOR_EVER),
+            Some(WriteTimeout(timeout)) => timeout.unwrap_or(NO_TIMEOUT),
             None => *this.write_timeout,
         };
         if this.activity.http2.is_set() {
-            stream::tell_begun(timeout, this.activity);
+            stream::report_headers(timeout, this.activity);
         } else {
             this.activity.answered.set(true);
             this.activity.set_write_timeout(timeout);
@@ -299,10 +298,10 @@ where
             let has_end = !*this.may_be_open_ended || response.body().size_hint().exact().is_some();
             this.activity.open_ended.set(!has_end);
         }
-        // A future is not polled after it is done, so the mark is there.
+        // The guard is present because a future is not polled after completion.
         let Some(in_flight) = this.in_flight.take() else {
             return Poll::Pending;
         };
-        Poll::Ready(Ok(response.map(|body| AnswerBody::new(body, in_flight))))
+        Poll::Ready(Ok(response.map(|body| ResponseBody::new(body, in_flight))))
     }
 }

@@ -1,8 +1,8 @@
-//! The time of day, for the `Date` of answers that hyper does not make. Nothing decides by it.
+//! Wall-clock time for the `Date` header of responses that bypass hyper. No decision depends on it.
 
 use std::time::SystemTime;
 
-/// As HTTP writes it (RFC 9110, 5.6.7).
+/// Returns the current time in HTTP format (RFC 9110, 5.6.7).
 pub(super) fn now() -> String {
     httpdate::fmt_http_date(SystemTime::now())
 }

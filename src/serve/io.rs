@@ -1,4 +1,4 @@
-//! The byte stream under hyper: tells [`Activity`] what moves, and says on HTTP/1 what hyper leaves unsaid.
+//! The socket wrapper below hyper. It reports progress to [`Activity`] and adds problem documents to hyper's HTTP/1 errors.
 
 use std::{
     io::{self, IoSlice},
@@ -19,27 +19,27 @@ use super::{
     tls::{Socket, tcp},
 };
 
-/// Of HTTP/2 so much is gathered before it is sent.
+/// Size at which a batch of HTTP/2 writes is sent.
 const GATHERED_BYTES: usize = 64 << 10;
-/// A write of this size gains nothing from others beside it.
+/// Writes of this size do not benefit from batching.
 const LARGE_BYTES: usize = 16 << 10;
 
-/// A watched connection.
+/// A socket that reports its activity.
 pub(super) struct Watched {
     socket: Socket,
     activity: Arc<Activity>,
     member: Arc<AtomicU64>,
-    said_timeout: bool,
+    sent_timeout: bool,
     line: RequestLine,
     /// [`Activity::requests`] when `line` began.
     line_of: u32,
-    /// [`Activity::requests`] when everything was written last.
+    /// [`Activity::requests`] at the last complete flush.
     flushed: u32,
-    /// The socket ends with a reset, however it is closed, also by the kernel for a process that was killed.
+    /// `SO_LINGER` is zero, so closing sends a reset, even if the process is killed.
     ends_with_reset: bool,
-    /// HTTP/2 writes each frame by itself. They are sent together, when the connection has no more of them; see [`Activity::gathers`].
+    /// Batched HTTP/2 frames, which h2 writes individually. See [`Activity::gathers`].
     gathered: Vec<u8>,
-    /// How much of that is sent.
+    /// Bytes of `gathered` that were sent.
     sent: usize,
 }
 
@@ -49,7 +49,7 @@ impl Watched {
             socket,
             activity,
             member,
-            said_timeout: false,
+            sent_timeout: false,
             line: RequestLine::default(),
             line_of: 0,
             flushed: 0,
@@ -59,7 +59,7 @@ impl Watched {
         }
     }
 
-    /// Keeps what is written until it is sent together with what follows. `None`: it is to be written at once.
+    /// Adds a write to the batch. Returns `None` if it must go directly to the socket.
     fn gather(&mut self, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Option<Poll<io::Result<usize>>> {
         if !self.activity.http2.is_set() {
             return None;
@@ -88,14 +88,13 @@ impl Watched {
                 written => self.sent += written,
             }
         }
-        // An idle connection has no buffer.
+        // Free the buffer, so that idle connections use no memory for it.
         (self.gathered, self.sent) = (Vec::new(), 0);
         self.activity.has_gathered.set(false);
         Poll::Ready(Ok(()))
     }
 
-    /// An answer without a length, to a client of HTTP/1.0, ends with its connection. If that ends before, only a reset tells that this was not
-    /// all.
+    /// Arms a TCP reset during a close-delimited HTTP/1.0 response. The client has no other way to detect truncation.
     fn note_open_ended(&mut self) {
         if !self.ends_with_reset && self.activity.open_ended.is_set() {
             self.ends_with_reset = true;
@@ -104,11 +103,11 @@ impl Watched {
     }
 
     fn set_linger(&self, linger: Option<Duration>) {
-        // A socket that refuses is gone already.
+        // This fails only if the socket is already closed.
         let _ = SockRef::from(tcp(&self.socket)).set_linger(linger);
     }
 
-    /// Bytes of an HTTP/1 request head.
+    /// Inspects bytes of HTTP/1 request headers.
     fn note_head(&mut self, bytes: &mut [u8]) {
         let requests = self.activity.requests();
         if self.line_of != requests {
@@ -120,29 +119,29 @@ impl Watched {
         }
     }
 
-    /// Best effort: with nothing in flight the socket's buffer has room for it.
-    fn say_timeout(&mut self, cx: &mut Context<'_>) {
-        if !self.said_timeout {
-            self.said_timeout = true;
+    /// Sends a 408 response, best effort. The socket buffer has space because no request is in flight.
+    fn send_timeout(&mut self, cx: &mut Context<'_>) {
+        if !self.sent_timeout {
+            self.sent_timeout = true;
             let _ = Pin::new(&mut self.socket).poll_write(cx, &problem::answer(408, &self.member));
         }
     }
 
-    /// Replaces hyper's empty answer to a head it could not take by one with a problem document.
+    /// Replaces hyper's empty response to invalid request headers with a problem document.
     fn reshape(&mut self, cx: &mut Context<'_>, head: &[u8]) -> Option<Poll<io::Result<usize>>> {
         let is_service_silent = self.activity.is_waiting() && self.flushed == self.activity.requests();
         if !is_service_silent || self.activity.http2.is_set() {
             return None;
         }
         let Some(status) = problem::automatic_status(head) else {
-            // hyper speaks before the first request only in HTTP/2 (its SETTINGS).
+            // Only HTTP/2 writes before the first request (its SETTINGS frame).
             self.activity.http2.set(!head.starts_with(b"HTTP/1."));
             return None;
         };
-        // hyper does not say what of a head filled its buffer.
+        // hyper does not report whether the target or the headers overflowed its buffer.
         let is_target = status == 431 && self.line.is_open();
         let answer = problem::answer(if is_target { 414 } else { status }, &self.member);
-        // Whatever was taken of it: the connection is closed after it.
+        // A partial write is acceptable because the connection closes next.
         let written = Pin::new(&mut self.socket).poll_write(cx, &answer);
         Some(written.map_ok(|_| head.len()))
     }
@@ -155,8 +154,7 @@ impl Watched {
         result
     }
 
-    /// Whether the client has closed its side. hyper does not read while a request is under way; this wakes the task when there is something to
-    /// see.
+    /// Returns whether the client has closed its side. Registers the waker, because hyper does not read while a request is in flight.
     fn is_read_closed(&self, cx: &mut Context<'_>) -> bool {
         let tcp = tcp(&self.socket);
         tcp.poll_read_ready(cx).is_ready()
@@ -167,8 +165,8 @@ impl Watched {
 impl AsyncRead for Watched {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.activity.head_late.is_set() {
-            // Then the end of the stream, for hyper, which closes.
-            self.say_timeout(cx);
+            // Send 408 and report end of file, so that hyper closes the connection.
+            self.send_timeout(cx);
             return Poll::Ready(Ok(()));
         }
         let before = buf.filled().len();
@@ -220,7 +218,7 @@ impl AsyncWrite for Watched {
             return Poll::Ready(Ok(()));
         }
         ready!(self.send_gathered(cx))?;
-        // Over TLS what was written may still be here.
+        // TLS can still hold buffered data.
         if Pin::new(&mut self.socket).poll_flush(cx)?.is_pending() {
             self.activity.write_stalled.set(true);
             return Poll::Pending;
@@ -239,7 +237,7 @@ impl AsyncWrite for Watched {
             return Poll::Ready(Ok(()));
         }
         if self.ends_with_reset {
-            // The answer is over, and written.
+            // The response is complete.
             self.ends_with_reset = false;
             self.set_linger(None);
         }

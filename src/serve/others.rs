@@ -1,4 +1,4 @@
-//! A task that steps back until the others that are ready have run.
+//! Yields until all other ready tasks have run.
 
 use std::{
     pin::pin,
@@ -12,7 +12,7 @@ use std::{
 use futures_util::task::AtomicWaker;
 use tokio::task::yield_now;
 
-/// Waits for the tasks that are ready on this thread, and stays so however often it is woken by them: [`yield_now`] alone ends with the first.
+/// Waits for the ready tasks on this thread, even if they wake this task. [`yield_now`] alone resumes at the first wake-up.
 #[derive(Default)]
 pub(super) struct Others {
     turn: Arc<Turn>,
@@ -33,14 +33,14 @@ impl Wake for Turn {
 }
 
 impl Others {
-    /// Ready after they have run; then it begins anew.
+    /// Resolves after the other tasks have run. The next poll starts a new wait.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.turn.task.register(cx.waker());
         if !self.is_waiting {
             self.is_waiting = true;
             self.turn.has_come.store(false, Ordering::Relaxed);
             let waker = Waker::from(self.turn.clone());
-            // Once: it has the runtime wake when nothing else is ready.
+            // One poll registers the waker, which the runtime calls when no other task is ready.
             let _ = pin!(yield_now()).poll(&mut Context::from_waker(&waker));
         }
         if !self.turn.has_come.load(Ordering::Acquire) {
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn all_that_are_ready_go_first_though_each_wakes_it() {
+    async fn ready_tasks_run_first_despite_wakeups() {
         let (done, mut ended) = mpsc::channel(10);
         for number in 0..10 {
             let done = done.clone();
@@ -76,7 +76,7 @@ mod tests {
         })
         .await;
         assert_eq!(seen, (0..10).collect::<Vec<_>>());
-        // And once more, with nobody there.
+        // It also resolves without other tasks.
         poll_fn(|cx| others.poll(cx)).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The few answers given below HTTP: to heads that hyper refuses or that do not arrive, and to connections over the limit.
+//! Error responses written directly to the socket: for invalid or late request headers, and for connections over the limit.
 
 use std::{
     mem::MaybeUninit,
@@ -24,23 +24,28 @@ use super::{
     tls::{Acceptor, TLS_HANDSHAKE},
 };
 
-/// Connections that may be turned away politely at a time; more are closed at once.
-pub(super) const MAX_TURNING_AWAY: usize = 64;
-/// How long a client that is turned away may take to begin, and then, and for how many bytes, to go on sending. Closing earlier would
-/// reset the connection and could destroy the answer before it is read.
+/// Maximum number of rejected connections that linger. Additional connections are closed immediately.
+pub(super) const MAX_LINGERING: usize = 64;
+/// Time to wait for a rejected client's request, and then for the rest of its data. Closing earlier would reset the connection and could
+/// discard the response before it is read.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
 const LINGER_BYTES: usize = 64 * 1024;
 
-/// A whole HTTP/1.1 answer with a problem document, after which the connection is closed. Nobody here knows the request's method, so
-/// that each says what is true of a mutation: it was not applied.
+/// Builds a complete HTTP/1.1 response with a problem document and `Connection: close`. The method is unknown, so the document always
+/// includes the outcome `not_applied`.
 pub(super) fn answer(status: u16, member: &AtomicU64) -> Vec<u8> {
     let (title, code, detail, more) = match status {
-        408 => ("Request Timeout", "request_timeout", "the request head did not arrive in time", ""),
+        408 => (
+            "Request Timeout",
+            "request_timeout",
+            "timed out waiting for the request headers",
+            "",
+        ),
         414 => ("URI Too Long", "uri_too_long", "the request target is too long", ""),
         431 => (
             "Request Header Fields Too Large",
             "headers_too_large",
-            "the request head is too large or has too many fields",
+            "the request headers are too large or have too many fields",
             "",
         ),
         429 => (
@@ -78,7 +83,7 @@ fn document(status: u16, title: &str, code: &str, detail: &str, more: &str, memb
     .into_bytes()
 }
 
-/// The status of an answer that hyper makes by itself: a bare head of class 4.
+/// Returns the status if `head` is a response that hyper generated: a 4xx status without a body.
 pub(super) fn automatic_status(head: &[u8]) -> Option<u16> {
     let rest = head.strip_prefix(b"HTTP/1.1 ").or_else(|| head.strip_prefix(b"HTTP/1.0 "))?;
     let [b'4', tens @ b'0'..=b'9', ones @ b'0'..=b'9', b' ', ..] = rest else {
@@ -88,26 +93,26 @@ pub(super) fn automatic_status(head: &[u8]) -> Option<u16> {
         .then(|| 400 + u16::from(tens - b'0') * 10 + u16::from(ones - b'0'))
 }
 
-/// Answers `429` to a connection over the limit and closes it, in a task of its own.
-pub(super) fn turn_away(mut stream: TcpStream, shared: &Arc<Shared>) {
+/// Spawns a task that sends `429` to a connection over the limit and closes it.
+pub(super) fn reject(mut stream: TcpStream, shared: &Arc<Shared>) {
     shared.stats.note_turned_away();
-    let Ok(place) = shared.turning_away.clone().try_acquire_owned() else {
-        return say_and_close(&stream, shared);
+    let Ok(place) = shared.lingering.clone().try_acquire_owned() else {
+        return send_and_close(&stream, shared);
     };
     let shared = shared.clone();
     tokio::spawn(async move {
-        // An answer that is there before the request is a protocol error to many clients, who then do not know what became of it.
+        // Wait for the request. Many clients treat an earlier response as a protocol error with an unknown outcome.
         let mut first = [0];
         let _ = timeout(LINGER, stream.peek(&mut first)).await;
-        // Who speaks TLS would take it for nonsense.
+        // A TLS client cannot read a plaintext response.
         if first != [TLS_HANDSHAKE] {
-            say_politely(&mut stream, &answer(429, &shared.limits.member)).await;
+            send_and_linger(&mut stream, &answer(429, &shared.limits.member)).await;
         }
         drop(place);
     });
 }
 
-/// Answers plain HTTP at a port that speaks TLS. Some of the request is there.
+/// Rejects a plaintext request on a TLS port. At least one byte of the request has arrived.
 pub(super) async fn refuse_plain(mut stream: TcpStream, remote: SocketAddr, member: &AtomicU64, tls: &Acceptor) {
     let mut head = [0; 4096];
     let length = stream.peek(&mut head).await.unwrap_or(0);
@@ -115,13 +120,13 @@ pub(super) async fn refuse_plain(mut stream: TcpStream, remote: SocketAddr, memb
     if let Some((user, token)) = header_of(head, "authorization").map(|value| claimed(&value))
         && tls.may_warn()
     {
-        tracing::warn!(%remote, user, token, "a token or password came in plain text, and somebody on the way may have read it: replace it");
+        tracing::warn!(%remote, user, token, "a token or password was sent in plaintext and may have been intercepted: replace it");
     }
-    if let Some(url) = tls.elsewhere() {
-        let detail = format!("this port is for the members of the cluster, over TLS; clients are served at {url}");
-        return say_politely(&mut stream, &document(400, "Bad Request", "tls_required", &detail, "", member)).await;
+    if let Some(url) = tls.client_url() {
+        let detail = format!("this is the TLS peer port; clients are served at {url}");
+        return send_and_linger(&mut stream, &document(400, "Bad Request", "tls_required", &detail, "", member)).await;
     }
-    // It is repeated only if that can do no harm.
+    // Echo the host only if it needs no escaping.
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_[]".contains(byte);
     let host = header_of(head, "host").filter(|host| !host.is_empty() && host.iter().all(is_plain));
     let host = match (host, stream.local_addr()) {
@@ -129,11 +134,11 @@ pub(super) async fn refuse_plain(mut stream: TcpStream, remote: SocketAddr, memb
         (None, Ok(address)) => address.to_string(),
         (None, Err(_)) => return,
     };
-    let detail = format!("this port speaks https: use https://{host}, with --cacert for a private CA");
-    say_politely(&mut stream, &document(400, "Bad Request", "tls_required", &detail, "", member)).await;
+    let detail = format!("this port requires TLS: use https://{host}, with --cacert for a private CA");
+    send_and_linger(&mut stream, &document(400, "Bad Request", "tls_required", &detail, "", member)).await;
 }
 
-/// A field of a request, as far as it has arrived.
+/// Returns a header of a possibly incomplete request.
 fn header_of(head: &[u8], name: &str) -> Option<Vec<u8>> {
     let mut headers = [httparse::EMPTY_HEADER; 64];
     let mut request = httparse::Request::new(&mut headers);
@@ -142,7 +147,7 @@ fn header_of(head: &[u8], name: &str) -> Option<Vec<u8>> {
     Some(found.value.to_vec())
 }
 
-/// Who a request says it is from, and the id of its token. The rest of it is secret.
+/// Extracts the user name and the token ID. The rest of the credentials is secret.
 fn claimed(authorization: &[u8]) -> (Option<String>, Option<u64>) {
     let Some((scheme, value)) = std::str::from_utf8(authorization).ok().and_then(|text| text.split_once(' ')) else {
         return (None, None);
@@ -158,32 +163,32 @@ fn claimed(authorization: &[u8]) -> (Option<String>, Option<u64>) {
     }
 }
 
-/// Of a token, which is `mct_<id>_<secret>`.
+/// Returns the ID in `mct_<id>_<secret>`.
 fn token_id(token: &str) -> Option<u64> {
     token.strip_prefix("mct_")?.split_once('_')?.0.parse().ok()
 }
 
-async fn say_politely(stream: &mut TcpStream, answer: &[u8]) {
+async fn send_and_linger(stream: &mut TcpStream, answer: &[u8]) {
     let polite = async {
         stream.write_all(answer).await?;
         stream.shutdown().await?;
         tokio::io::copy(&mut stream.take(LINGER_BYTES as u64), &mut tokio::io::sink()).await
     };
-    // Too slow or already gone: there is nobody to tell.
+    // A slow or disconnected client cannot be notified.
     let _ = timeout(LINGER, polite).await;
 }
 
-/// The same without a wait: not even this connection's descriptor can be spared.
-pub(super) fn turn_away_at_once(stream: &TcpStream, shared: &Shared) {
+/// Rejects a connection without lingering, because descriptors are almost exhausted.
+pub(super) fn reject_immediately(stream: &TcpStream, shared: &Shared) {
     shared.stats.note_turned_away();
-    say_and_close(stream, shared);
+    send_and_close(stream, shared);
 }
 
-/// Whoever has sent its request already reads the answer; another one may find a reset.
-fn say_and_close(stream: &TcpStream, shared: &Shared) {
+/// A client that has already sent its request gets the response. Other clients may get a reset.
+fn send_and_close(stream: &TcpStream, shared: &Shared) {
     let socket = SockRef::from(stream);
     if shared.tls.is_none() {
-        // Too late for a client that is gone.
+        // The client may have disconnected.
         let _ = socket.send(&answer(429, &shared.limits.member));
     }
     let _ = socket.shutdown(Shutdown::Write);
@@ -196,7 +201,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_credentials_in_plain_text_only_the_user_and_the_tokens_id_are_read() {
+    fn extracts_only_user_and_token_id_from_plaintext_credentials() {
         let head = b"GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Basic YWxpY2U6bWN0XzdfYWE=\r\n\r\n";
         let value = header_of(head, "authorization").expect("the header");
         assert_eq!(claimed(&value), (Some("alice".to_owned()), Some(7)));
@@ -208,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_bare_head_of_class_4_is_taken_for_hypers_own_answer() {
+    fn recognizes_only_empty_4xx_responses_as_generated_by_hyper() {
         assert_eq!(
             automatic_status(b"HTTP/1.1 431 Request Header Fields Too Large\r\ncontent-length: 0\r\n\r\n"),
             Some(431)
@@ -220,10 +225,10 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_whole_and_their_bodies_are_json() {
+    fn responses_are_complete_and_have_json_bodies() {
         for status in [400, 408, 414, 429, 431] {
             let text = String::from_utf8(answer(status, &AtomicU64::new(7))).expect("ASCII");
-            let (head, body) = text.split_once("\r\n\r\n").expect("a head and a body");
+            let (head, body) = text.split_once("\r\n\r\n").expect("headers and a body");
             assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{head}");
             let length = format!("content-length: {}", body.len());
             for field in [&length, "metcd-member: 7", "cache-control: no-store"] {

@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection.
+//! Per-connection information about the client.
 
 use std::any::Any;
 use std::hint::black_box;
@@ -8,12 +8,12 @@ use std::sync::Arc;
 use axum::http::HeaderValue;
 use parking_lot::Mutex;
 
-/// The other end of the connection a request came over: an extension of the request.
+/// Request extension that describes the client of the connection.
 #[derive(Debug, Clone)]
 pub struct Remote {
-    /// Where it is.
+    /// Client address.
     pub addr: SocketAddr,
-    /// Who it was last.
+    /// Most recent token on this connection.
     pub token: Arc<LastToken>,
 }
 
@@ -26,7 +26,7 @@ impl Remote {
     }
 }
 
-/// The last `Authorization` with a token on a connection, and what the service made of it: the next request has the same one as a rule.
+/// Caches the last `Authorization` token of a connection and its parsed value. Consecutive requests usually send the same token.
 #[derive(Default)]
 pub struct LastToken(Mutex<Option<Remembered>>);
 
@@ -36,28 +36,28 @@ struct Remembered {
 }
 
 impl LastToken {
-    /// What was remembered with this header.
+    /// Returns the cached value if the header matches.
     pub fn get<T: Send + Sync + 'static>(&self, header: &HeaderValue) -> Option<Arc<T>> {
         let last = self.0.lock();
         let last = last.as_ref().filter(|last| is_same(&last.header, header.as_bytes()))?;
         last.made.clone().downcast().ok()
     }
 
-    /// Remembers it in place of the one before.
+    /// Replaces the cached entry.
     pub fn set<T: Send + Sync + 'static>(&self, header: &HeaderValue, made: Arc<T>) {
         let header = header.as_bytes().into();
         *self.0.lock() = Some(Remembered { header, made });
     }
 }
 
-/// Never shows what could be used.
+/// Omits the token.
 impl std::fmt::Debug for LastToken {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("LastToken").finish_non_exhaustive()
     }
 }
 
-/// Takes as long wherever they differ: behind a proxy the one before may be somebody else's.
+/// Compares in constant time. Behind a proxy, the cached token can belong to another user.
 fn is_same(known: &[u8], given: &[u8]) -> bool {
     known.len() == given.len() && black_box(known.iter().zip(given).fold(0, |differs, (a, b)| differs | (a ^ b))) == 0
 }
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_header_is_known_again() {
+    fn cache_matches_only_an_identical_header() {
         let (token, first) = (LastToken::default(), HeaderValue::from_static("Bearer mct_7_aa"));
         assert_eq!(token.get::<u8>(&first), None);
         token.set(&first, Arc::new(7_u8));

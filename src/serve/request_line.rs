@@ -1,20 +1,19 @@
-//! What the HTTP library overlooks in the first line of a request.
+//! Checks of the HTTP/1 request line that the HTTP library omits.
 //!
-//! A request target has no fragment (RFC 9112 3.2). The `http` crate takes one for granted and drops it: `DELETE /v1/kv?prefix=#tmp/` from a
-//! client that does not escape would be a delete of everything. So a `#` there is made a byte that the library refuses, and the client gets
-//! its `400`. Over HTTP/2 the target is compressed, and nothing can be done here; nor is a request looked at that was sent before the one before it
-//! was answered, which no client does that anybody uses by hand.
+//! A request target has no fragment (RFC 9112, 3.2), but the `http` crate silently drops one. An unescaped `DELETE /v1/kv?prefix=#tmp/`
+//! would delete all keys. Therefore `#` is replaced with a byte that the library rejects with `400`. HTTP/2 targets and pipelined requests
+//! are not checked. Interactive clients do not pipeline.
 
-/// Follows an HTTP/1 head until its first line is over.
+/// Scans an HTTP/1 request up to the end of its request line.
 #[derive(Debug, Default)]
 pub(super) struct RequestLine {
-    /// It has begun: before it empty lines may come.
+    /// The request line has started. Empty lines may precede it.
     begun: bool,
     over: bool,
 }
 
 impl RequestLine {
-    /// The next bytes of the connection.
+    /// Scans the next bytes of the connection.
     pub(super) fn take(&mut self, bytes: &mut [u8]) {
         for byte in bytes {
             match byte {
@@ -27,7 +26,7 @@ impl RequestLine {
         }
     }
 
-    /// It has begun, and no end was seen.
+    /// Returns whether the request line has started and is incomplete.
     pub(super) fn is_open(&self) -> bool {
         self.begun && !self.over
     }
@@ -44,11 +43,11 @@ mod tests {
             line.take(&mut bytes);
             bytes
         });
-        String::from_utf8(taken.collect()).expect("as it was")
+        String::from_utf8(taken.collect()).expect("UTF-8")
     }
 
     #[test]
-    fn only_the_first_line_is_looked_at_however_it_arrives() {
+    fn only_the_request_line_is_modified() {
         assert_eq!(taken(&["PUT /a#b HTTP/1.1\r\nx: #\r\n\r\n#"]), "PUT /a<b HTTP/1.1\r\nx: #\r\n\r\n#");
         assert_eq!(
             taken(&["\r\n\r", "\nPUT /", "a", "#b H", "TTP/1.1\r", "\n#"]),

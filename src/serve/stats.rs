@@ -14,37 +14,37 @@ pub struct ServeStats {
     head_timeouts: AtomicU64,
     write_timeouts: AtomicU64,
     plain: Gauge,
-    /// In seconds since 1970; 0 without TLS.
+    /// Certificate expiry as Unix time, or 0 without TLS.
     certificate_end: AtomicI64,
     certificate_errors: AtomicU64,
     tells_addresses: AtomicBool,
 }
 
-/// One reading of [`ServeStats`].
+/// Current values of [`ServeStats`].
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ServeStatsView {
     /// Connections open now.
     pub open: usize,
     /// Connections served since the start.
     pub accepted: u64,
-    /// Connections answered `429` because there were too many.
+    /// Connections rejected with `429` at the limit.
     pub turned_away: u64,
     /// Failures of `accept` that made the listener pause.
     pub accept_errors: u64,
-    /// Connections ended because a request head did not arrive in time.
+    /// Connections closed by the header timeout.
     pub head_timeouts: u64,
-    /// Connections, and streams of HTTP/2, ended because their client did not take its answer.
+    /// Connections and HTTP/2 streams aborted by the write timeout.
     pub write_timeouts: u64,
-    /// Plain connections open at a port that speaks TLS, too.
+    /// Open plaintext connections on a TLS port.
     pub plain: usize,
-    /// Until the certificate ends; `None` without TLS.
+    /// Seconds until the certificate expires, or `None` without TLS.
     pub certificate_seconds: Option<i64>,
-    /// Files of a new certificate that could not be used.
+    /// Failed certificate reloads.
     pub certificate_errors: u64,
 }
 
 impl ServeStats {
-    /// The current figures.
+    /// Returns the current values.
     pub fn view(&self) -> ServeStatsView {
         ServeStatsView {
             open: self.open.load(Relaxed),
@@ -59,7 +59,7 @@ impl ServeStats {
         }
     }
 
-    /// From now on every request says where it comes from, as with `expose_remote_addr`: for a service that finds out later that it needs that.
+    /// Enables `expose_remote_addr` at run time.
     pub fn tell_addresses(&self) {
         if !self.tells_addresses() {
             self.tells_addresses.store(true, Relaxed);
@@ -95,7 +95,7 @@ impl ServeStats {
         self.turned_away.fetch_add(1, Relaxed);
     }
 
-    /// Of the listener for peers. Their plain connections are counted with those to them.
+    /// Creates the counters of the peer listener. Inbound and outbound plaintext connections share one gauge.
     pub fn of_peers(security: &Security) -> ServeStats {
         let mut stats = ServeStats::default();
         if let Security::ByKeys { plain: Some(plain), .. } = security {
@@ -104,17 +104,17 @@ impl ServeStats {
         stats
     }
 
-    /// One more plain connection at a port that speaks TLS, until what is returned is dropped.
+    /// Counts a plaintext connection on a TLS port until the guard is dropped.
     pub(super) fn note_plain(&self) -> Counted {
         self.plain.enter()
     }
 
-    /// The certificate that is served with ends then, in seconds since 1970.
+    /// Sets the expiry of the current certificate, as Unix time.
     pub fn set_certificate_end(&self, end: i64) {
         self.certificate_end.store(end, Relaxed);
     }
 
-    /// New files of a certificate could not be used.
+    /// Counts a failed certificate reload.
     pub fn note_certificate_error(&self) {
         self.certificate_errors.fetch_add(1, Relaxed);
     }

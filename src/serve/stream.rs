@@ -1,7 +1,7 @@
-//! Requests of HTTP/2, whose answers a client takes one by one.
+//! Write timeouts for individual HTTP/2 streams.
 //!
-//! One that it does not take stands still while its connection goes on: hyper asks the body for nothing more, so the body cannot end it. What it
-//! holds (a revision, a place among the watches, its data) would be held for ever. So each request runs in a [`Stream`], which has its own timeout.
+//! A client can stop reading one stream while its connection stays active. hyper then no longer polls the body, so the body cannot time out
+//! and would keep its revision, watch permit and data. Each request therefore runs in a [`Stream`] with its own timeout.
 
 use std::{
     cell::Cell,
@@ -12,32 +12,32 @@ use std::{
     time::Duration,
 };
 
-use super::{ServeStats, activity::Activity, body::StandStill};
+use super::{ServeStats, activity::Activity, body::StallTimer};
 
-/// What the answer tells the [`Stream`] that it is polled in.
+/// Progress that a response reports to the [`Stream`] that polls it.
 #[derive(Default)]
-struct Told {
-    /// Once: the answer's head is there, and its body may stand still so long.
+struct Progress {
+    /// The write timeout, set once when the response headers are ready.
     begun: Cell<Option<(Duration, Arc<Activity>)>>,
-    /// The body was asked, and whether it had something to send.
+    /// Whether the body returned data, if it was polled.
     had_data: Cell<Option<bool>>,
 }
 
 tokio::task_local! {
-    static TOLD: Told;
+    static PROGRESS: Progress;
 }
 
-/// The head of an answer is there. Nobody hears it over HTTP/1, where the connection itself stands still.
-pub(super) fn tell_begun(timeout: Duration, activity: &Arc<Activity>) {
-    let _ = TOLD.try_with(|told| told.begun.set(Some((timeout, activity.clone()))));
+/// Reports the response headers. Has no effect for HTTP/1, which uses the connection's timeout.
+pub(super) fn report_headers(timeout: Duration, activity: &Arc<Activity>) {
+    let _ = PROGRESS.try_with(|progress| progress.begun.set(Some((timeout, activity.clone()))));
 }
 
-/// The body was asked for more.
-pub(super) fn tell_asked(had_data: bool) {
-    let _ = TOLD.try_with(|told| told.had_data.set(Some(had_data)));
+/// Reports a poll of the response body.
+pub(super) fn report_poll(had_data: bool) {
+    let _ = PROGRESS.try_with(|progress| progress.had_data.set(Some(had_data)));
 }
 
-/// Where hyper has the requests of HTTP/2 run.
+/// hyper's executor for HTTP/2 requests.
 #[derive(Clone)]
 pub(super) struct Streams(pub(super) Arc<ServeStats>);
 
@@ -56,13 +56,13 @@ where
 }
 
 pin_project_lite::pin_project! {
-    /// One request with its answer. When it ends early the client is sent a reset of the stream (`CANCEL`), and no end of the body.
+    /// The task of one request. After a timeout, the client gets a stream reset (`CANCEL`) instead of the end of the body.
     struct Stream<F> {
         #[pin]
         request: F,
         answer: Option<(Duration, Arc<Activity>)>,
-        // There is something to send that the client does not take.
-        unread: Option<StandStill>,
+        // Runs while data waits for the client.
+        unread: Option<StallTimer>,
         stats: Arc<ServeStats>,
     }
 }
@@ -72,14 +72,14 @@ impl<F: Future> Future for Stream<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         let this = self.project();
-        let (is_done, told) = TOLD.sync_scope(Told::default(), || {
+        let (is_done, progress) = PROGRESS.sync_scope(Progress::default(), || {
             let is_done = this.request.poll(cx).is_ready();
-            (is_done, TOLD.with(|told| (told.begun.take(), told.had_data.get())))
+            (is_done, PROGRESS.with(|progress| (progress.begun.take(), progress.had_data.get())))
         });
         if is_done {
             return Poll::Ready(());
         }
-        let (begun, had_data) = told;
+        let (begun, had_data) = progress;
         if begun.is_some() {
             *this.answer = begun;
         }
@@ -91,7 +91,7 @@ impl<F: Future> Future for Stream<F> {
                 *unread = this
                     .answer
                     .as_ref()
-                    .map(|(timeout, activity)| StandStill::new(*timeout, &activity.draining));
+                    .map(|(timeout, activity)| StallTimer::new(*timeout, &activity.draining));
             }
         }
         if let Some(unread) = this.unread {

@@ -35,13 +35,13 @@ impl Server {
         Server::start_with(None, router, limits).await
     }
 
-    /// One that speaks TLS.
+    /// Starts a TLS server.
     async fn secure(acceptor: Acceptor, limits: ServeLimits) -> Server {
         Server::start_with(Some(Arc::new(acceptor)), router(), limits).await
     }
 
     fn acceptor(&self) -> &Acceptor {
-        self.acceptor.as_ref().expect("it speaks TLS")
+        self.acceptor.as_ref().expect("TLS is configured")
     }
 
     async fn start_with(acceptor: Option<Arc<Acceptor>>, router: Router, limits: ServeLimits) -> Server {
@@ -100,7 +100,7 @@ fn short(limit: Duration) -> ServeLimits {
 
 const SHORT: Duration = Duration::from_millis(300);
 
-/// Everything until the server closes; a reset counts as closed.
+/// Reads until the server closes or resets the connection.
 async fn read_to_end(stream: &mut TcpStream) -> Vec<u8> {
     let mut all = Vec::new();
     let _ = timeout(TIMEOUT, stream.read_to_end(&mut all))
@@ -109,16 +109,16 @@ async fn read_to_end(stream: &mut TcpStream) -> Vec<u8> {
     all
 }
 
-/// One answer with a `content-length`.
-async fn read_answer(stream: &mut TcpStream) -> String {
+/// Reads one response with a `content-length`.
+async fn read_response(stream: &mut TcpStream) -> String {
     let mut text = Vec::new();
     loop {
         let mut buffer = [0; 4096];
         let n = timeout(TIMEOUT, stream.read(&mut buffer))
             .await
-            .expect("an answer in time")
+            .expect("a response in time")
             .expect("readable");
-        assert!(n > 0, "closed within an answer: {}", String::from_utf8_lossy(&text));
+        assert!(n > 0, "closed during a response: {}", String::from_utf8_lossy(&text));
         text.extend_from_slice(&buffer[..n]);
         let so_far = String::from_utf8_lossy(&text).into_owned();
         if let Some((head, body)) = so_far.split_once("\r\n\r\n") {
@@ -146,7 +146,7 @@ fn assert_problem(answer: &[u8], status: u16, code: &str) {
 }
 
 #[tokio::test]
-async fn a_connection_without_a_complete_first_head_is_ended() {
+async fn incomplete_first_headers_time_out() {
     let server = Server::start(router(), short(SHORT)).await;
     for sent in [&b""[..], b"GET / HT", b"GET / HTTP/1.1\r\nhost: a\r\n"] {
         let begin = Instant::now();
@@ -200,7 +200,7 @@ async fn http2_with_prior_knowledge_is_served() {
 }
 
 #[tokio::test]
-async fn shutdown_says_goaway_on_http2_and_answers_what_is_in_flight() {
+async fn shutdown_sends_goaway_and_completes_http2_requests() {
     let (router, running, go) = gated();
     let limits = ServeLimits {
         shutdown_grace: TIMEOUT,
@@ -219,19 +219,19 @@ async fn shutdown_says_goaway_on_http2_and_answers_what_is_in_flight() {
 }
 
 #[tokio::test]
-async fn the_rest_of_a_later_head_is_awaited_no_longer_than_the_first() {
+async fn incomplete_later_headers_time_out() {
     let server = Server::start(router(), short(SHORT)).await;
     let mut stream = server.connect().await;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
-    assert!(read_answer(&mut stream).await.ends_with("hello"));
-    // Idle for longer than the head timeout is fine.
+    assert!(read_response(&mut stream).await.ends_with("hello"));
+    // The header timeout does not apply to an idle connection.
     tokio::time::sleep(SHORT * 2).await;
     stream.write_all(b"GET / HT").await.expect("sent");
     assert_problem(&read_to_end(&mut stream).await, 408, "request_timeout");
 }
 
 #[tokio::test]
-async fn an_idle_connection_is_closed_without_a_word() {
+async fn idle_connection_is_closed_without_a_response() {
     let server = Server::start(
         router(),
         ServeLimits {
@@ -242,12 +242,12 @@ async fn an_idle_connection_is_closed_without_a_word() {
     .await;
     let mut stream = server.connect().await;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
-    assert!(read_answer(&mut stream).await.ends_with("hello"));
+    assert!(read_response(&mut stream).await.ends_with("hello"));
     assert!(read_to_end(&mut stream).await.is_empty());
 }
 
 #[tokio::test]
-async fn heads_that_hyper_refuses_get_a_problem_document() {
+async fn invalid_headers_get_a_problem_document() {
     let server = Server::start(router(), short(TIMEOUT)).await;
     let long_header = format!("GET / HTTP/1.1\r\nhost: a\r\nx: {}\r\n\r\n", "y".repeat(300_000));
     let target_of = |length| format!("GET /{} HTTP/1.1\r\nhost: a\r\n\r\n", "k".repeat(length));
@@ -261,35 +261,35 @@ async fn heads_that_hyper_refuses_get_a_problem_document() {
         ("NONSENSE\r\n\r\n", 400, "invalid_request"),
     ] {
         let mut stream = server.connect().await;
-        // It answers before it has read everything, so the rest may not be taken.
+        // The write can fail because the server responds before it has read everything.
         let _ = stream.write_all(sent.as_bytes()).await;
         assert_problem(&read_to_end(&mut stream).await, status, code);
     }
 }
 
 #[tokio::test]
-async fn a_refused_head_after_an_answered_request_gets_a_problem_document_too() {
+async fn invalid_headers_on_a_reused_connection_get_a_problem_document() {
     let server = Server::start(router(), short(TIMEOUT)).await;
     let mut stream = server.connect().await;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
-    assert!(read_answer(&mut stream).await.ends_with("hello"));
+    assert!(read_response(&mut stream).await.ends_with("hello"));
     stream.write_all(b"BAD\x01REQUEST\r\n\r\n").await.expect("sent");
     assert_problem(&read_to_end(&mut stream).await, 400, "invalid_request");
 }
 
 #[tokio::test]
-async fn a_value_that_looks_like_hypers_answer_is_sent_untouched() {
+async fn body_that_resembles_a_hyper_error_is_not_modified() {
     const LOOKALIKE: &str = "HTTP/1.1 431 Request Header Fields Too Large\r\ncontent-length: 0\r\n\r\n";
     let server = Server::start(Router::new().route("/", get(|| async { LOOKALIKE })), short(TIMEOUT)).await;
     let mut stream = server.connect().await;
     for _ in 0..3 {
         stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
-        assert!(read_answer(&mut stream).await.ends_with(LOOKALIKE));
+        assert!(read_response(&mut stream).await.ends_with(LOOKALIKE));
     }
 }
 
 #[tokio::test]
-async fn a_body_that_stands_still_ends_in_the_handler() {
+async fn stalled_body_fails_in_the_handler() {
     let server = Server::start(
         router(),
         ServeLimits {
@@ -307,7 +307,7 @@ async fn a_body_that_stands_still_ends_in_the_handler() {
 }
 
 #[tokio::test]
-async fn a_peer_that_takes_nothing_of_its_answer_is_cut_off() {
+async fn unread_response_is_aborted() {
     let server = Server::start(
         router(),
         ServeLimits {
@@ -327,7 +327,7 @@ async fn a_peer_that_takes_nothing_of_its_answer_is_cut_off() {
 }
 
 #[tokio::test]
-async fn an_answer_may_have_a_longer_write_timeout_than_others() {
+async fn response_can_override_the_write_timeout() {
     let patient = |timeout| {
         move || async move {
             let pieces = (0..64).map(|_| Ok::<_, std::convert::Infallible>(Bytes::from(vec![b'x'; 256 << 10])));
@@ -352,7 +352,7 @@ async fn an_answer_may_have_a_longer_write_timeout_than_others() {
         .write_all(b"GET /patient HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
         .await
         .expect("sent");
-    // Both of the others are cut off meanwhile, which takes longer than either may stand still.
+    // Waiting for both other responses to time out takes longer than either timeout.
     for (path, accepted) in [("/impatient", 2), ("/large", 3)] {
         let mut stream = server.connect().await;
         let request = format!("GET {path} HTTP/1.1\r\nhost: a\r\n\r\n");
@@ -368,7 +368,7 @@ async fn an_answer_may_have_a_longer_write_timeout_than_others() {
 }
 
 #[tokio::test]
-async fn connections_over_the_limit_hear_429_at_once() {
+async fn connections_over_the_limit_get_429() {
     let server = Server::start(
         router(),
         ServeLimits {
@@ -380,7 +380,7 @@ async fn connections_over_the_limit_hear_429_at_once() {
     .await;
     let mut first = server.connect().await;
     first.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
-    assert!(read_answer(&mut first).await.ends_with("hello"));
+    assert!(read_response(&mut first).await.ends_with("hello"));
     let mut second = server.connect().await;
     second.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
     let turned_away = read_to_end(&mut second).await;
@@ -398,11 +398,11 @@ async fn connections_over_the_limit_hear_429_at_once() {
     }
     let mut third = server.connect().await;
     third.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
-    assert!(read_answer(&mut third).await.ends_with("hello"));
+    assert!(read_response(&mut third).await.ends_with("hello"));
 }
 
 #[tokio::test]
-async fn a_connection_over_the_limit_is_not_answered_before_it_asks() {
+async fn rejection_waits_for_the_request() {
     let limits = ServeLimits {
         max_connections: 0,
         member: Arc::new(3.into()),
@@ -414,13 +414,13 @@ async fn a_connection_over_the_limit_is_not_answered_before_it_asks() {
     let turned_away = read_to_end(&mut silent).await;
     assert!(
         begin.elapsed() >= problem::LINGER,
-        "answered after {:?}, without a request",
+        "response after {:?} without a request",
         begin.elapsed()
     );
     assert_problem(&turned_away, 429, "overloaded");
 }
 
-/// A route that reports when it runs and answers when it may.
+/// Returns a route that signals its start and then waits for a signal to respond.
 fn gated() -> (Router, Arc<Notify>, Arc<Notify>) {
     let (running, go) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
     let (inner_running, inner_go) = (running.clone(), go.clone());
@@ -436,7 +436,7 @@ fn gated() -> (Router, Arc<Notify>, Arc<Notify>) {
 }
 
 #[tokio::test]
-async fn shutdown_answers_what_is_in_flight_and_refuses_new_connections() {
+async fn shutdown_completes_requests_and_rejects_new_connections() {
     let (router, running, go) = gated();
     let limits = ServeLimits {
         shutdown_grace: TIMEOUT,
@@ -459,7 +459,7 @@ async fn shutdown_answers_what_is_in_flight_and_refuses_new_connections() {
 }
 
 #[tokio::test]
-async fn shutdown_is_bounded_by_its_grace() {
+async fn shutdown_ends_after_the_grace_period() {
     let (router, running, _go) = gated();
     let mut server = Server::start(
         router,
@@ -477,7 +477,7 @@ async fn shutdown_is_bounded_by_its_grace() {
     server.stopped().await;
 }
 
-/// `/background` goes on for long and says so.
+/// Adds `/background`, which returns a large [`Background`] response.
 fn with_background() -> Router {
     let answer = || async {
         let pieces = (0..64).map(|_| Ok::<_, std::convert::Infallible>(Bytes::from(vec![b'x'; 256 << 10])));
@@ -491,7 +491,7 @@ fn with_background() -> Router {
 const GET_BACKGROUND: &[u8] = b"GET /background HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
 
 #[tokio::test]
-async fn background_answers_take_turns_and_one_that_is_not_read_holds_none() {
+async fn unread_background_response_does_not_block_others() {
     let server = Server::start(with_background(), ServeLimits::default()).await;
     let mut stopped = Vec::new();
     for _ in 0..8 {
@@ -505,7 +505,7 @@ async fn background_answers_take_turns_and_one_that_is_not_read_holds_none() {
         assert!(read_to_end(&mut stream).await.len() > 16 << 20);
         let mut other = server.connect().await;
         other.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
-        assert!(read_answer(&mut other).await.ends_with("hello"));
+        assert!(read_response(&mut other).await.ends_with("hello"));
     }
     for mut stream in stopped {
         assert!(read_to_end(&mut stream).await.len() > 16 << 20);
@@ -513,7 +513,7 @@ async fn background_answers_take_turns_and_one_that_is_not_read_holds_none() {
 }
 
 #[tokio::test]
-async fn shutdown_ends_background_answers_that_wait_for_their_turn() {
+async fn shutdown_aborts_waiting_background_responses() {
     let limits = ServeLimits {
         shutdown_grace: SHORT,
         ..ServeLimits::default()
@@ -530,13 +530,13 @@ async fn shutdown_ends_background_answers_that_wait_for_their_turn() {
 }
 
 #[tokio::test]
-async fn a_fragment_in_a_target_is_refused_and_not_dropped() {
+async fn fragment_in_target_is_rejected() {
     let server = Server::start(router(), short(TIMEOUT)).await;
     for target in ["/#", "/?a=#b", "/echo#"] {
         let mut stream = server.connect().await;
-        // On a connection that has served, and in pieces.
+        // Reuse the connection and send the request in chunks.
         stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\nx: #\r\n\r\n").await.expect("sent");
-        assert!(read_answer(&mut stream).await.ends_with("hello"));
+        assert!(read_response(&mut stream).await.ends_with("hello"));
         for piece in ["GET ", &target[..1], &target[1..], " HTTP/1.1\r\nhost: a\r\n\r\n"] {
             stream.write_all(piece.as_bytes()).await.expect("sent");
             stream.flush().await.expect("flushed");
@@ -553,11 +553,11 @@ async fn a_fragment_in_a_target_is_refused_and_not_dropped() {
         .write_all(b"POST /echo HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\na#b")
         .await
         .expect("sent");
-    assert!(read_answer(&mut stream).await.ends_with("a#b"), "a body is not looked at");
+    assert!(read_response(&mut stream).await.ends_with("a#b"), "the body is not modified");
 }
 
 #[tokio::test]
-async fn a_body_that_stands_still_does_not_hold_the_shutdown_back() {
+async fn stalled_body_does_not_delay_shutdown() {
     let limits = ServeLimits {
         shutdown_grace: TIMEOUT * 2,
         body_timeout: TIMEOUT * 2,
@@ -573,7 +573,7 @@ async fn a_body_that_stands_still_does_not_hold_the_shutdown_back() {
     one.write_all(b"POST /echo HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\nhalf")
         .await
         .expect("sent");
-    arrived.recv().await.expect("taken in");
+    arrived.recv().await.expect("received");
     // The same over HTTP/2, whose requests run in tasks of their own.
     let post_echo = [&[0x83, 0x86, 0x44, 5][..], b"/echo", &[0x41, 1, b'a']].concat();
     let mut two = server.connect().await;
@@ -582,12 +582,12 @@ async fn a_body_that_stands_still_does_not_hold_the_shutdown_back() {
     sent.extend([0, 0, post_echo.len() as u8, HEADERS, 4, 0, 0, 0, 1]);
     sent.extend(post_echo);
     two.write_all(&sent).await.expect("sent");
-    arrived.recv().await.expect("taken in");
+    arrived.recv().await.expect("received");
 
     server.order_stop();
     let answer = read_to_end(&mut one).await;
     assert!(answer.starts_with(b"HTTP/1.1 408 "), "{}", String::from_utf8_lossy(&answer));
-    // `:status` of an index in the static table (RFC 7541, appendix A) that has another value.
+    // The status is a literal whose name refers to the static table (RFC 7541, appendix A).
     let head = next_frame(&mut two, HEADERS).await;
     assert!(head.windows(3).any(|status| status == b"408") || head[0] & 0x3f == 8, "{head:?}");
     drop(two);
@@ -595,13 +595,13 @@ async fn a_body_that_stands_still_does_not_hold_the_shutdown_back() {
 }
 
 #[tokio::test]
-async fn what_was_sent_before_the_shutdown_is_answered() {
+async fn requests_sent_before_shutdown_are_served() {
     let mut server = Server::start(router(), ServeLimits::default()).await;
     let mut kept = server.connect().await;
     let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     kept.write_all(request).await.expect("sent");
-    assert!(read_answer(&mut kept).await.ends_with("hello"));
-    // Nothing of the server runs between here and the order.
+    assert!(read_response(&mut kept).await.ends_with("hello"));
+    // The server task does not run between here and the shutdown signal.
     let mut waiting = std::net::TcpStream::connect(server.address).expect("in the backlog");
     std::io::Write::write_all(&mut waiting, request).expect("sent");
     kept.try_write(request).expect("sent");
@@ -617,7 +617,7 @@ async fn what_was_sent_before_the_shutdown_is_answered() {
 }
 
 #[tokio::test]
-async fn a_client_that_closes_its_side_is_answered() {
+async fn half_closed_client_gets_its_response() {
     let server = Server::start(router(), ServeLimits::default()).await;
     for (request, status, end) in [
         ("GET / HTTP/1.1\r\nhost: a\r\n\r\n", "200", "hello"),
@@ -647,26 +647,26 @@ async fn a_client_that_closes_its_side_is_answered() {
 }
 
 #[tokio::test]
-async fn a_client_that_closes_its_side_gets_an_answer_that_fills_every_buffer() {
+async fn half_closed_client_gets_a_large_response() {
     let server = Server::start(router(), ServeLimits::default()).await;
     let mut stream = server.connect().await;
     stream.write_all(b"GET /large HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
     stream.shutdown().await.expect("closed");
-    // Nothing is taken for a while.
+    // Let the socket buffers fill.
     tokio::time::sleep(SHORT).await;
     let answer = read_to_end(&mut stream).await;
     assert!(answer.len() > 64 << 20, "{} bytes", answer.len());
 }
 
 #[tokio::test]
-async fn a_client_that_closes_its_side_long_before_its_answer_gets_it_and_the_end_of_the_connection() {
+async fn half_closed_client_gets_a_late_response() {
     let (router, running, go) = gated();
     let server = Server::start(router, ServeLimits::default()).await;
     let mut stream = server.connect().await;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
     running.notified().await;
     stream.shutdown().await.expect("closed");
-    // Until the server has read that it was closed; should it not have, then this proves less.
+    // Let the server notice the half-close. The test also passes if it does not.
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
@@ -675,7 +675,7 @@ async fn a_client_that_closes_its_side_long_before_its_answer_gets_it_and_the_en
 }
 
 #[tokio::test]
-async fn a_client_that_closes_its_side_is_not_waited_for_for_ever() {
+async fn half_closed_connection_times_out() {
     let (router, running, _go) = gated();
     let watch = get(|| async {
         (
@@ -685,7 +685,7 @@ async fn a_client_that_closes_its_side_is_not_waited_for_for_ever() {
     });
     let limits = ServeLimits {
         half_closed_timeout: SHORT,
-        // The reaper goes by it.
+        // The connection timer starts with this value.
         header_timeout: SHORT,
         ..ServeLimits::default()
     };
@@ -702,13 +702,13 @@ async fn a_client_that_closes_its_side_is_not_waited_for_for_ever() {
     }
     let begin = Instant::now();
     while server.stats.view().open > 0 {
-        assert!(begin.elapsed() < TIMEOUT, "it is still counted");
+        assert!(begin.elapsed() < TIMEOUT, "the connection is still counted");
         tokio::task::yield_now().await;
     }
 }
 
 #[tokio::test]
-async fn half_a_head_does_not_hold_the_shutdown_back() {
+async fn incomplete_headers_do_not_delay_shutdown() {
     let limits = ServeLimits {
         shutdown_grace: TIMEOUT * 2,
         header_timeout: TIMEOUT * 2,
@@ -723,7 +723,7 @@ async fn half_a_head_does_not_hold_the_shutdown_back() {
     }
     let mut stream = server.connect().await;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.expect("sent");
-    assert!(read_answer(&mut stream).await.ends_with("hello"));
+    assert!(read_response(&mut stream).await.ends_with("hello"));
     server.order_stop();
     server.stopped().await;
 }

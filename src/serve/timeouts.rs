@@ -1,8 +1,7 @@
-//! The one timer of a connection.
+//! The single timer of a connection.
 //!
-//! hyper's own for HTTP/1 (`header_read_timeout`) runs while a kept connection is idle, too, does not cover the bytes that tell the version, and is
-//! allocated for every request. Hence this one: a request costs it a look at the clock, and the timer is set again only when it has fired, or
-//! for what must end sooner. HTTP/2 is ended by hyper's pings alone.
+//! hyper's `header_read_timeout` also runs on idle connections, does not cover version detection, and allocates for each request. This
+//! timer costs one clock read per request and is reset only after it fires or for an earlier deadline. HTTP/2 relies on hyper's pings.
 
 use std::{
     pin::Pin,
@@ -17,20 +16,20 @@ use super::{
     activity::{Activity, Phase},
 };
 
-/// Longer than any timeout: it can be added to any moment.
-pub(super) const FOR_EVER: Duration = Duration::from_secs(10 * 365 * 86_400);
+/// An effectively infinite timeout that can be added to an `Instant` without overflow.
+pub(super) const NO_TIMEOUT: Duration = Duration::from_secs(10 * 365 * 86_400);
 
-/// How long a write or a body may stand still, or a head may take, when its connection was told to end.
+/// Header, body and write timeout during shutdown.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Tells when a connection has waited for too long.
+/// Tracks the deadline of a connection's current phase.
 pub(super) struct Timeouts<'a> {
     limits: &'a ServeLimits,
     activity: &'a Activity,
     timer: Pin<&'a mut Sleep>,
     phase: Phase,
     since: Instant,
-    /// When it ends whatever it does, once it was told to.
+    /// End of the grace period, set at shutdown.
     cut_at: Option<Instant>,
 }
 
@@ -46,13 +45,13 @@ impl<'a> Timeouts<'a> {
         }
     }
 
-    /// The connection was told to end.
+    /// Starts the grace period.
     pub(super) fn drain(&mut self) {
         self.since = Instant::now();
         self.cut_at = Some(self.since + self.limits.shutdown_grace);
     }
 
-    /// Ready with what it has waited for in vain. To be asked whenever the connection has done something.
+    /// Resolves with the phase that timed out. Must be called after each poll of the connection.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Phase> {
         let phase = self.activity.phase();
         if phase != self.phase {
@@ -72,18 +71,18 @@ impl<'a> Timeouts<'a> {
     }
 
     fn deadline(&self) -> Instant {
-        let deadline = self.since + self.timeout().min(FOR_EVER);
+        let deadline = self.since + self.timeout().min(NO_TIMEOUT);
         self.cut_at.map_or(deadline, |cut_at| cut_at.min(deadline))
     }
 
     fn timeout(&self) -> Duration {
         let is_draining = self.cut_at.is_some();
         if self.activity.http2.is_set() && !is_draining {
-            return FOR_EVER;
+            return NO_TIMEOUT;
         }
         let timeout = match self.phase {
-            Phase::Service => return FOR_EVER,
-            // Of a watch it is taken for its end.
+            Phase::Service => return NO_TIMEOUT,
+            // A half-close ends a watch.
             Phase::HalfClosed(_) if self.activity.background.is_set() => return Duration::ZERO,
             Phase::HalfClosed(_) => return self.limits.half_closed_timeout,
             Phase::Head(_) => self.limits.header_timeout,

@@ -1,8 +1,8 @@
-//! Connections that are accepted over TLS. What they are accepted with is the caller's, who may replace it at any time ([`Acceptor::replace`]).
+//! Accepts TLS connections. The configuration can be replaced at run time ([`Acceptor::replace`]).
 //!
-//! - The first byte tells TLS from HTTP, so that who speaks plain HTTP is told so, or served ([`Acceptor::new`]).
-//! - Handshakes take turns, so that a flood of them leaves a part of the processor to requests; their number is bounded by that of the connections.
-//! - Connections can be ended without ending the listener, each when its request is answered ([`Acceptor::end_connections`]).
+//! - The first byte distinguishes TLS from plaintext HTTP, which is rejected with an explanation or served ([`Acceptor::new`]).
+//! - Handshakes use a limited number of threads, which leaves CPU time for requests. The connection limit bounds their queue.
+//! - All connections can be closed gracefully while the listener stays open ([`Acceptor::end_connections`]).
 
 use std::{
     future::{Future as _, poll_fn},
@@ -24,10 +24,10 @@ use tokio_util::either::Either;
 
 use super::{connection::background_turns, turns::Turns};
 
-/// A connection as it came, or secured.
+/// A plaintext or TLS connection.
 pub(super) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// The connection under it.
+/// Returns the underlying TCP stream.
 pub(super) fn tcp(socket: &Socket) -> &TcpStream {
     match socket {
         Either::Left(tcp) => tcp,
@@ -35,41 +35,41 @@ pub(super) fn tcp(socket: &Socket) -> &TcpStream {
     }
 }
 
-/// What a TLS connection begins with; no HTTP request does.
+/// First byte of a TLS connection. No HTTP request starts with it.
 pub(super) const TLS_HANDSHAKE: u8 = 22;
 
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
-/// TLS of one listener.
+/// TLS state of one listener.
 pub struct Acceptor {
     config: RwLock<Arc<ServerConfig>>,
     accepts_plain: bool,
     turns: Semaphore,
-    /// If only members of the cluster are accepted.
+    /// Set on the peer port.
     members: Option<ForMembers>,
-    /// How often all connections were to end.
+    /// Incremented to close all connections.
     endings: watch::Sender<u64>,
     warned_at: Mutex<Option<Instant>>,
 }
 
-/// What is other at the port of the members.
+/// Settings of the peer port.
 struct ForMembers {
-    /// Before a handshake begins.
+    /// Rate limit for handshakes.
     pace: Turns,
-    /// Where clients are served.
+    /// Reported to clients that connect to the peer port.
     client_url: String,
 }
 
-/// What the first byte of a connection says.
+/// Result of accepting a connection.
 pub(super) enum Accepted {
-    /// It is to be served.
+    /// The connection can be served.
     Served(Socket),
-    /// It speaks plain HTTP, which is not served.
+    /// The connection uses plaintext and must be rejected.
     Plain(TcpStream),
 }
 
 impl Acceptor {
-    /// One for a listener of the runtime it is made on. Plain HTTP on the same port is refused, or served while clients move over.
+    /// Creates an acceptor for the current runtime. `accepts_plain` also allows plaintext HTTP, for a migration to TLS.
     pub fn new(config: Arc<ServerConfig>, accepts_plain: bool) -> Acceptor {
         Acceptor {
             config: RwLock::new(config),
@@ -81,8 +81,8 @@ impl Acceptor {
         }
     }
 
-    /// The same for the members of a cluster, who share a thread with raft: with no more than one handshake in so long a time.
-    /// Clients that come here are told of `client_url`.
+    /// Configures the acceptor for the peer port. It shares a thread with Raft, so at most one handshake starts per `pause`. Clients are
+    /// referred to `client_url`.
     #[must_use]
     pub fn for_members(self, pause: Duration, client_url: String) -> Acceptor {
         let pace = Turns::every(pause);
@@ -90,22 +90,22 @@ impl Acceptor {
         Acceptor { members, ..self }
     }
 
-    /// New connections are accepted with another certificate.
+    /// Sets the configuration for new connections.
     pub fn replace(&self, config: Arc<ServerConfig>) {
         *self.config.write() = config;
     }
 
-    /// Who fails there is no stranger, or should not be there.
+    /// Returns whether this is the peer port, where a failed handshake deserves a warning.
     pub(super) fn is_for_members(&self) -> bool {
         self.members.is_some()
     }
 
-    /// Where clients are served, if that is not here.
-    pub(super) fn elsewhere(&self) -> Option<&str> {
+    /// Returns the client URL if this is the peer port.
+    pub(super) fn client_url(&self) -> Option<&str> {
         self.members.as_ref().map(|members| members.client_url.as_str())
     }
 
-    /// Whether clients that do something dangerous may be warned of: not more often than the log can take.
+    /// Limits warnings about clients to one per minute.
     pub(super) fn may_warn(&self) -> bool {
         let mut warned_at = self.warned_at.lock();
         let may = warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY);
@@ -115,17 +115,17 @@ impl Acceptor {
         may
     }
 
-    /// Ends all connections that there are, each when its request is answered.
+    /// Closes all open connections after their requests complete.
     pub fn end_connections(&self) {
         self.endings.send_modify(|endings| *endings += 1);
     }
 
-    /// Changes when those accepted from now on are to end.
+    /// Returns a receiver that changes at the next [`Acceptor::end_connections`].
     pub(super) fn endings(&self) -> watch::Receiver<u64> {
         self.endings.subscribe()
     }
 
-    /// The handshake. A client that sends nothing is waited for: the caller has a timeout.
+    /// Performs the handshake. The caller must apply a timeout.
     pub(super) async fn accept(&self, socket: TcpStream) -> io::Result<Accepted> {
         let mut first = [0];
         if socket.peek(&mut first).await? == 0 {

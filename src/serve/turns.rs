@@ -1,4 +1,4 @@
-//! Whose handshake is next, where they share a thread with something that must not wait: so many a second, and the addresses they come from in turn.
+//! Rate limit for handshakes on a latency-sensitive thread, with round-robin scheduling between client addresses.
 
 use std::{collections::HashMap, net::IpAddr, sync::Arc, time::Duration};
 
@@ -8,19 +8,19 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Beyond so many addresses those that wait for nothing are forgotten.
+/// Above this number, addresses without waiting connections are removed.
 const MAX_ADDRESSES: usize = 1024;
 
-/// The queue. Bounded by the connections of the listener.
+/// The handshake queue, bounded by the listener's connection limit.
 pub(super) struct Turns {
     pause: Duration,
-    /// An address has one place in the queue, and its connections wait for that: many from one do not keep another from its turn.
+    /// Each address has one permit for the queue, so that it cannot starve other addresses.
     places: Mutex<HashMap<IpAddr, Arc<Semaphore>>>,
     next: sync::Mutex<Instant>,
 }
 
 impl Turns {
-    /// One turn after each pause.
+    /// Allows one handshake per `pause`.
     pub(super) fn every(pause: Duration) -> Turns {
         Turns {
             pause,
@@ -29,10 +29,10 @@ impl Turns {
         }
     }
 
-    /// Resolves when one from this address may begin.
+    /// Waits until a handshake from this address may start.
     pub(super) async fn wait(&self, from: IpAddr) {
         let place = self.place_of(from);
-        // It is never closed.
+        // The semaphore is never closed.
         let _place = place.acquire().await;
         let mut next = self.next.lock().await;
         sleep_until(*next).await;
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn many_from_one_address_do_not_keep_another_waiting() {
+    async fn one_address_does_not_starve_another() {
         let (turns, done) = (Arc::new(Turns::every(Duration::from_millis(1))), Arc::new(AtomicUsize::new(0)));
         let flood: Vec<_> = (0..100)
             .map(|_| {
@@ -72,7 +72,7 @@ mod tests {
         let before = done.load(SeqCst);
         turns.wait([10, 0, 0, 2].into()).await;
         let meanwhile = done.load(SeqCst) - before;
-        assert!(meanwhile <= 2, "{meanwhile} of the flood went first");
+        assert!(meanwhile <= 2, "{meanwhile} handshakes of the busy address ran first");
         for one in flood {
             one.await.unwrap();
         }

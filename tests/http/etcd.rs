@@ -1,4 +1,4 @@
-//! Clients of etcd at the same door. What they may expect is tried by `scripts/compat`, with clients of their own; here is what needs none.
+//! Tests of the etcd API that need no etcd client. `scripts/compat` runs the tests with real clients.
 
 use std::io::{Read as _, Write as _};
 
@@ -8,7 +8,7 @@ use prost_reflect::DescriptorPool;
 
 use super::support::{Server, TIMEOUT, wait_until};
 
-/// A call of gRPC: the messages of the answer in their frames, and its status.
+/// Makes a gRPC call. Returns the framed response messages and the status.
 fn grpc(server: &Server, path: &str, message: &[u8]) -> (Vec<u8>, String) {
     let mut frame = vec![0, 0, 0, 0, message.len() as u8];
     frame.extend_from_slice(message);
@@ -36,7 +36,7 @@ fn grpc(server: &Server, path: &str, message: &[u8]) -> (Vec<u8>, String) {
 }
 
 #[test]
-fn curl_and_etcds_clients_see_the_same_keys() {
+fn http_and_etcd_apis_share_their_keys() {
     let server = Server::start();
     assert_eq!(server.put("/a", "by curl").revision(), 2);
     // The field `key` with one byte.
@@ -49,26 +49,26 @@ fn curl_and_etcds_clients_see_the_same_keys() {
     assert_eq!(server.get("/a").text(), "by JSON");
     let old = server.send("POST", "/v3beta/kv/range", &[], br#"{"key":"YQ==","revision":"2"}"#);
     assert_eq!(old.json()["kvs"][0]["value"], "YnkgY3VybA==");
-    // Which of the two is meant?
+    // A duplicate field is ambiguous.
     let twice = server.send("POST", "/v3/kv/range", &[], br#"{"key":"YQ==","key":"Yg=="}"#);
     assert_eq!(twice.status, 400);
 }
 
 #[test]
-fn a_stream_of_pairs_in_another_order_is_sorted_as_a_whole() {
+fn range_stream_sorts_across_messages() {
     let server = Server::start();
     let values = ["c", "a", "b"].map(|first| first.repeat(1 << 20));
     for (key, value) in ["/1", "/2", "/3"].into_iter().zip(&values) {
         server.put(key, value);
     }
-    // All keys by VALUE; there is no order, which means ascending.
+    // All keys, sorted by VALUE. The default order is ascending.
     let (mut rest, status) = grpc(&server, "/etcdserverpb.KV/RangeStream", b"\x0a\x01\0\x12\x01\0\x30\x04");
     assert_eq!(status, "0");
     let mut order = Vec::new();
     while let Some(head) = rest.get(..5) {
         let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
         let message: Vec<u8> = rest.drain(..5 + length).skip(5).collect();
-        assert!(length < 2 << 20, "clients take 4 MiB at a time: {length}");
+        assert!(length < 2 << 20, "clients accept at most 4 MiB per message: {length}");
         order.extend(
             values
                 .iter()
@@ -80,7 +80,7 @@ fn a_stream_of_pairs_in_another_order_is_sorted_as_a_whole() {
 }
 
 #[test]
-fn a_watch_below_the_history_says_where_that_begins() {
+fn compacted_watch_reports_the_compact_revision() {
     let server = Server::start();
     for value in ["1", "2", "3"] {
         server.put("/a", value);
@@ -95,7 +95,7 @@ fn a_watch_below_the_history_says_where_that_begins() {
         (&messages[0]["created"], &messages[0]["canceled"]),
         (&true.into(), &serde_json::Value::Null)
     );
-    // Clients take a reason for another failure.
+    // Clients interpret a cancel reason as a different error.
     let end = (
         &messages[1]["canceled"],
         &messages[1]["compact_revision"],
@@ -104,14 +104,14 @@ fn a_watch_below_the_history_says_where_that_begins() {
     assert_eq!(end, (&true.into(), &"3".into(), &serde_json::Value::Null));
 }
 
-/// `etcdctl endpoint status` of etcd 3.4 takes `http://localhost:48231` for the name of a host.
+/// `etcdctl endpoint status` of etcd 3.4 sends a URL such as `http://localhost:48231` in `:authority`.
 #[test]
-fn a_url_in_place_of_a_name_is_no_reason_to_hang_up() {
+fn url_in_authority_is_accepted() {
     let server = Server::start();
     let begin = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
     let get = |stream: u8, block: &[u8]| [&[0, 0, block.len() as u8, 1, 5, 0, 0, 0, stream], block].concat();
     let url = b"\x82\x84\x86\x41\x90\x9d\x29\xae\xe3\x0c\x50\x72\x0e\x89\xce\x84\xdc\x65\xe0\x81\xbf";
-    // The second request has the name of the first one.
+    // The second request refers to the HPACK entry of the first.
     let requests = [get(1, url), get(3, b"\x82\x84\x86\xbe")].concat();
     for pieces in [vec![[begin.clone(), requests.clone()].concat()], vec![begin, requests]] {
         let mut socket = std::net::TcpStream::connect(&server.address).unwrap();
@@ -122,7 +122,7 @@ fn a_url_in_place_of_a_name_is_no_reason_to_hang_up() {
             socket.read_exact(&mut head).unwrap();
             let length = u64::from(head[1]) << 8 | u64::from(head[2]);
             std::io::copy(&mut socket.take(length), &mut std::io::sink()).unwrap();
-            assert!(![3, 7].contains(&head[3]), "reset or goodbye: {head:?}");
+            assert!(![3, 7].contains(&head[3]), "RST_STREAM or GOAWAY: {head:?}");
             answered += u8::from(head[3] == 1);
             answered
         };
@@ -135,13 +135,13 @@ fn a_url_in_place_of_a_name_is_no_reason_to_hang_up() {
 }
 
 #[test]
-fn refusals_of_grpc_are_statuses() {
+fn grpc_errors_are_statuses() {
     let server = Server::start();
     let (answer, status) = grpc(&server, "/etcdserverpb.KV/Range", b"");
     assert_eq!((answer.len(), &status[..]), (0, "3"), "no key");
     assert_eq!(grpc(&server, "/etcdserverpb.KV/Unknown", b"").1, "12");
     assert_eq!(grpc(&server, "/no.such.Service/Call", b"").1, "12");
-    // The level rises then, used or not.
+    // The feature level rises when all members are upgraded, even if no new feature is used.
     let downgrade = server.post(
         "/v3/maintenance/downgrade",
         &serde_json::json!({"action": "VALIDATE", "version": "3.6"}),
@@ -150,14 +150,14 @@ fn refusals_of_grpc_are_statuses() {
 }
 
 #[test]
-fn with_users_on_every_call_needs_a_token() {
+fn calls_need_a_token_if_authentication_is_enabled() {
     let server = Server::start();
     assert_eq!(server.put("/v1/auth/users/root", r#"{"roles":["root"]}"#).status, 201);
     assert_eq!(server.put("/v1/auth/users/alice", "{}").status, 201);
     let [token, alice] =
         ["root", "alice"].map(|user| server.post("/v1/auth/tokens", &serde_json::json!({ "user": user })).json()["token"].clone());
     assert_eq!(server.put("/v1/auth", r#"{"enabled":true}"#).status, 200);
-    // A watch is refused by a message of its stream.
+    // `Watch` reports authentication errors in a response message.
     const OPEN: [&str; 3] = [
         "/etcdserverpb.Auth/AuthStatus",
         "/etcdserverpb.Auth/Authenticate",
@@ -181,11 +181,11 @@ fn with_users_on_every_call_needs_a_token() {
     let range = |headers: &[(&str, &str)]| server.send("POST", "/v3/kv/range", headers, br#"{"key":"YQ=="}"#);
     assert_eq!(range(&[]).json()["message"], "etcdserver: user name is empty");
     assert_eq!(range(&[("Authorization", "nonsense")]).status, 401);
-    // Nothing of a body is read for nobody.
+    // The body of an anonymous request is not read.
     let broken = server.send("POST", "/v3/kv/put", &[], b"no JSON");
     assert_eq!(broken.json()["message"], "etcdserver: user name is empty");
     assert_eq!(range(&[("Authorization", token.as_str().unwrap())]).status, 200);
-    // Also where there is nothing to do.
+    // Calls without an effect also check permissions.
     for (token, status) in [(&token, 200), (&alice, 403)] {
         let headers = [("Authorization", token.as_str().unwrap())];
         for (call, body) in [("defragment", "{}"), ("alarm", r#"{"action":"DEACTIVATE"}"#)] {
@@ -195,9 +195,9 @@ fn with_users_on_every_call_needs_a_token() {
     }
 }
 
-/// In each of the ways that etcd's clients have for their token.
+/// Covers each header in which etcd's clients send a token.
 #[test]
-fn whoever_signs_in_is_known_to_the_audit_and_is_not_anonymous() {
+fn audit_log_names_authenticated_callers() {
     let logs = tempfile::tempdir().unwrap();
     let server = Server::start_with(&[&format!("log.directory={}", logs.path().display()), "log.rotation=never"]);
     let roles = [("root", r#"{"roles":["root"]}"#), ("alice", r#"{"roles":["app"]}"#)];
@@ -214,10 +214,10 @@ fn whoever_signs_in_is_known_to_the_audit_and_is_not_anonymous() {
     for header in ways {
         assert_eq!(ask(header, &root, "/v3/kv/range").status, 200, "{header}");
         assert_eq!(ask(header, &alice, "/v3/kv/range").status, 403, "{header}");
-        // Who may not hears nothing else: there is no such right to take back.
+        // The permission error takes precedence over the missing grant.
         assert_eq!(ask(header, &alice, "/v3/auth/role/revoke").status, 403, "{header}");
     }
-    // Nobody is served a watch, though its stream begins like any other.
+    // An anonymous watch is rejected, although its stream starts with 200.
     let mut watch = server.begin("POST", "/v3/watch", &[], br#"{"create_request":{"key":"YQ=="}}"#);
     assert_eq!(watch.head().status, 200);
     assert!(String::from_utf8(watch.chunk().unwrap()).unwrap().contains("user name is empty"));
@@ -257,7 +257,7 @@ fn whoever_signs_in_is_known_to_the_audit_and_is_not_anonymous() {
         lines.lines().filter(|line| line.contains(&route) && line.contains(user)).count()
     };
     let alice = r#""user":"alice""#;
-    // What was refused, nobody's watch among it, and who signed in.
+    // The rejected requests, including the anonymous watch, and the logins.
     let refused = 2 * ways.len();
     assert_eq!(
         [count("/v3/{call}", alice), count("/v3/{call}", "")],
@@ -269,9 +269,9 @@ fn whoever_signs_in_is_known_to_the_audit_and_is_not_anonymous() {
     }
 }
 
-/// T15: what was fetched for a slow client before it lost its right is not sent after that.
+/// Events that were queued before the permission was revoked are not sent afterwards.
 #[test]
-fn a_slow_watcher_gets_nothing_more_once_its_right_is_gone() {
+fn slow_watcher_gets_no_events_after_losing_its_permission() {
     let server = Server::start();
     let send = |token: &str, method: &str, target: &str, body: &str| {
         let answer = server.send(method, target, &[("Authorization", &format!("Bearer {token}"))], body.as_bytes());
@@ -290,7 +290,7 @@ fn a_slow_watcher_gets_nothing_more_once_its_right_is_gone() {
         made.json()["token"].as_str().unwrap().to_owned()
     });
     send("", "PUT", "/v1/auth", r#"{"enabled":true}"#);
-    // One revision that makes four messages, each of them larger than what the client takes at once.
+    // One revision with four fragments, each larger than the client's window.
     let value = "x".repeat(1_300_000);
     let puts: Vec<String> = (1..=4)
         .map(|key| format!(r#"{{"put":{{"key":"a/{key}","value":"{value}"}}}}"#))
@@ -331,9 +331,9 @@ fn a_slow_watcher_gets_nothing_more_once_its_right_is_gone() {
 }
 
 #[test]
-fn a_cluster_that_has_just_begun_can_do_all_that_its_members_can() {
+fn new_cluster_has_the_feature_level_of_its_members() {
     let server = Server::start();
-    // Both need what the first release did not have.
+    // Both requests need a feature level above that of the first release.
     let role = server.put("/v1/auth/roles/early", r#"{"permissions":[]}"#);
     assert!(role.status < 300, "{role:?}");
     let (_, status) = grpc(&server, "/etcdserverpb.Auth/RoleAdd", b"\x0a\x01r");

@@ -1,4 +1,4 @@
-//! Messages as JSON.
+//! Conversion between JSON and protobuf.
 
 use bytes::{Buf as _, Bytes};
 use prost::Message as _;
@@ -9,7 +9,7 @@ use super::once::Once;
 use crate::etcd::message::FRAME_HEAD;
 use crate::etcd::status::{Code, Status};
 
-/// A message that came as JSON; an empty one has no fields. What comes after it is not looked at.
+/// Converts JSON to protobuf. Empty input is an empty message. Trailing data is ignored.
 pub(in crate::etcd) fn read(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     let json = if json.trim_ascii().is_empty() { b"{}" } else { json };
     let invalid = |error: serde_json::Error| Status::new(Code::InvalidArgument, error.to_string());
@@ -20,11 +20,11 @@ pub(in crate::etcd) fn read(descriptor: &MessageDescriptor, json: &[u8]) -> Resu
     Ok(message.encode_to_vec().into())
 }
 
-/// The message of a frame as JSON, without what is zero, false or empty.
+/// Converts a framed message to JSON, omitting default values.
 pub(in crate::etcd) fn write(descriptor: MessageDescriptor, mut frame: Bytes) -> Result<Bytes, Status> {
     frame.advance(FRAME_HEAD.min(frame.len()));
     let mut json = Vec::with_capacity(frame.len() * 3 / 2 + 64);
-    let failed = |error: String| Status::internal(format!("the answer could not be written: {error}"));
+    let failed = |error: String| Status::internal(format!("cannot serialize the response: {error}"));
     let message = DynamicMessage::decode(descriptor, frame).map_err(|error| failed(error.to_string()))?;
     let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(true);
     message

@@ -1,4 +1,4 @@
-//! A field is given once: of two, whichever was taken could be the one that was not meant.
+//! Rejects duplicate JSON fields, which are ambiguous.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::fmt;
 use prost_reflect::{Kind, MessageDescriptor};
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// Refuses a message, or a list of them, in which a field comes twice, under one of its names or under both.
+/// Checks a message or a list of messages. The JSON name and the protobuf name count as the same field.
 pub(super) struct Once<'a>(pub(super) &'a MessageDescriptor);
 
 impl<'de> DeserializeSeed<'de> for Once<'_> {
@@ -30,7 +30,7 @@ impl<'de> Visitor<'de> for Once<'_> {
             let field = self.0.get_field_by_json_name(&name).or_else(|| self.0.get_field_by_name(&name));
             if let Some(field) = &field {
                 if seen.contains(&field.number()) {
-                    return Err(A::Error::custom(format!("the field {name} is there twice")));
+                    return Err(A::Error::custom(format!("duplicate field {name}")));
                 }
                 seen.push(field.number());
             }
@@ -47,7 +47,7 @@ impl<'de> Visitor<'de> for Once<'_> {
         Ok(())
     }
 
-    // What is no message is refused, or means nothing, when it is read.
+    // Other types are validated when the message is decoded.
 
     fn visit_unit<E>(self) -> Result<(), E> {
         Ok(())

@@ -1,4 +1,4 @@
-//! Streams as JSON: a document for each message of the client, a line for each answer.
+//! Streaming calls of the JSON gateway: one document per request and one line per response.
 
 use std::convert::Infallible;
 
@@ -20,7 +20,7 @@ use crate::etcd::message::Answer;
 use crate::etcd::status::{Code, Status};
 use crate::serve::{Background, WriteTimeout};
 
-/// The answer begins with its first message, so that a refusal before it has a status of its own.
+/// Serves a streaming call. The response headers wait for the first message, so that an early error determines the HTTP status.
 pub(super) async fn serve(etcd: &Etcd, call: &Call, head: Head<'_>, body: Body) -> Response {
     let requests = Documents {
         body,
@@ -47,12 +47,12 @@ pub(super) async fn serve(etcd: &Etcd, call: &Call, head: Head<'_>, body: Body) 
         let written = answer.and_then(|frame| codec::write(descriptor.clone(), frame));
         Ok::<Bytes, Infallible>(match written {
             Ok(message) => [b"{\"result\":", &message[..], b"}\n"].concat().into(),
-            // The last: a stream ends with its error.
+            // An error is the last line of the stream.
             Err(status) => failure(&status).into(),
         })
     });
     let mut response = document(StatusCode::OK, Body::from_stream(lines));
-    // As the watches of `/v1`: who does not read is fed from history when it does again.
+    // As in `/v1/watch`, a slow watcher catches up from the history.
     response.extensions_mut().insert(Background);
     response.extensions_mut().insert(WriteTimeout(None));
     response
@@ -62,7 +62,7 @@ fn refuse(status: &Status) -> Response {
     document(http_status(status.code), failure(status).into())
 }
 
-/// The documents of a request's body, as frames.
+/// Splits a request body into JSON documents and converts them to protobuf.
 struct Documents {
     body: Body,
     buffer: BytesMut,
@@ -86,19 +86,19 @@ impl Documents {
                 Err(status) => return Some(Err(status)),
             }
             match self.body.frame().await {
-                // Nothing more comes: what is there is all.
+                // End of the body.
                 None => {
                     self.is_over = true;
                     return self.take(true).transpose();
                 }
-                Some(Err(_)) => return Some(Err(Status::new(Code::Cancelled, "the request's body broke off"))),
+                Some(Err(_)) => return Some(Err(Status::new(Code::Cancelled, "the request body was aborted"))),
                 Some(Ok(frame)) => self.buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
             }
         }
         None
     }
 
-    /// The next document, if it is there whole.
+    /// Removes the next document from the buffer if it is complete.
     fn take(&mut self, is_last: bool) -> Result<Option<Bytes>, Status> {
         let mut documents = serde_json::Deserializer::from_slice(&self.buffer).into_iter::<IgnoredAny>();
         match documents.next() {
@@ -116,7 +116,7 @@ impl Documents {
     }
 }
 
-/// How a stream says that it failed, to clients of any age.
+/// Formats a stream error with the fields of both old and new gateway versions.
 fn failure(status: &Status) -> String {
     let (code, message, http) = (status.code as i32, &status.message, http_status(status.code));
     let error = json!({

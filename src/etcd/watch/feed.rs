@@ -1,4 +1,4 @@
-//! One watch as a future that ends with what it has to say, again and again.
+//! A watch as a restartable future that resolves with the next update.
 
 use std::time::Duration;
 
@@ -8,17 +8,17 @@ use tokio::time::Instant;
 use crate::api::{Changes, Refusal, Refused, Watch, WatchFilter, WatchMark};
 use crate::etcd::Front;
 
-/// So long nothing is asked of a watch that nobody wants to hear of its progress. Then it is seen whether its user may still have it.
-const SILENT_FOR: Duration = Duration::from_secs(300);
+/// Interval of the permission check for an idle watch without progress notifications.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
-/// Begins a watch of this member's own state, from a revision on or from now; with the revision that the store is at.
+/// Opens a watch on the local state, starting at `from` or now. Also returns the current revision.
 pub(super) async fn open(front: &Front, filter: WatchFilter, from: Option<u64>) -> Result<(Watch, u64), Refused> {
     let call = front.call_now();
-    // A member that lags may not know the user yet.
+    // A lagging member may not have the user yet.
     let has_users = front.api.has_users();
     let context = call.read(!has_users);
     if has_users {
-        // Before it takes a place.
+        // Authenticate before a watch permit is taken.
         front.api.sign_in(&context).await?;
     }
     let watch = match from {
@@ -34,31 +34,31 @@ pub(super) async fn open(front: &Front, filter: WatchFilter, from: Option<u64>) 
     Ok((watch, revision))
 }
 
-/// What a watch has to say.
-pub(super) enum News {
+/// An update of a watch.
+pub(super) enum Update {
     None,
-    /// Nothing came for a while, and nothing is to come up to this revision.
+    /// The progress interval passed without events. All events up to this revision were delivered.
     Progress(u64),
     Changes(Changes),
     Refused(Refusal),
 }
 
-/// A watch between two rounds.
-pub(super) struct Fed {
+/// A watch and its latest update.
+pub(super) struct Feed {
     id: i64,
     watch: Box<Watch>,
-    news: News,
+    update: Update,
     progress: Option<Duration>,
     /// Resolves when the watch is canceled.
     canceled: oneshot::Receiver<()>,
 }
 
-impl Fed {
-    pub(super) fn new(id: i64, watch: Watch, progress: Option<Duration>, canceled: oneshot::Receiver<()>) -> Fed {
-        Fed {
+impl Feed {
+    pub(super) fn new(id: i64, watch: Watch, progress: Option<Duration>, canceled: oneshot::Receiver<()>) -> Feed {
+        Feed {
             id,
             watch: Box::new(watch),
-            news: News::None,
+            update: Update::None,
             progress,
             canceled,
         }
@@ -68,27 +68,27 @@ impl Fed {
         self.id
     }
 
-    pub(super) fn take_news(&mut self) -> News {
-        std::mem::replace(&mut self.news, News::None)
+    pub(super) fn take_update(&mut self) -> Update {
+        std::mem::replace(&mut self.update, Update::None)
     }
 
-    /// Waits until there is something to say. `None` if it is canceled meanwhile.
-    pub(super) async fn next(mut self) -> Option<Fed> {
-        let until = Instant::now() + self.progress.unwrap_or(SILENT_FOR);
+    /// Waits for the next update. Returns `None` if the watch is canceled.
+    pub(super) async fn next(mut self) -> Option<Feed> {
+        let until = Instant::now() + self.progress.unwrap_or(RECHECK_INTERVAL);
         let changes = tokio::select! {
             biased;
             _ = &mut self.canceled => return None,
             changes = self.watch.next(until) => changes,
         };
-        self.news = match changes {
-            Ok(Some(changes)) => News::Changes(changes),
-            Ok(None) => self.progress().map_or(News::None, News::Progress),
-            Err(refused) => News::Refused(refused.refusal),
+        self.update = match changes {
+            Ok(Some(changes)) => Update::Changes(changes),
+            Ok(None) => self.progress().map_or(Update::None, Update::Progress),
+            Err(refused) => Update::Refused(refused.refusal),
         };
         Some(self)
     }
 
-    /// How far it is, if somebody wants to know: one that begins later is nowhere yet.
+    /// Returns the progress revision if notifications were requested and the start revision has been reached.
     fn progress(&self) -> Option<u64> {
         self.progress?;
         WatchMark::common_position([&self.watch.mark()])

@@ -1,4 +1,4 @@
-//! Changes as messages, split where the client asks for that.
+//! Encodes events as watch responses, in fragments if the client requests them.
 
 use std::collections::VecDeque;
 
@@ -11,18 +11,18 @@ use crate::etcd::message::frame_with;
 use crate::etcd::proto::etcdserverpb::WatchResponse;
 use crate::etcd::proto::mvccpb::{Event, event::EventType};
 
-/// A piece of a split message is smaller, unless a single event is not.
-const PIECE_BYTES: usize = 2 << 20;
-/// What a piece has besides its events, at most.
+/// Maximum size of a fragment, unless a single event is larger.
+const CHUNK_BYTES: usize = 2 << 20;
+/// Upper bound for the size of a fragment without its events.
 const HEAD_BYTES: usize = 128;
-/// The field of the events.
+/// Protobuf field number of `events`.
 const EVENTS: u32 = 11;
 
-/// A message of the stream.
+/// A watch response.
 pub(super) struct Message {
-    /// Without its events.
+    /// All fields except the events.
     pub(super) response: WatchResponse,
-    /// Those, as they are sent.
+    /// The encoded events.
     pub(super) events: Bytes,
 }
 
@@ -36,19 +36,19 @@ impl From<WatchResponse> for Message {
 }
 
 impl Message {
-    /// In its frame.
+    /// Encodes the response with its gRPC prefix.
     pub(super) fn frame(&self) -> Bytes {
         frame_with(&self.response, &self.events)
     }
 }
 
-/// Adds the message of some changes, whole or in pieces with nothing between them.
+/// Queues changes as one message or as consecutive fragments.
 pub(super) fn push(messages: &mut VecDeque<Message>, front: &Front, watch_id: i64, changes: &Changes, fragment: bool) {
     let revision = changes.last().map_or(0, |change| change.revision);
     let header = front.header(revision);
     let events = || changes.iter().flat_map(|change| change.events.iter());
     let all = changes.encoded().protobuf.get_or_init(|| encode(events())).clone();
-    let pieces = if fragment && HEAD_BYTES + all.len() > PIECE_BYTES {
+    let pieces = if fragment && HEAD_BYTES + all.len() > CHUNK_BYTES {
         split(events().map(|event| encode([event])))
     } else {
         vec![all]
@@ -80,7 +80,7 @@ fn message(event: &api::Event) -> Event {
     };
     let mut kv = pair(event.kv.clone());
     if kind == EventType::Delete {
-        // Of what is gone there is nothing more to say.
+        // A delete event has only the key and the modification revision.
         (kv.create_revision, kv.version, kv.lease) = (0, 0, 0);
     }
     Event {
@@ -90,11 +90,11 @@ fn message(event: &api::Event) -> Event {
     }
 }
 
-/// At least one piece.
+/// Returns at least one fragment.
 fn split(events: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
     let (mut pieces, mut piece) = (Vec::new(), BytesMut::new());
     for event in events {
-        if !piece.is_empty() && HEAD_BYTES + piece.len() + event.len() > PIECE_BYTES {
+        if !piece.is_empty() && HEAD_BYTES + piece.len() + event.len() > CHUNK_BYTES {
             pieces.push(piece.split().freeze());
         }
         piece.extend_from_slice(&event);
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_are_small_but_for_a_large_event_alone() {
+    fn only_a_single_event_exceeds_the_fragment_size() {
         let sizes = |events: &[usize]| -> Vec<usize> {
             split(events.iter().map(|bytes| vec![0; *bytes].into()))
                 .iter()
@@ -118,6 +118,6 @@ mod tests {
         assert_eq!(sizes(&[]), [0]);
         assert_eq!(sizes(&[900_000, 900_000, 900_000, 900_000]), [1_800_000, 1_800_000]);
         assert_eq!(sizes(&[3_000_000, 1, 1, 3_000_000]), [3_000_000, 2, 3_000_000]);
-        assert_eq!(sizes(&[PIECE_BYTES / 2, PIECE_BYTES / 2]), [PIECE_BYTES / 2, PIECE_BYTES / 2]);
+        assert_eq!(sizes(&[CHUNK_BYTES / 2, CHUNK_BYTES / 2]), [CHUNK_BYTES / 2, CHUNK_BYTES / 2]);
     }
 }

@@ -1,17 +1,17 @@
-//! Answers without a length to clients of HTTP/1.0, as nginx is one by default: they end with their connection.
+//! Close-delimited responses to HTTP/1.0 clients, such as nginx with its default settings.
 
 use super::*;
 
-/// `/whole` and `/broken`, which fails after its first pieces.
+/// Serves `/whole`, and `/broken`, which fails after its first chunks.
 fn pieces() -> Router {
     let answer = |broken: bool| {
         move || async move {
             let pieces = (0..8).map(|_| Ok(Bytes::from(vec![b'x'; 1000])));
-            // What there is is sent while the body waits.
+            // Yield, so that the previous chunks are sent.
             let end = futures_util::stream::once(async move {
                 tokio::task::yield_now().await;
                 if broken {
-                    Err(std::io::Error::other("broken off"))
+                    Err(std::io::Error::other("aborted"))
                 } else {
                     Ok(Bytes::from("end"))
                 }
@@ -31,7 +31,7 @@ async fn ask(server: &Server, request: &str) -> (usize, Result<(), std::io::Erro
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_ends_with_a_reset_and_a_whole_one_in_order() {
+async fn only_an_aborted_response_ends_with_a_reset() {
     let server = Server::start(pieces(), ServeLimits::default()).await;
     for _ in 0..20 {
         let (bytes, end) = ask(&server, "GET /whole HTTP/1.0\r\nhost: a\r\n\r\n").await;
@@ -51,7 +51,7 @@ async fn an_answer_that_breaks_off_ends_with_a_reset_and_a_whole_one_in_order() 
 }
 
 #[tokio::test]
-async fn an_answer_that_the_shutdown_cuts_off_ends_with_a_reset() {
+async fn response_aborted_by_shutdown_ends_with_a_reset() {
     let endless = get(|| async {
         let first = futures_util::stream::iter([Ok::<_, Infallible>(Bytes::from("first"))]);
         Body::from_stream(futures_util::StreamExt::chain(first, futures_util::stream::pending()))

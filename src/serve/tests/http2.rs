@@ -1,4 +1,4 @@
-//! What one HTTP/2 connection may ask of the process.
+//! Resource limits of an HTTP/2 connection.
 
 use super::*;
 
@@ -20,9 +20,9 @@ fn error_code(payload: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(*payload.last_chunk()?))
 }
 
-/// "Rapid reset" (CVE-2023-44487): streams that are opened and given up at once cost their sender nothing and are in no limit of streams.
+/// Rapid reset (CVE-2023-44487): streams that are reset immediately bypass the limit of concurrent streams.
 #[tokio::test]
-async fn whoever_opens_streams_only_to_reset_them_is_sent_away() {
+async fn reset_flood_closes_the_connection() {
     let server = Server::start(router(), ServeLimits::default()).await;
     let mut stream = server.connect().await;
     let get_root = [0x82, 0x84, 0x86, 0x41, 1, b'a'];
@@ -31,7 +31,7 @@ async fn whoever_opens_streams_only_to_reset_them_is_sent_away() {
         sent.extend(frame(HEADERS, 5, id, &get_root));
         sent.extend(frame(RST_STREAM, 0, id, &8_u32.to_be_bytes()));
     }
-    // It may hang up before all of it is taken.
+    // The server may close the connection before it has read everything.
     let (mut reading, mut writing) = stream.split();
     let write = async {
         let _ = writing.write_all(&sent).await;
@@ -40,9 +40,7 @@ async fn whoever_opens_streams_only_to_reset_them_is_sent_away() {
     let read = async {
         let _ = reading.read_to_end(&mut answer).await;
     };
-    timeout(TIMEOUT, async { tokio::join!(write, read) })
-        .await
-        .expect("sent away in time");
+    timeout(TIMEOUT, async { tokio::join!(write, read) }).await.expect("closed in time");
     let mut rest = answer.as_slice();
     let mut goaway = None;
     while let Some((head, after)) = rest.split_first_chunk::<9>() {
@@ -55,16 +53,16 @@ async fn whoever_opens_streams_only_to_reset_them_is_sent_away() {
         }
         rest = after;
     }
-    // What it is told is lost if it is still sending when the connection is closed.
+    // The connection can close without a GOAWAY.
     assert!(goaway.is_none_or(|code| code == ENHANCE_YOUR_CALM), "{goaway:?}");
-    // Others are served.
+    // Other connections are still served.
     let mut other = server.connect().await;
     other.write_all(&http2_get_root()).await.expect("sent");
     assert_eq!(next_frame(&mut other, HEADERS).await.first(), Some(&0x88));
 }
 
 #[tokio::test]
-async fn streams_beyond_the_limit_are_refused_and_the_others_go_on() {
+async fn only_streams_over_the_limit_are_rejected() {
     let limits = ServeLimits {
         max_streams: 3,
         ..ServeLimits::default()
@@ -79,7 +77,7 @@ async fn streams_beyond_the_limit_are_refused_and_the_others_go_on() {
     stream.write_all(&sent).await.expect("sent");
     let refused = next_frame(&mut stream, RST_STREAM).await;
     assert_eq!(error_code(&refused), Some(REFUSED_STREAM));
-    // The end of the first one's body.
+    // Complete the body of the first request.
     stream.write_all(&frame(0, 1, 1, b"body")).await.expect("sent");
     assert_eq!(next_frame(&mut stream, HEADERS).await.first(), Some(&0x88), ":status 200");
 }
@@ -102,9 +100,9 @@ async fn any_frame(stream: &mut TcpStream) -> (u8, u8, u32) {
     (head[3], head[4], u32::from_be_bytes([head[5], head[6], head[7], head[8]]))
 }
 
-/// The windows of flow control stay as they are, so the client takes 64 KiB and no more, and reads what else there is.
+/// The client sends no window updates, so it receives only 64 KiB of data. It still reads other frames.
 #[tokio::test]
-async fn an_answer_that_is_not_taken_is_reset_and_its_connection_goes_on() {
+async fn unread_response_is_reset_and_the_connection_stays_open() {
     let go = Arc::new(Notify::new());
     let waiting = go.clone();
     let slow = get(move || async move {
@@ -141,11 +139,11 @@ async fn an_answer_that_is_not_taken_is_reset_and_its_connection_goes_on() {
         }
     }
     reset.sort_unstable();
-    // The one that waits for more to send has stood still for longer.
+    // Stream 1 has been idle for longer, but has no unsent data.
     assert_eq!(reset, [3, 5]);
     assert_eq!(server.stats.view().write_timeouts, 2);
     go.notify_one();
-    // Room for more on the connection.
+    // Increase the connection window.
     stream
         .write_all(&[frame(8, 0, 0, &[0, 1, 0, 0]), get_path(7, "/")].concat())
         .await
@@ -162,7 +160,7 @@ async fn an_answer_that_is_not_taken_is_reset_and_its_connection_goes_on() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_not_taken_does_not_hold_the_shutdown_back() {
+async fn unread_response_does_not_delay_shutdown() {
     let limits = ServeLimits {
         shutdown_grace: TIMEOUT * 2,
         ..ServeLimits::default()
@@ -177,9 +175,9 @@ async fn an_answer_that_is_not_taken_does_not_hold_the_shutdown_back() {
     server.stopped().await;
 }
 
-/// Each frame alone would be a packet, and the time of a system call.
+/// Without batching, each frame costs a packet and a system call.
 #[tokio::test]
-async fn answers_that_are_ready_together_are_whole_and_leave_together() {
+async fn concurrent_responses_are_batched() {
     let body = "x".repeat(3_000);
     let router = Router::new().route("/", get(move || std::future::ready(body.clone())));
     let server = Server::start(router, ServeLimits::default()).await;
@@ -194,18 +192,18 @@ async fn answers_that_are_ready_together_are_whole_and_leave_together() {
     let all = async {
         while ended < 20 {
             let mut piece = [0; 256 << 10];
-            let bytes = stream.read(&mut piece).await.expect("an answer");
-            assert_ne!(bytes, 0, "closed after {ended} answers");
+            let bytes = stream.read(&mut piece).await.expect("a response");
+            assert_ne!(bytes, 0, "closed after {ended} responses");
             answer.extend_from_slice(&piece[..bytes]);
             reads += 1;
             ended = whole_answers(&answer, 3_000);
         }
     };
     timeout(TIMEOUT, all).await.expect("in time");
-    assert!(reads < 20, "{reads} pieces");
+    assert!(reads < 20, "{reads} reads");
 }
 
-/// Streams whose body is there, with its end.
+/// Counts the streams with a complete body.
 fn whole_answers(mut rest: &[u8], length: usize) -> usize {
     const DATA: u8 = 0;
     const END_STREAM: u8 = 1;

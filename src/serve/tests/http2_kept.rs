@@ -1,4 +1,4 @@
-//! How long an HTTP/2 connection lives, and what does not end it: clients of gRPC connect ahead of need, and have one connection for everything.
+//! Lifetime of HTTP/2 connections. gRPC clients connect in advance and use one connection for all calls.
 
 use futures_util::StreamExt as _;
 use http_body_util::{BodyExt as _, StreamBody};
@@ -13,7 +13,7 @@ const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const ACK: u8 = 1;
 
-/// Reads on, and answers the next so many pings.
+/// Acknowledges the next `count` pings.
 async fn answer_pings(stream: &mut TcpStream, count: usize) {
     for _ in 0..count {
         let ping = next_frame(stream, PING).await;
@@ -22,8 +22,8 @@ async fn answer_pings(stream: &mut TcpStream, count: usize) {
 }
 
 #[tokio::test]
-async fn a_connection_without_a_request_lives_as_long_as_it_answers_pings() {
-    // Long enough for an answer that comes late because this thread had to wait.
+async fn idle_connection_stays_open_while_it_acknowledges_pings() {
+    // Long enough to tolerate scheduling delays.
     let idle_timeout = Duration::from_secs(4);
     let limits = ServeLimits {
         header_timeout: SHORT / 3,
@@ -35,7 +35,7 @@ async fn a_connection_without_a_request_lives_as_long_as_it_answers_pings() {
     let opened = Instant::now();
     stream.write_all(&begin()).await.expect("sent");
     answer_pings(&mut stream, 10).await;
-    assert!(opened.elapsed() > idle_timeout, "pings came too fast to show anything");
+    assert!(opened.elapsed() > idle_timeout, "the pings did not cover the idle timeout");
     let silent = Instant::now();
     stream.write_all(&get_path(1, "/")).await.expect("sent");
     assert_eq!(next_frame(&mut stream, HEADERS).await.first(), Some(&0x88), ":status 200");
@@ -45,13 +45,13 @@ async fn a_connection_without_a_request_lives_as_long_as_it_answers_pings() {
 }
 
 #[tokio::test]
-async fn half_a_preface_is_awaited_no_longer_than_a_head_and_half_a_header_block_no_longer_than_a_ping() {
+async fn incomplete_preface_and_header_block_time_out() {
     let limits = ServeLimits {
         idle_timeout: 2 * SHORT,
         ..short(SHORT)
     };
     let server = Server::start(router(), limits).await;
-    // HEADERS without END_HEADERS: a CONTINUATION is owed.
+    // HEADERS without END_HEADERS requires a CONTINUATION frame.
     let half_headers = frame(HEADERS, 0, 1, &[0x82]);
     for sent in [begin()[..12].to_vec(), begin()[..24].to_vec(), [begin(), half_headers].concat()] {
         let mut stream = server.connect().await;
@@ -72,9 +72,8 @@ async fn a_connection_may_have_ten_thousand_streams() {
     assert!(max_streams >= 10_000, "{max_streams}");
 }
 
-/// All that the socket takes waits for a client that is paused, or busy with something else.
 #[tokio::test]
-async fn a_client_that_reads_nothing_for_a_while_finds_its_streams_as_they_were() {
+async fn paused_client_keeps_its_streams() {
     let list = get(|| async {
         let pieces = (0..256).map(|_| Ok::<_, Infallible>(Bytes::from(vec![b'x'; 64 << 10])));
         (
@@ -88,7 +87,7 @@ async fn a_client_that_reads_nothing_for_a_while_finds_its_streams_as_they_were(
     };
     let server = Server::start(router().route("/list", list), limits).await;
     let mut stream = server.connect().await;
-    // Windows as large as they can be, so that it is the socket that is full.
+    // Use maximum windows, so that the socket buffer is the limit.
     let window = frame(SETTINGS, 0, 0, &[0, 4, 0x7f, 0xff, 0xff, 0xff]);
     let of_all = frame(8, 0, 0, &[0x7f, 0, 0, 0]);
     stream
@@ -103,12 +102,12 @@ async fn a_client_that_reads_nothing_for_a_while_finds_its_streams_as_they_were(
     assert_eq!(server.stats.view().write_timeouts, 0);
 }
 
-/// Sends back what it is sent, as it comes.
+/// Echoes the request body as a stream.
 fn echo_stream() -> Router {
     Router::new().route("/echo", post(|request: Request<Body>| async move { request.into_body() }))
 }
 
-/// The answers to two messages with a pause between them that is longer than any body may make.
+/// Sends two messages, separated by more than the body timeout, and returns the responses.
 async fn talk(server: &Server, content_type: &str) -> Vec<Option<Bytes>> {
     let io = TokioIo::new(server.connect().await);
     let (mut client, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), io)
@@ -121,13 +120,13 @@ async fn talk(server: &Server, content_type: &str) -> Vec<Option<Bytes>> {
     let request = Request::post(format!("http://{}/echo", server.address)).header("content-type", content_type);
     messages.send("one").await.expect("taken");
     let answer = timeout(TIMEOUT, client.send_request(request.body(body).expect("a request")));
-    let mut answer = answer.await.expect("in time").expect("a head").into_body();
+    let mut answer = answer.await.expect("in time").expect("response headers").into_body();
     let mut heard = Vec::new();
     for next in ["two", "three"] {
         let frame = timeout(TIMEOUT, answer.frame()).await.expect("in time");
         heard.push(frame.and_then(|frame| frame.ok()?.into_data().ok()));
         tokio::time::sleep(3 * SHORT).await;
-        // It may have been told that nobody listens.
+        // The stream may already be reset.
         let _ = messages.send(next).await;
     }
     heard
@@ -145,7 +144,7 @@ async fn the_body_of_a_grpc_request_may_stay_open() {
         [Some("one".into()), Some("two".into())]
     );
     let mut heard = vec![None];
-    // If this thread has to wait before it takes the first message in, that is late already, and shows nothing.
+    // Retry if a scheduling delay made the first message time out.
     for _ in 0..10 {
         if heard[0].is_none() {
             heard = talk(&server, "text/plain").await;
@@ -155,7 +154,7 @@ async fn the_body_of_a_grpc_request_may_stay_open() {
 }
 
 #[tokio::test]
-async fn over_http_1_a_body_may_stay_open_once_the_answer_has_begun() {
+async fn http1_body_may_stay_open_after_the_response_starts() {
     let limits = ServeLimits {
         body_timeout: SHORT,
         ..ServeLimits::default()

@@ -1,4 +1,4 @@
-//! TLS, and what comes to its port that is none, or no good one.
+//! TLS connections, and plaintext or invalid handshakes on a TLS port.
 
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
@@ -8,7 +8,7 @@ use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 use super::*;
 use crate::tls::{Authority, CertFiles, Usable, provider};
 
-/// A CA, and the files of a certificate of it.
+/// A CA and a directory for the certificates that it issues.
 struct Pki {
     authority: Authority,
     roots: Arc<RootCertStore>,
@@ -38,7 +38,7 @@ impl Pki {
         files.load(&files.read().unwrap()).unwrap()
     }
 
-    /// One that offers these protocols.
+    /// Returns a client configuration with these ALPN protocols.
     fn client(&self, protocols: &[&str]) -> Arc<ClientConfig> {
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -54,7 +54,7 @@ async fn connect(server: &Server, config: &Arc<ClientConfig>) -> std::io::Result
     TlsConnector::from(config.clone()).connect(name, server.connect().await).await
 }
 
-/// The answer to a `GET /` over HTTP/1.1.
+/// Returns the response to `GET /` over HTTP/1.1.
 async fn get_root(stream: &mut TlsStream<TcpStream>) -> String {
     stream
         .write_all(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
@@ -63,13 +63,13 @@ async fn get_root(stream: &mut TlsStream<TcpStream>) -> String {
     let mut answer = Vec::new();
     timeout(TIMEOUT, stream.read_to_end(&mut answer))
         .await
-        .expect("an answer in time")
+        .expect("a response in time")
         .unwrap();
     String::from_utf8(answer).unwrap()
 }
 
 #[tokio::test]
-async fn http_is_served_over_tls_as_the_client_asks_for_it() {
+async fn alpn_selects_the_http_version() {
     let pki = Pki::new();
     let mut server = Server::secure(Acceptor::new(pki.issue().config, false), ServeLimits::default()).await;
     for (offered, agreed) in [
@@ -96,9 +96,8 @@ async fn http_is_served_over_tls_as_the_client_asks_for_it() {
     server.stopped().await;
 }
 
-/// T1, T2
 #[tokio::test]
-async fn what_is_not_tls_or_no_good_one_is_refused_and_nothing_of_it_is_done() {
+async fn plaintext_and_invalid_handshakes_are_rejected() {
     let pki = Pki::new();
     let server = Server::secure(Acceptor::new(pki.issue().config, false), short(SHORT)).await;
     let mut plain = server.connect().await;
@@ -141,9 +140,9 @@ async fn what_is_not_tls_or_no_good_one_is_refused_and_nothing_of_it_is_done() {
     assert_eq!(server.stats.view().head_timeouts, 2);
 }
 
-/// Another scheme would not help who asks there.
+/// Suggesting `https` would not help on the peer port.
 #[tokio::test]
-async fn a_client_at_the_port_of_the_members_is_told_of_its_own() {
+async fn peer_port_refers_clients_to_the_client_url() {
     let pki = Pki::new();
     let acceptor = Acceptor::new(pki.issue().config, false).for_members(Duration::ZERO, "https://kv.example:2".to_owned());
     let limits = ServeLimits {
@@ -157,19 +156,19 @@ async fn a_client_at_the_port_of_the_members_is_told_of_its_own() {
     assert_problem(&answer, 400, "tls_required");
     let answer = String::from_utf8(answer).unwrap();
     assert!(
-        answer.contains("for the members of the cluster") && answer.contains("clients are served at https://kv.example:2"),
+        answer.contains("peer port") && answer.contains("clients are served at https://kv.example:2"),
         "{answer}"
     );
     assert!(!answer.contains("kv.example:1"), "{answer}");
 }
 
 #[tokio::test]
-async fn plain_http_is_served_on_the_same_port_while_clients_move_over() {
+async fn plaintext_is_served_during_a_migration_to_tls() {
     let pki = Pki::new();
     let server = Server::secure(Acceptor::new(pki.issue().config, true), ServeLimits::default()).await;
     let mut plain = server.connect().await;
     plain.write_all(b"GET / HTTP/1.1\r\nhost: a\r\n\r\n").await.unwrap();
-    assert!(read_answer(&mut plain).await.ends_with("hello"));
+    assert!(read_response(&mut plain).await.ends_with("hello"));
     assert_eq!(server.stats.view().plain, 1);
     assert!(
         get_root(&mut connect(&server, &pki.client(&[])).await.unwrap())
@@ -179,7 +178,7 @@ async fn plain_http_is_served_on_the_same_port_while_clients_move_over() {
 }
 
 #[tokio::test]
-async fn a_new_certificate_holds_from_the_next_connection_on_and_ends_old_sessions() {
+async fn new_certificate_applies_to_new_connections_and_invalidates_sessions() {
     let pki = Pki::new();
     let acceptor = Acceptor::new(pki.issue().config, false);
     let server = Server::secure(acceptor, ServeLimits::default()).await;
@@ -191,7 +190,7 @@ async fn a_new_certificate_holds_from_the_next_connection_on_and_ends_old_sessio
             server.acceptor().replace(pki.issue().config);
         }
         let mut stream = connect(&server, &client).await.unwrap();
-        // The ticket comes with the answer.
+        // The session ticket arrives with the response.
         get_root(&mut stream).await;
         let session = stream.get_ref().1;
         kinds.push(session.handshake_kind());
@@ -203,7 +202,7 @@ async fn a_new_certificate_holds_from_the_next_connection_on_and_ends_old_sessio
 }
 
 #[tokio::test]
-async fn connections_end_when_they_are_to_be_made_anew_and_requests_do_not() {
+async fn ending_connections_completes_their_requests() {
     let pki = Pki::new();
     let held = Arc::new(Notify::new());
     let (begun, release) = (held.clone(), Arc::new(Notify::new()));
@@ -226,13 +225,16 @@ async fn connections_end_when_they_are_to_be_made_anew_and_requests_do_not() {
     held.notified().await;
     acceptor.end_connections();
     let mut rest = Vec::new();
-    // One that never asked for anything ends without a word.
-    let _ = timeout(TIMEOUT, idle.read_to_end(&mut rest)).await.expect("it ends");
+    // An unused connection is closed without a response.
+    let _ = timeout(TIMEOUT, idle.read_to_end(&mut rest)).await.expect("closed in time");
     assert!(rest.is_empty());
     release.notify_one();
-    timeout(TIMEOUT, busy.read_to_end(&mut rest)).await.expect("it ends").unwrap();
+    timeout(TIMEOUT, busy.read_to_end(&mut rest))
+        .await
+        .expect("closed in time")
+        .unwrap();
     assert!(rest.starts_with(b"HTTP/1.1 200") && rest.ends_with(b"hello"));
-    // The listener goes on.
+    // The listener stays open.
     release.notify_one();
     assert!(
         get_root(&mut connect(&server, &pki.client(&[])).await.unwrap())

@@ -1,24 +1,25 @@
-//! Who may speak to this member: PURE, so that the simulator decides by the same rules. Cluster and receiver were checked before.
+//! Admission control for peers. The module is PURE, so the simulator uses the same rules. The transport has already checked the cluster ID
+//! and the receiver.
 //!
-//! *Known* (rule 27) is who is in the member table of the state, under the data directory that is noted there. That alone would leave
-//! out a member that was away while all others were replaced: it would refuse whoever could bring it up to date, or needs its vote, for
-//! ever (rule 28). Raft itself lets any server of the cluster append and ask for votes, whatever the receiver's configuration says
-//! (thesis §4.1), so what is missing is only to know that the unknown peer *is* one. An unknown peer is therefore asked, at the address it names,
-//! for its member table, and counts as known if that table is the future of the own one:
+//! A peer is *known* (rule 27) if the local member table contains its ID and its incarnation, which identifies its data directory. With
+//! only this rule, a member that was down while all its peers were replaced would permanently reject their appends and vote requests (rule
+//! 28). Raft accepts these messages from any server of the cluster, regardless of the receiver's configuration (thesis §4.1), so it is
+//! enough to establish that the peer is a member. The receiver fetches the member table from the peer's advertised URL (an *introduction*)
+//! and admits the peer if that table is a successor of the local table:
 //!
-//! - it is of this cluster and of a higher applied index;
-//! - it holds the unknown peer, under the data directory that speaks, and this member, under its own;
-//! - nobody whom this member knows is missing in it: each is a member there, or was removed; and whoever was removed here is so there.
+//! - It has the same cluster ID and a higher applied index.
+//! - It contains the peer and this member, each with the matching incarnation.
+//! - It lists each locally known member as present or removed, and each locally removed member as removed.
 //!
-//! Nobody is asked by a member that hears its leader: it learns of new members from the log, and unknown peers get nothing in. What an
-//! introduction says is kept in memory and forgotten as soon as the own state is as new.
+//! A member that has a leader requests no introductions. It learns of new members from the log and rejects unknown peers. An introduction
+//! is kept in memory until the local state reaches its index.
 //!
-//! A member that was removed is refused, and stops for good once it is told `member_removed`. It must not be told while somebody may need
-//! its vote, and only the leader knows when that is over (`consensus::leaving`). So everybody else says `member_leaving`, which changes
-//! nothing for the one that is told, and asks the leader for its member table, which says who is departed.
+//! A removed member is rejected, and stops permanently when it receives `member_removed`. That code must not be sent while the member's
+//! vote can be needed, which only the leader can determine (`consensus::leaving`). Followers respond with `member_leaving`, which has no
+//! effect on the sender, and fetch the list of departed members from the leader.
 //!
-//! *Missing*: this keeps out members of other clusters, removed ones, and wrong addresses or disks. Whoever forges requests on purpose
-//! can also forge an address, an id and a table; only TLS between the peers keeps those out.
+//! *Limitation*: these checks exclude members of other clusters, removed members, and wrong addresses or disks. An attacker can forge an
+//! address, an ID and a table. Only peer TLS prevents that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,64 +30,64 @@ use crate::state::StateReader;
 use crate::state::command::MemberRecord;
 use crate::state::reader::Admission;
 
-/// Tells a removed member to shut down.
+/// Error code that makes a removed member shut down.
 pub const MEMBER_REMOVED: &str = "member_removed";
-/// The sender's directory is not the one that the cluster knows under its id.
+/// Error code for a sender whose ID is registered with another data directory.
 pub const REINCARNATED: &str = "member_reincarnated";
 const UNKNOWN: &str = "unknown_member";
-/// The sender was removed, and may still be needed by others.
+/// Error code for a removed sender whose vote can still be needed.
 const LEAVING: &str = "member_leaving";
 
-/// Who sends a request, as its headers say.
+/// Identity of the sender, from the request headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SenderIdentity<'a> {
-    /// The sender's cluster.
+    /// Cluster ID of the sender.
     pub cluster_id: u64,
-    /// The sender; 0 if it has no id yet.
+    /// Member ID of the sender, or 0 if it has none yet.
     pub member: u64,
-    /// Its data directory.
+    /// Identifies the sender's data directory.
     pub incarnation: u64,
-    /// Where it says it is reached: its word only, and nothing is believed because of it.
+    /// The sender's advertised peer URL. It is unverified.
     pub peer_url: Option<&'a str>,
 }
 
-/// A member to send to.
+/// A destination for peer messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its id.
+    /// Member ID.
     pub id: u64,
-    /// Its peer URL, e.g. `http://127.0.0.1:3380`.
+    /// Peer URL, for example `http://127.0.0.1:3380`.
     pub url: String,
-    /// The newest start of it that this node knows of; 0 for none.
+    /// Latest known boot ID of the peer, or 0.
     pub boot: u64,
 }
 
-/// A request refused by who sent it; answered `412` with the code.
+/// Rejection of a sender. The response has status `412` and contains the code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     /// `cluster_mismatch`, `wrong_receiver`, `unknown_member`, `member_removed`, `member_leaving`, `member_reincarnated` or `member_outdated`.
     pub code: &'static str,
-    /// A sentence.
+    /// Human-readable message.
     pub detail: String,
 }
 
-/// `GET /raft/members`: what a member says of its cluster.
+/// Response of `GET /raft/members`: a member's view of its cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MemberTable {
-    /// In hexadecimal.
+    /// Cluster ID in hexadecimal.
     pub cluster_id: String,
-    /// How much this member has applied; what it says holds for that moment.
+    /// Applied index at which the table was read.
     #[serde(default)]
     pub applied_index: u64,
-    /// The members.
+    /// Current members.
     pub members: Vec<MemberRecord>,
-    /// Ids that were members once.
+    /// IDs of removed members.
     #[serde(default)]
     pub removed: Vec<u64>,
-    /// Those of them whom nobody needs any more, as the member that says it knows for sure.
+    /// Removed members that are confirmed to be no longer needed.
     #[serde(default)]
     pub departed: Vec<u64>,
-    /// The member that says it is about to stop.
+    /// The responding member is about to stop.
     #[serde(default)]
     pub stopping: bool,
 }
@@ -97,37 +98,37 @@ impl MemberTable {
     }
 }
 
-/// What an unknown peer's table says.
+/// Result of checking the member table of an unknown peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Introduction {
-    /// The members in it are known from now on.
+    /// The members in the table are now admitted.
     Accepted,
-    /// It is newer than what this member knows, and this member was removed in it and is not needed any more.
+    /// The table is newer than the local state and lists this member as departed.
     Removed,
-    /// It proves nothing, for this reason.
+    /// The table is rejected for the given reason.
     Refused(&'static str),
 }
 
-/// This member's own side of it.
+/// Admission state of this member.
 #[derive(Debug)]
 pub struct Admissions {
     id: u64,
     cluster_id: u64,
     incarnation: u64,
-    /// Members whose data directory is not in the table yet: the first one seen.
+    /// First incarnation seen for each member whose record has none yet.
     first_contact: BTreeMap<u64, u64>,
-    /// The newest table that was accepted, until the own state is as new.
+    /// Newest accepted table, kept until the local state reaches its index.
     introduced: Option<MemberTable>,
-    /// The members as they were last looked at, and those who are leaving since.
+    /// Members at the last call of `peers`, including leaving members.
     seen: BTreeMap<u64, MemberRecord>,
-    /// Removed members of whom the leader has said that nobody needs them: true for ever.
+    /// Removed members that the leader confirmed are no longer needed. A confirmation is permanent.
     departed: BTreeSet<u64>,
-    /// Somebody was refused of whom that is not known.
+    /// A removed sender was rejected without such a confirmation.
     wants_departed: bool,
 }
 
 impl Admissions {
-    /// For the member `id` with this data directory.
+    /// Creates the admission state of member `id`.
     pub fn new(id: u64, cluster_id: u64, incarnation: u64) -> Admissions {
         Admissions {
             id,
@@ -141,9 +142,9 @@ impl Admissions {
         }
     }
 
-    /// What this member says of its cluster. `view` is asked after the state: an older one might not name who is leaving.
+    /// Returns the local member table. `view` is called after the state is read, because an older view could lack a leaving member.
     pub fn table(&self, reader: &StateReader, view: impl FnOnce() -> View, stopping: bool) -> MemberTable {
-        // Read before the members: they are of this index or a later one, never of an earlier.
+        // Read the index first, so that the members are at least as new.
         let applied_index = reader.applied_index();
         let (members, removed) = (reader.members(), reader.removed());
         let view = view();
@@ -161,32 +162,29 @@ impl Admissions {
         self.departed.contains(&id) || (view.knows_the_departed && !view.leaving.contains(&id))
     }
 
-    /// Whether the leader is to be asked for its table. Once for each time that it matters.
+    /// Whether to fetch the leader's member table. Clears the request.
     pub fn take_wish_for_departed(&mut self) -> bool {
         std::mem::take(&mut self.wants_departed)
     }
 
-    /// Takes from the leader's table who has departed.
+    /// Records the departed members from the leader's table.
     pub fn learn_departed(&mut self, table: &MemberTable) {
         if u64::from_str_radix(&table.cluster_id, 16) == Ok(self.cluster_id) {
             self.departed.extend(&table.departed);
         }
     }
 
-    /// Whether the sender may speak. `view` is asked after the state: an older one might not name who is leaving.
+    /// Checks whether the sender is admitted. `view` is called after the state is read, because an older view could lack a leaving member.
     pub fn admit(&mut self, reader: &StateReader, sender: &SenderIdentity<'_>, view: impl FnOnce() -> View) -> Result<(), Refusal> {
         let member = sender.member;
         match reader.admission(member) {
-            // A joiner knows nobody yet: it believes whoever speaks for its cluster, until its first snapshot tells it the members.
+            // Until its first snapshot provides the member table, a joining member admits any sender with its cluster ID.
             Admission::Uninitialized => Ok(()),
             Admission::Removed => self.admit_removed(sender, &view()),
             Admission::Unknown => match self.introduced(reader).and_then(|table| table.incarnation_of(member)) {
                 Some(incarnation) if incarnation == sender.incarnation => Ok(()),
                 Some(_) => refuse(REINCARNATED, reincarnated(member)),
-                None => refuse(
-                    UNKNOWN,
-                    format!("member {member} is not in the cluster, as far as member {} knows", self.id),
-                ),
+                None => refuse(UNKNOWN, format!("member {member} is not in the member list of member {}", self.id)),
             },
             Admission::Member { incarnation: 0 } => self.admit_unbound(reader, sender),
             Admission::Member { incarnation } if incarnation == sender.incarnation => Ok(()),
@@ -205,12 +203,15 @@ impl Admissions {
         self.wants_departed = true;
         refuse(
             LEAVING,
-            format!("member {member} was removed from the cluster; it is to wait until the leader says that nobody needs its vote"),
+            format!(
+                "member {member} was removed from the cluster and must keep running until the leader confirms that its vote is no \
+             longer needed"
+            ),
         )
     }
 
-    /// A member whose data directory is not noted yet: the first one that speaks for it. For an id that was added by hand, only one
-    /// that comes from the address it was added with.
+    /// Binds a member without a recorded incarnation to the first sender that uses its ID. A manually added member must also advertise the
+    /// peer URL that it was added with.
     fn admit_unbound(&mut self, reader: &StateReader, sender: &SenderIdentity<'_>) -> Result<(), Refusal> {
         let member = sender.member;
         if let Some(record) = reader.members().into_iter().find(|record| record.id == member)
@@ -221,7 +222,7 @@ impl Admissions {
             return refuse(
                 UNKNOWN,
                 format!(
-                    "member {member} was added with the peer URL {}, and the sender names {named}",
+                    "member {member} was added with the peer URL {}, but the sender advertises {named}",
                     record.peer_url
                 ),
             );
@@ -234,8 +235,7 @@ impl Admissions {
         }
     }
 
-    /// Whether the sender is to be asked who its members are: it is new to this member, or where it says to be is. `is_led`: this
-    /// member hears its leader.
+    /// Whether to fetch the sender's member table, because the sender or its URL is unknown. `is_led` is true if this member has a leader.
     pub fn wants_introduction(&mut self, reader: &StateReader, sender: &SenderIdentity<'_>, is_led: bool) -> bool {
         let Some(url) = sender.peer_url else { return false };
         if is_led && reader.applied_index() > 0 {
@@ -248,7 +248,7 @@ impl Admissions {
         address.as_deref() != Some(url) && !reader.is_removed(sender.member)
     }
 
-    /// Judges the table that an unknown peer gave at the address it names.
+    /// Validates the member table fetched from an unknown peer's advertised URL.
     pub fn introduce(&mut self, reader: &StateReader, unknown: (u64, u64), table: MemberTable) -> Introduction {
         match self.judge(reader, unknown, &table) {
             Err(why) => Introduction::Refused(why),
@@ -269,36 +269,42 @@ impl Admissions {
         let holds = |holds: bool, otherwise: &'static str| if holds { Ok(()) } else { Err(otherwise) };
         holds(
             u64::from_str_radix(&table.cluster_id, 16) == Ok(self.cluster_id),
-            "it is of another cluster",
+            "the member list belongs to another cluster",
         )?;
-        holds(table.applied_index > reader.applied_index(), "it knows nothing that is new here")?;
+        holds(
+            table.applied_index > reader.applied_index(),
+            "the member list is not newer than the local state",
+        )?;
         holds(
             incarnation != 0 && table.incarnation_of(member) == Some(incarnation),
-            "the sender is not in it under its data directory",
+            "the member list does not contain the sender with its data directory",
         )?;
-        // 0: added by hand or founding, and not bound yet.
+        // Incarnation 0 is an initial or manually added member that is not bound yet.
         let own = table.incarnation_of(self.id);
         holds(
             own.is_some_and(|own| own == 0 || own == self.incarnation) || table.removed.contains(&self.id),
-            "this member is not in it under its data directory",
+            "the member list does not contain this member with its data directory",
         )?;
         let present: BTreeSet<u64> = table.members.iter().map(|member| member.id).collect();
         let removed: BTreeSet<u64> = table.removed.iter().copied().collect();
-        holds(present.is_disjoint(&removed), "it contradicts itself")?;
+        holds(
+            present.is_disjoint(&removed),
+            "the member list contains a member that it also lists as removed",
+        )?;
         holds(
             reader.removed().iter().all(|id| removed.contains(id)),
-            "it lacks ids that were removed before",
+            "the member list lacks IDs of removed members",
         )?;
         holds(
             reader
                 .members()
                 .iter()
                 .all(|member| present.contains(&member.id) || removed.contains(&member.id)),
-            "it lacks members that are known here",
+            "the member list lacks locally known members",
         )
     }
 
-    /// Where the members are: as the state says, or as an introduction does that is newer; and where those who are leaving were.
+    /// Returns the peer addresses from the state or a newer introduction, plus the last known addresses of leaving members.
     pub fn peers(&mut self, reader: &StateReader, leaving: &[u64]) -> Vec<Peer> {
         let members = match self.introduced(reader) {
             Some(table) => table.members.clone(),
@@ -321,7 +327,7 @@ impl Admissions {
         record.is_some_and(|record| record.incarnation == 0 || record.incarnation == sender.incarnation)
     }
 
-    /// What was introduced and is newer than the own state.
+    /// Returns the introduced table if it is newer than the local state.
     fn introduced(&mut self, reader: &StateReader) -> Option<&MemberTable> {
         let applied_index = reader.applied_index();
         self.introduced.take_if(|table| table.applied_index <= applied_index);
@@ -339,7 +345,8 @@ fn refuse(code: &'static str, detail: String) -> Result<(), Refusal> {
 
 fn reincarnated(member: u64) -> String {
     format!(
-        "member {member} is known under another data directory; a wiped or copied one may have voted or acknowledged what this one forgot"
+        "member {member} is registered with another data directory. A wiped or copied directory can lack earlier votes and \
+         acknowledged entries"
     )
 }
 
@@ -369,7 +376,7 @@ mod tests {
         }
     }
 
-    /// Member 1 of the founders 1, 2 and 3, at index 1.
+    /// Bootstraps member 1 of a cluster with the given initial members, at index 1.
     fn member(founders: &[MemberRecord]) -> (State, Admissions) {
         let mut state = State::open(Arc::new(MemoryStore::new())).expect("opens");
         state.bootstrap(CLUSTER, founders).expect("founds");
@@ -389,7 +396,7 @@ mod tests {
         }
     }
 
-    /// 2 and 3 were replaced by 4 and 5.
+    /// Returns a table in which members 4 and 5 have replaced members 2 and 3.
     fn newer() -> MemberTable {
         MemberTable {
             cluster_id: format!("{CLUSTER:016x}"),
@@ -436,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_28_unknown_peers_whose_table_is_the_future_of_the_own_one_are_known() {
+    fn rule_28_unknown_peer_with_a_successor_table_is_admitted() {
         let (state, mut admissions) = member(&founders());
         let reader = state.reader();
         let four = url(4);
@@ -448,7 +455,7 @@ mod tests {
         assert_eq!(
             code(admissions.admit(&reader, &sender(5, None), follower)),
             "admitted",
-            "and the others of the table"
+            "all members of the table are admitted"
         );
         let wiped = SenderIdentity { incarnation: 9, ..unknown };
         assert_eq!(code(admissions.admit(&reader, &wiped, follower)), REINCARNATED);
@@ -456,11 +463,14 @@ mod tests {
             admissions.peers(&reader, &[]).iter().map(|peer| peer.id).collect::<Vec<_>>(),
             [4, 5]
         );
-        assert!(!admissions.wants_introduction(&reader, &unknown, false), "asked once");
+        assert!(
+            !admissions.wants_introduction(&reader, &unknown, false),
+            "the table is fetched only once"
+        );
     }
 
     #[test]
-    fn rule_27_a_table_that_is_not_the_future_of_the_own_one_introduces_nobody() {
+    fn rule_27_table_that_is_not_a_successor_is_rejected() {
         let (state, mut admissions) = member(&founders());
         let reader = state.reader();
         let tables = [
@@ -535,27 +545,27 @@ mod tests {
     }
 
     #[test]
-    fn rule_27_a_member_that_hears_its_leader_asks_nobody() {
+    fn rule_27_member_with_a_leader_requests_no_introduction() {
         let (state, mut admissions) = member(&founders());
         let four = url(4);
         assert!(!admissions.wants_introduction(&state.reader(), &sender(4, Some(&four)), true));
         assert!(
             !admissions.wants_introduction(&state.reader(), &sender(4, None), false),
-            "no address to ask at"
+            "the sender advertises no URL"
         );
         let two = url(2);
         assert!(
             !admissions.wants_introduction(&state.reader(), &sender(2, Some(&two)), false),
-            "known, and where it is"
+            "the sender and its URL are known"
         );
         assert!(
             admissions.wants_introduction(&state.reader(), &sender(2, Some(&four)), false),
-            "it has moved"
+            "the sender's URL changed"
         );
     }
 
     #[test]
-    fn whoever_was_removed_meanwhile_hears_of_it_from_a_newer_table() {
+    fn member_learns_of_its_removal_from_a_newer_table() {
         let (state, mut admissions) = member(&founders());
         let table = MemberTable {
             members: vec![record(4), record(5)],
@@ -567,7 +577,7 @@ mod tests {
             admissions.introduce(&state.reader(), (4, 104), table.clone()),
             Introduction::Removed
         );
-        // Somebody there may need its vote: it knows them, so that it can give it, and goes on.
+        // The member's vote can still be needed, so it admits the new members and keeps running.
         let early = MemberTable {
             departed: vec![2],
             applied_index: 51,
@@ -577,7 +587,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_added_by_hand_is_bound_to_what_comes_from_its_address() {
+    fn manually_added_member_is_bound_to_the_sender_with_its_url() {
         let by_hand = MemberRecord {
             incarnation: 0,
             bound_by_url: true,
@@ -598,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn a_founder_is_bound_at_first_contact_wherever_it_comes_from() {
+    fn initial_member_is_bound_at_first_contact_from_any_url() {
         let founder = MemberRecord {
             incarnation: 0,
             ..record(2)
@@ -612,11 +622,11 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_member_speaks_to_the_leader_that_accompanies_it_and_to_nobody_else() {
+    fn removed_member_stays_a_peer_only_while_it_is_leaving() {
         let (state, mut admissions) = member(&[record(1), record(2)]);
         assert_eq!(admissions.peers(&state.reader(), &[]).len(), 1);
         let (after, _) = member(&[record(1), record(3)]);
-        // Removing is the state machine's business: another state stands for the time after it.
+        // A second state represents the cluster after the removal.
         assert_eq!(
             admissions
                 .peers(&after.reader(), &[2])
@@ -642,13 +652,13 @@ mod tests {
         assert!(!admissions.is_seen(&sender(2, None)));
     }
 
-    /// Seed 2746 of the simulation: a learner told the member whose vote was needed.
+    /// Regression test for simulation seed 2746, in which a learner stopped a removed member whose vote was still needed.
     #[test]
-    fn only_who_has_it_from_the_leader_says_that_a_removed_member_is_not_needed() {
+    fn follower_sends_member_removed_only_after_leader_confirmation() {
         let (_, mut admissions) = member(&founders());
         let gone = sender(2, None);
         assert_eq!(code(admissions.admit_removed(&gone, &follower())), LEAVING);
-        assert!(admissions.take_wish_for_departed(), "the leader is asked");
+        assert!(admissions.take_wish_for_departed(), "the leader's table is requested");
         assert!(!admissions.take_wish_for_departed(), "once");
 
         let others = MemberTable {
@@ -673,7 +683,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_says_so_of_those_whom_it_does_not_accompany_any_more() {
+    fn leader_sends_member_removed_once_the_member_has_departed() {
         let (state, mut admissions) = member(&founders());
         let gone = sender(2, None);
         admissions.peers(&state.reader(), &[]);
@@ -688,7 +698,7 @@ mod tests {
         assert_eq!(
             code(admissions.admit_removed(&gone, &fresh)),
             LEAVING,
-            "nothing of its term is committed"
+            "no entry of the leader's term is committed"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! The state machine's side of a replica: committed entries in, results out. Whoever owns it does nothing else with the state while entries wait.
+//! Applies committed entries to the state machine and collects the results. The owner does no other work on the state while entries wait.
 
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry};
 
@@ -8,28 +8,28 @@ use crate::state::lease::LeaseChange;
 use crate::state::outcome::Outcome;
 use crate::state::{ConfDecision, ProposalId, State, StateError};
 
-/// The state machine of one start of a member.
+/// The state machine for one boot of a member.
 pub struct Applier {
-    /// The state.
+    /// The replicated state.
     pub state: State,
     id: u64,
     boot: u64,
     settled: Vec<u64>,
 }
 
-/// What entries came to.
+/// Results of applying entries.
 #[derive(Debug, Default)]
 pub struct Outcomes {
-    /// For the replica, before anybody hears of a grant: a renewal may follow at once.
+    /// Lease changes. They must reach the replica before a grant is acknowledged, because a renewal can follow immediately.
     pub leases: Vec<LeaseChange>,
-    /// Results by sequence, for who waits on this member. Rule 1: the only place from which writes are answered.
+    /// Results of local proposals by sequence number. Writes are acknowledged only from these results (rule 1).
     pub answers: Vec<(u64, Outcome)>,
-    /// What became of users, roles and tokens, whoever asked for it: every member remembers it.
+    /// Changes of users, roles and tokens. Every member logs them, regardless of the proposer.
     pub accounts: Vec<AccountChange>,
 }
 
 impl Applier {
-    /// For the start `boot` of member `id`.
+    /// Creates the applier for boot `boot` of member `id`.
     pub fn new(mut state: State, id: u64, boot: u64) -> Applier {
         state.set_member(id);
         Applier {
@@ -40,20 +40,21 @@ impl Applier {
         }
     }
 
-    /// Applies entries that [go together](crate::state::run_length). `pulse` is called before each command: one may read a million keys, and an entry holds many.
+    /// Applies a [run](crate::state::run_length) of entries. Calls `pulse` before each command to report progress, because an entry holds
+    /// many commands and a command can read a million keys.
     ///
     /// # Errors
-    /// A failure of this member alone: it cannot go on.
+    /// A local failure, which is fatal for this member.
     pub fn apply(&mut self, run: &[Entry], pulse: &dyn Fn()) -> Result<Outcomes, StateError> {
         let results = self.state.apply_watched(run, pulse)?;
         Ok(self.sort_out(results))
     }
 
-    /// Looks at a configuration change. Rule 22: raft hears of it exactly now, and its answer goes to [`finish_conf`](Self::finish_conf);
-    /// `None`: the state refuses it, and it is done.
+    /// Validates a configuration change. The caller must apply the returned change to Raft immediately (rule 22) and pass the result to
+    /// [`finish_conf`](Self::finish_conf). Returns `None` if the state rejects the change, which completes the entry.
     ///
     /// # Errors
-    /// As [`apply`](Self::apply).
+    /// See [`apply`](Self::apply).
     pub fn begin_conf(&mut self, entry: &Entry) -> Result<Option<ConfChangeV2>, StateError> {
         match self.state.begin_conf(entry)? {
             ConfDecision::Apply(change) => Ok(Some(change)),
@@ -65,15 +66,15 @@ impl Applier {
         }
     }
 
-    /// Notes raft's configuration after the change, with the same index.
+    /// Stores the resulting Raft configuration at the entry's index.
     ///
     /// # Errors
-    /// As [`apply`](Self::apply).
+    /// See [`apply`](Self::apply).
     pub fn finish_conf(&mut self, entry: &Entry, conf_state: ConfState) -> Result<(), StateError> {
         self.state.finish_conf(entry, conf_state).map(drop)
     }
 
-    /// Where the state stands now, with everything that the replica has not heard of.
+    /// Returns the apply progress since the last report.
     pub fn report(&mut self) -> Applied {
         Applied {
             index: self.state.applied().index,

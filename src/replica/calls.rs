@@ -1,24 +1,24 @@
-//! Requests to the leader, from any member: who leads carries them out, the others relay them.
+//! Routing of leader requests. The leader executes a request, and other members relay it.
 //!
-//! A leader that is lost on the way may have begun: the next one is asked the same again (every request may be repeated), and what it finds done
-//! already counts as done.
+//! If the leader fails during a request, the request is retried on the next leader. All requests are safe to retry, and a change that an
+//! earlier attempt completed counts as success.
 
 use super::request::found_done;
 use super::{Job, LeaderError, LeaderReply, LeaderRequest, Replica};
 
-/// Before the leader is looked for again.
+/// Delay before a retry.
 const RETRY_MS: u64 = 50;
 
-/// A request of this member's client.
+/// A leader request from a client of this member.
 pub(super) struct Call {
     request: LeaderRequest,
     deadline_ms: u64,
     retry_at_ms: u64,
-    /// Counts the tries: the result of an earlier one does not matter any more.
+    /// Number of the current attempt. Results of earlier attempts are ignored.
     attempt: u32,
-    /// Who is at it.
+    /// Member that is executing the current attempt.
     asked: Option<u64>,
-    /// An earlier try may have carried it out.
+    /// An earlier attempt may have taken effect.
     has_begun: bool,
 }
 
@@ -56,7 +56,7 @@ impl<F> Replica<F> {
             return self.answer_call(ticket, Err(error));
         }
         match call.asked {
-            // A leader that hangs keeps the connection and says nothing; the next one can answer long before the deadline.
+            // A hung leader keeps the connection open without responding, so retry as soon as a new leader is known.
             Some(asked) if leader != raft::INVALID_ID && leader != asked => self.finish(ticket, Err(LeaderError::Timeout)),
             None if leader != raft::INVALID_ID && call.retry_at_ms <= self.now_ms => self.ask(ticket, leader),
             Some(_) | None => {}
@@ -87,13 +87,13 @@ impl<F> Replica<F> {
         }
     }
 
-    /// A request has come to its end here, or on the member that was asked.
+    /// Handles the result of a local or relayed attempt.
     pub(super) fn finish(&mut self, ticket: u64, result: Result<LeaderReply, LeaderError>) {
         let Some(call) = self.calls.get_mut(&ticket) else {
             self.jobs.push(Job::Answer { ticket, result });
             return;
         };
-        // What this member still does for it is not waited for any more.
+        // Cancel any local task for this attempt.
         self.tasks.forget(ticket);
         call.asked = None;
         let result = if call.has_begun {
@@ -103,7 +103,7 @@ impl<F> Replica<F> {
         };
         call.has_begun |= result == Err(LeaderError::Timeout);
         match result {
-            // Conflicts and the like are answers, whatever was begun before.
+            // Retry only transient errors. A conflict is final, regardless of earlier attempts.
             Err(LeaderError::NoLeader | LeaderError::ShuttingDown | LeaderError::Timeout) if self.now_ms + RETRY_MS < call.deadline_ms => {
                 call.retry_at_ms = self.now_ms + RETRY_MS;
             }
@@ -120,9 +120,9 @@ impl<F> Replica<F> {
         self.jobs.push(Job::Answer { ticket, result });
     }
 
-    /// Carries a request out, if this member leads.
+    /// Executes a request if this member is the leader.
     fn execute(&mut self, ticket: u64, request: LeaderRequest, deadline_ms: u64) {
-        // A leader in quarantine is about to hand over, and what its table says of a lease may be wrong: the next one answers.
+        // A quarantined leader can have a wrong lease table and is about to transfer leadership. Leave the request to its successor.
         let asks_state = matches!(request, LeaderRequest::KeepAlive { .. } | LeaderRequest::TimeToLive { .. });
         if !self.leads() || (asks_state && self.reader.divergence(self.options.id).is_some()) {
             return self.finish(ticket, Err(LeaderError::NoLeader));

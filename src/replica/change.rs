@@ -1,4 +1,4 @@
-//! One change of the membership on its way through raft.
+//! Proposing and tracking a single membership change.
 
 use std::task::Poll;
 
@@ -11,8 +11,8 @@ use crate::state::command::MembershipChange;
 use crate::state::level;
 use crate::state::outcome::ConflictCode;
 
-/// Proposed as soon as no other one is under way, done when the entry that carries it is applied here. Whether it took effect is for the caller to
-/// see in the member table: raft may have swallowed it, and the table may refuse it.
+/// A membership change that is proposed when no other change is pending, and completes when its index is applied locally. The caller must
+/// check the member table for the effect, because Raft can drop the change and the state can reject it.
 #[derive(Debug)]
 pub(super) struct Change {
     conf_change: ConfChangeV2,
@@ -43,7 +43,7 @@ impl<F> Replica<F> {
                 Err(ConfRefused::Busy) => {
                     return Poll::Ready(Err(conflict(
                         ConflictCode::ChangeInProgress,
-                        "another membership change is under way: try again when it is done".into(),
+                        "another membership change is in progress, retry after it completes".into(),
                     )));
                 }
             },
@@ -55,7 +55,7 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Proposes to leave a joint configuration that an earlier leader entered (rule 23). Refused: it is looked at again.
+    /// Proposes leaving a joint configuration that an earlier leader entered (rule 23). The reconciler retries on failure.
     pub(super) fn leave_joint(&mut self) {
         let _ = self.core.propose_conf_change(&ConfChangeV2::default());
     }

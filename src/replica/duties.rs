@@ -1,6 +1,5 @@
-//! What a member does without being asked. A leader ends leases, promotes learners that caught up, completes replacements and joint
-//! configurations, and forgets history. Every member publishes its name and address, reports its state's hash, and says it when the members'
-//! states differ.
+//! Periodic maintenance. The leader expires leases, promotes caught-up learners, completes replacements, leaves joint configurations and
+//! compacts history. Every member advertises its name and URLs, reports its state hash and logs divergence.
 
 use std::sync::Arc;
 use std::task::Poll;
@@ -14,45 +13,45 @@ use crate::datadir;
 use crate::state::auth::command::{AuthChange, AuthCommand};
 use crate::state::command::{Body, Command, Compact, Evict, HashReport, MemberUpdate, MembershipChange};
 
-/// Between two looks at history, idempotency records, hashes and the own member record.
+/// Interval between checks of history, idempotency records, state hashes and the local member record.
 const SLOW_INTERVAL_MS: u64 = 1_000;
-/// A leader that was reached by nobody leads again, perhaps because nobody else can: it does not hand over again so soon, and each time less
-/// soon, up to [`MAX_HAND_OVER_INTERVAL_MS`].
+/// Initial backoff between leadership transfers by an unreachable leader, which can be re-elected if no peer is able to lead. The backoff
+/// doubles up to [`MAX_HAND_OVER_INTERVAL_MS`].
 const HAND_OVER_INTERVAL_MS: u64 = 60_000;
-/// See there.
+/// Maximum backoff between these transfers.
 const MAX_HAND_OVER_INTERVAL_MS: u64 = 3_600_000;
-/// How long a membership change of the leader's own may take before it is tried again.
+/// Timeout after which an automatic membership change is retried.
 const CHANGE_WITHIN_MS: u64 = 5_000;
-/// A duty's proposal is dropped after so many ticks; the duty is looked at again anyway.
+/// Timeout in ticks for a maintenance proposal. The next check proposes it again if necessary.
 const PROPOSAL_TICKS: u64 = 200;
 
-/// What is remembered between two looks.
+/// State of periodic maintenance.
 #[derive(Debug, Default)]
 pub(super) struct Duties {
     reconciler: Reconciler,
     looked_ms: u64,
     heartbeat: usize,
-    /// A membership change of the leader's own, until when.
+    /// The pending automatic membership change and its deadline.
     changing: Option<(Change, u64)>,
-    /// When the own record was last looked at: at once when a leader is known, then at intervals.
+    /// Time of the last check of the local member record. The first check runs as soon as a leader is known.
     published_ms: Option<u64>,
-    /// Proposed again until the log has it.
+    /// Hash report that is proposed until it is applied.
     pub(super) hash_report: Option<HashReport>,
-    /// What was last said of the members' states.
+    /// Last logged quarantine reason.
     quarantine: Option<String>,
     hand_overs: HandOvers,
 }
 
-/// Those of a leader that nobody reaches.
+/// Backoff for leadership transfers by an unreachable leader.
 #[derive(Debug, Default)]
 struct HandOvers {
-    /// Term and time of the last one.
+    /// Term and time of the last transfer.
     last: Option<(u64, u64)>,
     interval_ms: u64,
 }
 
 impl HandOvers {
-    /// One that was tried in this term and did not succeed is tried again after `retry_ms`.
+    /// Whether the backoff has passed. A failed transfer is retried in the same term after `retry_ms`.
     fn may_try(&self, term: u64, retry_ms: u64, now_ms: u64) -> bool {
         self.last.is_none_or(|(last_term, at_ms)| {
             let wait_ms = if last_term == term { retry_ms } else { self.interval_ms };
@@ -69,7 +68,7 @@ impl HandOvers {
 }
 
 impl<F> Replica<F> {
-    /// At each tick.
+    /// Runs the maintenance tasks that are due. Called on every tick.
     pub(super) fn run_duties(&mut self) {
         let view = self.core.view();
         let leads = view.role == Role::Leader && view.applied_current_term;
@@ -105,7 +104,7 @@ impl<F> Replica<F> {
         self.options.election_ticks * self.options.tick_ms
     }
 
-    /// Proposes what nobody waits for.
+    /// Proposes a command without waiting for its result.
     pub(super) fn propose_duty(&mut self, body: Body) {
         let command = Command {
             seq: 0,
@@ -117,7 +116,7 @@ impl<F> Replica<F> {
             Ok(proposal) => {
                 self.core.propose(proposal);
             }
-            Err(not_yet) => tracing::debug!(%not_yet, "a duty waits for the upgrade of the other members"),
+            Err(not_yet) => tracing::debug!(%not_yet, "maintenance command not proposed, peers must be upgraded first"),
         }
     }
 }
@@ -133,7 +132,7 @@ impl<F> Replica<F> {
                     return;
                 }
                 Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(error)) => tracing::warn!(%error, "a change of the membership did not succeed and is tried again"),
+                Poll::Ready(Err(error)) => tracing::warn!(%error, "membership change failed, retrying"),
             }
         }
         let (progress, members) = (self.progress(), self.reader.members());
@@ -154,21 +153,22 @@ impl<F> Replica<F> {
                     self.duties.changing = Some((change, deadline_ms));
                 }
             }
-            Err(error) => tracing::warn!(%error, "a change of the membership did not succeed and is tried again"),
+            Err(error) => tracing::warn!(%error, "membership change failed, retrying"),
         }
     }
 
-    /// A removed voter that missed its removal learns of it when it campaigns. Three others never say anything by themselves, and would wait
-    /// in vain: a learner, which would serve what it last heard; a joiner whose directory is not the one that the cluster knows; and a member
-    /// that knows of its removal, and stays until nobody needs its vote any more. So they speak, and whoever knows better refuses them, which stops
-    /// them. The leader learns by it that a learner reaches it.
+    /// Makes a non-voter check its membership with its peers. A rejection stops this member.
+    ///
+    /// A voter that missed its removal learns of it when it campaigns. Three kinds of members would never send a request: a learner, which
+    /// would serve stale data, a joining member with an unregistered data directory, and a removed member that waits for its removal
+    /// notice. The check also proves to the leader that a learner can reach it.
     fn ask_whether_member(&mut self, view: &View) {
         if !view.voters.contains(&self.options.id) || self.reader.applied_index() == 0 {
             self.jobs.push(Job::AskWhetherMember);
         }
     }
 
-    /// A member's record follows what the member says of itself.
+    /// Updates this member's record with its configured name, URLs and feature level.
     fn publish_self(&mut self, view: &View) {
         let is_waiting = self.duties.published_ms.is_some_and(|at_ms| self.now_ms < at_ms + SLOW_INTERVAL_MS);
         if view.leader.is_none() || is_waiting {
@@ -185,7 +185,7 @@ impl<F> Replica<F> {
             return;
         }
         let (own, advertised) = (&self.options.own, &self.options.advertised);
-        // Nobody's vote is lost on the way to a wrong address while there is no other voter. Otherwise see `server::addresses`.
+        // A sole voter can change its peer URL directly, because a wrong URL cannot cost votes. See `server::addresses` for other cases.
         let is_alone = view.voters == [self.options.id];
         let own_peer_url = own.peer_url.as_deref().unwrap_or_default();
         let peer_url = is_alone.then(|| advertised.new_peer_url(&record.peer_url, own_peer_url));
@@ -203,7 +203,7 @@ impl<F> Replica<F> {
         if !is_news && self.options.advertised.note(&self.options.own) {
             self.jobs.push(Job::NoteAdvertised(self.options.own.clone()));
         }
-        // Each start is told, although nothing changed: whoever comes back on an older copy of the directory is known by that.
+        // Advertise every boot, even without changes. This detects a later start from an older copy of the data directory.
         let is_told = known_boot == Some(self.options.boot);
         if !is_told || is_news || update.incarnation.is_some() || update.feature_level.is_some() {
             self.propose_duty(Body::MemberUpdate(update));
@@ -211,7 +211,7 @@ impl<F> Replica<F> {
     }
 }
 
-// ---- the own state, and who reaches this member
+// ---- divergence and reachability
 
 impl<F> Replica<F> {
     fn report_hash(&mut self) {
@@ -221,17 +221,17 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Says it when the members' states begin to differ. A leader that is the one in the wrong hands over: leases end by its table, and it
-    /// would send its state to others as a snapshot.
+    /// Logs changes of the quarantine status. A diverged leader transfers leadership, because it would expire leases from a wrong table and
+    /// send its state to followers in snapshots.
     fn compare_states(&mut self, leads: bool, view: &View) {
         let own_id = self.options.id;
         let quarantine = self.reader.divergence(own_id).or_else(|| self.reader.disagreement());
         if quarantine != self.duties.quarantine {
             match &quarantine {
                 Some(reason) => {
-                    tracing::error!(%reason, "quarantined: keep the data directory for the search of the cause, and replace the member")
+                    tracing::error!(%reason, "member is quarantined, replace it and keep its data directory for analysis")
                 }
-                None => tracing::info!("the members' states do not differ any more"),
+                None => tracing::info!("quarantine lifted, the members' states match again"),
             }
             self.duties.quarantine = quarantine;
         }
@@ -244,7 +244,8 @@ impl<F> Replica<F> {
         }
     }
 
-    /// A leader whose peer port is closed to the others hears their answers, and nothing that they forward.
+    /// Transfers leadership if a majority cannot reach this leader. With a blocked peer port, it receives responses but no forwarded
+    /// requests.
     fn check_own_reach(&mut self, view: &View) {
         let retry_ms = 2 * self.election_timeout_ms();
         if view.transferring || !self.duties.hand_overs.may_try(view.term, retry_ms, self.now_ms) {
@@ -256,7 +257,7 @@ impl<F> Replica<F> {
             tracing::warn!(
                 ?unreached_by,
                 to,
-                "a majority of the members cannot send to this leader, which hands over: is its peer port open, is its peer URL right?"
+                "a majority of voters cannot reach this leader, transferring leadership. Check its peer port and peer URL"
             );
             self.duties.hand_overs.note(view.term, self.now_ms);
             self.core.step(Input::TransferLeader(to));
@@ -277,8 +278,8 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Entries tell the time, and an idle store has none: one that changes nothing follows the last change, or that would stay for twice
-    /// `history.retain`, and a store that is full of it would be full as long.
+    /// Proposes a no-op entry to timestamp the last revision of an idle store. Time advances only with entries, so that history would
+    /// otherwise be retained for twice `history.retain`, and a full store would stay full for as long.
     fn stamp_idle(&mut self, view: &View) {
         let (last, revision) = (self.reader.last_sample(), self.reader.revision());
         if is_unsampled(last, revision, self.core.stamp().0, self.options.retain_history_ms) {
@@ -306,7 +307,7 @@ impl<F> Replica<F> {
 // ---- users
 
 impl<F> Replica<F> {
-    /// Followers of an idle cluster do not know what time it is.
+    /// Proposes the expiry of tokens, because cluster time does not advance on the followers of an idle cluster.
     fn end_tokens(&mut self) {
         let now_ms = self.core.stamp().0;
         if self.reader.next_token_end().is_some_and(|ends_ms| ends_ms <= now_ms) {
@@ -316,8 +317,8 @@ impl<F> Replica<F> {
     }
 }
 
-/// Whether the moment since when `revision` is current must be noted: nothing has noted it for an eighth of the time that history is kept,
-/// and a second at least. `last` is the newest sample, its stamp and revision.
+/// Whether `revision` needs a time sample: it has none, and the last sample is older than an eighth of the history retention (at least one
+/// second). `last` is the (stamp, revision) of the last sample.
 fn is_unsampled(last: Option<(u64, u64)>, revision: u64, now_ms: u64, retain_ms: u64) -> bool {
     let wait_ms = (retain_ms / 8).max(SLOW_INTERVAL_MS);
     last.is_some_and(|(stamp_ms, sampled)| sampled < revision && now_ms >= stamp_ms.saturating_add(wait_ms))
@@ -328,12 +329,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_nobody_reaches_hands_over_again_ever_more_seldom() {
+    fn unreachable_leader_transfers_leadership_with_backoff() {
         let (mut hand_overs, mut now_ms, retry_ms) = (HandOvers::default(), 5_000, 2_000);
         assert!(hand_overs.may_try(3, retry_ms, now_ms));
         hand_overs.note(3, now_ms);
         assert!(!hand_overs.may_try(3, retry_ms, now_ms));
-        assert!(hand_overs.may_try(3, retry_ms, now_ms + retry_ms), "it did not succeed");
+        assert!(hand_overs.may_try(3, retry_ms, now_ms + retry_ms), "a failed transfer is retried");
         hand_overs.note(3, now_ms);
         for (term, seconds) in [
             (5, 60),
@@ -354,13 +355,19 @@ mod tests {
     }
 
     #[test]
-    fn the_last_change_before_a_pause_is_stamped_once_and_soon() {
+    fn last_change_before_an_idle_period_is_stamped_once() {
         let hour_ms = 3_600_000;
         assert!(!is_unsampled(None, 1, 5_000, hour_ms), "nothing was ever written");
-        assert!(!is_unsampled(Some((1_000, 7)), 7, 10_000_000, hour_ms), "the newest is sampled");
-        assert!(!is_unsampled(Some((1_000, 6)), 7, 450_999, hour_ms), "the next change may do it");
+        assert!(
+            !is_unsampled(Some((1_000, 7)), 7, 10_000_000, hour_ms),
+            "the latest revision is sampled"
+        );
+        assert!(
+            !is_unsampled(Some((1_000, 6)), 7, 450_999, hour_ms),
+            "the next change can still add a sample"
+        );
         assert!(is_unsampled(Some((1_000, 6)), 7, 451_000, hour_ms), "an eighth of an hour later");
         assert!(!is_unsampled(Some((1_000, 6)), 7, 1_999, 2_000));
-        assert!(is_unsampled(Some((1_000, 6)), 7, 2_000, 2_000), "a second at least");
+        assert!(is_unsampled(Some((1_000, 6)), 7, 2_000, 2_000), "the minimum delay is one second");
     }
 }

@@ -1,4 +1,4 @@
-//! What a [`Replica`](super::Replica) wants done.
+//! Jobs that a [`Replica`](super::Replica) emits.
 
 use raft::eraftpb::{Entry, Message};
 
@@ -9,121 +9,121 @@ use crate::datadir::advertised::Told;
 use crate::state::SnapshotView;
 use crate::wal::LogStart;
 
-/// One thing to do. `F` is a received snapshot file, as the runtime knows it.
+/// An action for the runtime. `F` is the runtime's handle to a received snapshot file.
 pub enum Job<F> {
-    /// Send these; what is lost is sent again.
+    /// Sends messages. Raft retransmits lost messages.
     Send(Vec<Message>),
-    /// Stream the state in this view behind this message, and report how it ended.
+    /// Streams a snapshot to a peer and reports the result.
     SendSnapshot {
         /// Raft's message, without data.
         message: Message,
-        /// The data.
+        /// The state to send.
         view: Box<SnapshotView>,
     },
-    /// For the log, in order.
+    /// A job for the log queue.
     Log(LogJob),
-    /// For the state machine, in order.
+    /// A job for the state machine queue.
     Apply(ApplyJob<F>),
-    /// Slow work beside these, in order.
+    /// A job for the checkpoint queue, which runs concurrently with the other queues.
     Checkpoint(CheckpointJob<F>),
-    /// The reads of this token may be answered once this index is applied.
+    /// Allows a batch of reads to be served once the index is applied.
     ConfirmRead {
-        /// As in [`Event::Read`](super::Event::Read).
+        /// Token from [`Event::Read`](super::Event::Read).
         token: u64,
-        /// The index.
+        /// The read index.
         index: u64,
     },
-    /// Own proposals that nobody waits for any more.
+    /// Reports the sequence numbers of expired local proposals.
     Expire(Vec<u64>),
-    /// Have another member carry out a request, which it does if it leads.
+    /// Relays a request to a peer, which executes it if it is the leader.
     Relay {
-        /// Comes back with the result.
+        /// Request ID, returned with the result.
         ticket: u64,
-        /// Comes back with the result.
+        /// Attempt number, returned with the result.
         attempt: u32,
-        /// The member.
+        /// ID of the peer.
         to: u64,
         /// The request.
         request: LeaderRequest,
-        /// Time for it.
+        /// Timeout of the request.
         within_ms: u64,
     },
-    /// Speak to the peers: they refuse who is no member any more.
+    /// Checks this member's membership with its peers, which reject a removed member.
     AskWhetherMember,
-    /// The answer to a request.
+    /// Returns the result of a leader request.
     Answer {
-        /// As in the request.
+        /// ID of the request.
         ticket: u64,
-        /// The answer.
+        /// The result.
         result: Result<LeaderReply, LeaderError>,
     },
-    /// Write down that the cluster knows this of this member.
+    /// Records on disk the name and URLs that this member has advertised.
     NoteAdvertised(Told),
-    /// End this member.
+    /// Stops this member.
     Stop(Fatal),
 }
 
 /// Work for the log.
 pub enum LogJob {
-    /// Make durable, then report. With a snapshot, the log begins anew after it.
+    /// Makes a batch durable and reports completion. A batch with a snapshot resets the log.
     Persist(Persist),
-    /// Remove old entries.
+    /// Removes old entries.
     Compact(LogStart),
-    /// Read entries back.
+    /// Reads entries from the log.
     Fetch(FetchWish),
 }
 
 /// Work for the state machine.
 pub enum ApplyJob<F> {
-    /// Committed entries.
+    /// Applies committed entries.
     Entries(Vec<Entry>),
-    /// Give a view of the state.
+    /// Requests a view of the state.
     View {
-        /// As in [`Event::View`](super::Event::View).
+        /// Returned in [`Event::View`](super::Event::View).
         for_checkpoint: bool,
     },
-    /// Replace the state by a received snapshot.
+    /// Replaces the state with a received snapshot.
     Install {
         /// Verified file.
         file: F,
-        /// Where it stands.
+        /// Log position of the snapshot.
         start: LogStart,
     },
 }
 
-/// Work on what is durable outside the log.
+/// Work on checkpoints and snapshot files.
 pub enum CheckpointJob<F> {
-    /// Make the state of this view durable: a sync of a store that survives crashes, a snapshot file for any other.
+    /// Makes the view durable: syncs a crash-safe store, or writes a snapshot file for other stores.
     Make(Box<SnapshotView>),
-    /// Remove the snapshot files before this index.
+    /// Removes the snapshot files before this index.
     RemoveOlder(u64),
-    /// Remove a received file that nobody needs.
+    /// Removes an unused received file.
     Remove(F),
 }
 
-/// Why a member cannot go on. The process ends with it: nothing more is answered.
+/// A fatal error. The member stops serving and the process exits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Fatal {
-    /// A sentence, with the way out.
+    /// Error message, including the remedy.
     pub reason: String,
-    /// What it means for the data directory.
+    /// Consequence for the data directory.
     pub verdict: Verdict,
 }
 
-/// Whether a data directory may be started again.
+/// Whether a member can restart from its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// It may: this was a failure, which may be over then.
+    /// The member can restart. The failure may be transient.
     Startable,
-    /// Not a failure of this machine, but the end of the membership.
+    /// The member was removed from the cluster.
     Removed,
-    /// It lacks what its member has acknowledged, and must not vote again (rule 9).
+    /// The directory lacks acknowledged data, so the member must not vote again (rule 9).
     Outdated,
 }
 
 impl Fatal {
-    /// A failure.
+    /// Creates an error after which the member can restart.
     pub fn new(reason: impl ToString) -> Fatal {
         Fatal {
             reason: reason.to_string(),
@@ -131,7 +131,7 @@ impl Fatal {
         }
     }
 
-    /// The data directory lacks what the member has acknowledged.
+    /// Creates the error for a data directory that lacks acknowledged data.
     pub fn outdated(reason: String) -> Fatal {
         Fatal {
             reason,
@@ -139,18 +139,19 @@ impl Fatal {
         }
     }
 
-    /// The cluster knows of a start of member `id` that its data directory does not: that one lacks what was acknowledged then (rule 9).
+    /// Creates the error for a data directory that predates the last boot of member `id` known to the cluster (rule 9).
     pub fn older_copy(id: u64) -> Fatal {
         Fatal::outdated(format!(
-            "the data directory is an older copy of itself: the cluster knows of a later start of this member, and counts on what it acknowledged then. \
-             Remove the member (metcd member remove {id}), and add it anew with an empty data directory",
+            "the data directory is an older copy: the cluster has seen a later start of this member and relies on the entries \
+             acknowledged then. Remove the member (metcd member remove {id}) and add it again with an empty data directory",
         ))
     }
 
-    /// The member was removed from the cluster.
+    /// Creates the error for a member that was removed from the cluster.
     pub fn removed(id: u64) -> Fatal {
         let reason = format!(
-            "member {id} was removed from the cluster and stops. Its data directory is of no further use: to come back, start with an empty one under a new id and --join"
+            "member {id} was removed from the cluster and is stopping. Its data directory cannot be reused. To rejoin, start with \
+             an empty data directory, a new ID and --join"
         );
         Fatal {
             reason,

@@ -1,25 +1,25 @@
-//! When leases end: a clock that only the leader runs. PURE; times are milliseconds of the caller's monotonic clock.
+//! Lease expiry times, tracked only by the leader (PURE). Times are milliseconds of the caller's monotonic clock.
 //!
 //! *Invariants*
-//! - A lease ends no earlier than its full ttl (or the part of it that a renewal asked for) after the later of: its grant or last answered
-//!   renewal was applied or proven here, and this member began to lead. A new leader gives every lease its full ttl again: it cannot know when the old one renewed it.
-//! - Once the end is proposed, a renewal waits for what becomes of it instead of being answered (a renewal that is answered holds).
+//! - A lease expires no earlier than its TTL (or the shorter time that a renewal requested) after its grant, its last acknowledged renewal
+//!   or this leader's election. A new leader resets every lease to its full TTL, because it does not know the previous renewals.
+//! - After an expiry is proposed, a renewal waits for the result of that proposal. An acknowledged renewal therefore always takes effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::state::lease::LeaseChange;
 use crate::state::reader::LeaseInfo;
 
-/// What a renewal came to.
+/// Result of a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RenewOutcome {
-    /// Full ttl again.
+    /// The lease was renewed.
     Renewed { ttl_ms: u64 },
     /// No such lease.
     Gone,
-    /// Its end was proposed and is not applied yet.
+    /// The expiry was proposed and is not applied yet.
     Expiring,
-    /// This member does not run the clock.
+    /// This member is not the leader.
     NotLeader,
 }
 
@@ -30,28 +30,28 @@ struct Running {
     expiring: bool,
 }
 
-/// The clock of the leases; empty on a member that does not lead.
+/// Expiry times of all leases. Empty except on the leader.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
     term: Option<u64>,
     leases: BTreeMap<u64, Running>,
-    /// (end, id): the next one to end comes first, so a tick looks at nothing that is not due.
+    /// (expiry time, ID), ordered so that a tick visits only expired leases.
     by_end: BTreeSet<(u64, u64)>,
 }
 
 impl LeaseClock {
-    /// The term in which this member runs the clock.
+    /// Returns the term in which the clock runs.
     pub fn term(&self) -> Option<u64> {
         self.term
     }
 
-    /// This member leads now and has applied an entry of its term: every lease gets its full ttl as it is [loaded](Self::load).
+    /// Starts the clock on a leader that has applied an entry of its term. Each lease gets its full TTL when [loaded](Self::load).
     pub fn lead(&mut self, term: u64) {
         self.step_down();
         self.term = Some(term);
     }
 
-    /// Leases from before this member led.
+    /// Adds leases that were granted before this leader's term.
     pub fn load(&mut self, leases: &[LeaseInfo], now_ms: u64) {
         for lease in leases {
             let ttl_ms = if mutant!(ShortLeases) { lease.ttl_ms / 2 } else { lease.ttl_ms };
@@ -59,14 +59,14 @@ impl LeaseClock {
         }
     }
 
-    /// This member does not lead (any more).
+    /// Stops the clock and discards all expiry times.
     pub fn step_down(&mut self) {
         self.term = None;
         self.leases.clear();
         self.by_end.clear();
     }
 
-    /// A lease began or is gone, as applied.
+    /// Tracks an applied grant or removal.
     pub fn handle(&mut self, change: LeaseChange, now_ms: u64) {
         if self.term.is_none() {
             return;
@@ -97,7 +97,7 @@ impl LeaseClock {
         }
     }
 
-    /// Gives a lease its full ttl again, or as much of it as `left_ms` says.
+    /// Resets the remaining TTL to the full TTL, or to `left_ms` if that is shorter.
     pub fn renew(&mut self, id: u64, left_ms: Option<u64>, now_ms: u64) -> RenewOutcome {
         if self.term.is_none() {
             return RenewOutcome::NotLeader;
@@ -113,7 +113,7 @@ impl LeaseClock {
         }
     }
 
-    /// Leases whose time is over, at most `max`; each is looked at again `retry_ms` later if it is still there then.
+    /// Returns at most `max` expired leases. A lease that still exists after `retry_ms` is returned again.
     pub fn take_expired(&mut self, now_ms: u64, max: usize, retry_ms: u64) -> Vec<u64> {
         let due: Vec<(u64, u64)> = self
             .by_end
@@ -133,7 +133,7 @@ impl LeaseClock {
         due.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Time left, if the clock runs here.
+    /// Returns the remaining TTL of a tracked lease.
     pub fn remaining_ms(&self, id: u64, now_ms: u64) -> Option<u64> {
         let lease = self.leases.get(&id)?;
         Some(if lease.expiring { 0 } else { lease.ends_ms.saturating_sub(now_ms) })
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_ends_after_its_ttl_and_not_before() {
+    fn lease_expires_exactly_after_its_ttl() {
         let mut clock = leading(500);
         assert!(clock.take_expired(1_499, 10, 100).is_empty());
         assert_eq!(clock.take_expired(1_500, 10, 100), [7]);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_gives_the_full_ttl_again() {
+    fn renewal_resets_the_ttl() {
         let mut clock = leading(500);
         assert_eq!(clock.renew(7, None, 1_400), RenewOutcome::Renewed { ttl_ms: 500 });
         assert!(clock.take_expired(1_899, 10, 100).is_empty());
@@ -177,19 +177,19 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_may_ask_for_less_and_the_next_one_for_all() {
+    fn renewal_can_request_a_shorter_ttl() {
         let mut clock = leading(500);
         assert_eq!(clock.renew(7, Some(200), 1_100), RenewOutcome::Renewed { ttl_ms: 500 });
         assert_eq!(clock.remaining_ms(7, 1_100), Some(200));
         clock.renew(7, Some(900), 1_200);
-        assert_eq!(clock.remaining_ms(7, 1_200), Some(500), "never more than it was granted");
+        assert_eq!(clock.remaining_ms(7, 1_200), Some(500), "the granted TTL is the maximum");
         clock.renew(7, Some(100), 1_200);
         clock.renew(7, None, 1_250);
         assert_eq!(clock.remaining_ms(7, 1_250), Some(500));
     }
 
     #[test]
-    fn a_lease_whose_end_is_proposed_is_not_renewed() {
+    fn lease_with_a_proposed_expiry_is_not_renewed() {
         let mut clock = leading(500);
         clock.take_expired(1_500, 10, 100);
         assert_eq!(clock.renew(7, None, 1_501), RenewOutcome::Expiring);

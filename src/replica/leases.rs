@@ -1,7 +1,7 @@
-//! Leases on the leader: when they end, and what holds them up.
+//! Lease expiry and renewal on the leader.
 //!
-//! A renewal is answered only after a quorum has confirmed, later than it came, that this member leads: it joins a ReadIndex round of its own
-//! kind ([`Renewal`]s gather while one is under way) and counts when that round's index is applied here.
+//! A renewal is acknowledged only after a quorum has confirmed the leadership since its arrival. [`Renewal`]s are batched for the next
+//! ReadIndex round and take effect when the round's index is applied locally.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,41 +12,41 @@ use crate::state::command::{Body, LeaseExpire};
 use crate::state::lease::LeaseChange;
 use crate::state::reader::LeaseInfo;
 
-/// Leases ended at one tick at most: a million leases that end together do not fill the queue at once.
+/// Maximum number of expiries proposed per tick, so that a mass expiry does not flood the queue.
 const MAX_ENDS_PER_TICK: usize = 1_000;
-/// Leases that a new leader takes over at one tick: a million at once would delay its heartbeats.
+/// Maximum number of leases that a new leader loads per tick, so that heartbeats are not delayed.
 const LOADED_PER_TICK: usize = 20_000;
-/// Distinguishes the tokens of these reads from those of the runtime.
+/// Distinguishes renewal tokens from the runtime's read tokens.
 const RENEWAL_TOKEN: u64 = 1 << 63;
 
-/// Somebody who waits for a renewal.
+/// A pending renewal.
 #[derive(Debug, Clone, Copy)]
 struct Renewal {
     ticket: u64,
     lease: u64,
-    /// What it is to have left; its full ttl if `None`.
+    /// Requested remaining TTL, or `None` for the full TTL.
     left_ms: Option<u64>,
-    /// The term in which it came.
+    /// Term in which the request arrived.
     term: u64,
     deadline_ms: u64,
 }
 
-/// The leases of a leader.
+/// Lease state of the leader.
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     clock: LeaseClock,
-    /// Not taken over by the clock yet.
+    /// Leases that are not loaded into the clock yet.
     unloaded: Vec<LeaseInfo>,
     last_token: u64,
-    /// Wait for the next round.
+    /// Renewals for the next round.
     waiting: Vec<Renewal>,
-    /// Wait for the round of this token.
+    /// Renewals of in-flight rounds, by token.
     asked: BTreeMap<u64, Vec<Renewal>>,
-    /// The clock knows the changes up to here.
+    /// Index up to which lease changes have reached the clock.
     applied_index: u64,
-    /// Wait for this index to be applied.
+    /// Confirmed renewals that wait for their read index to be applied.
     confirmed: VecDeque<(u64, Vec<Renewal>)>,
-    /// The end of their lease is on its way through the log: the answer is what becomes of that.
+    /// Renewals that wait for the result of a proposed expiry.
     ending: Vec<Renewal>,
 }
 
@@ -73,7 +73,7 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Ends the leases whose time is over.
+    /// Proposes the expiry of leases whose TTL has elapsed.
     pub(super) fn run_lease_clock(&mut self, leads: bool, view: &View) {
         if !leads && !mutant!(ExpireOnFollowers) {
             self.leases.clock.step_down();
@@ -85,7 +85,7 @@ impl<F> Replica<F> {
             self.leases.unloaded = self.reader.leases();
         }
         self.load_leases();
-        // Its table may be wrong. The next leader gives each lease its whole length.
+        // A diverged lease table can be wrong. The next leader resets each lease to its full TTL.
         if self.reader.divergence(self.options.id).is_some() {
             return;
         }
@@ -102,7 +102,7 @@ impl<F> Replica<F> {
         }
         let rest = leases.unloaded.len().saturating_sub(LOADED_PER_TICK);
         let mut loaded = leases.unloaded.split_off(rest);
-        // Some may have ended since.
+        // Skip leases that were removed after the list was read.
         loaded.retain(|lease| self.reader.lease(lease.id).is_some());
         leases.clock.load(&loaded, self.now_ms);
     }
@@ -128,7 +128,7 @@ impl<F> Replica<F> {
         });
     }
 
-    /// Begins a round for those who wait; whoever comes later joins the next one (rule 16).
+    /// Starts a ReadIndex round for the waiting renewals. Later renewals join the next round (rule 16).
     pub(super) fn begin_renewals(&mut self) {
         if self.leases.waiting.is_empty() || !self.core.can_begin_read() {
             return;
@@ -140,7 +140,7 @@ impl<F> Replica<F> {
         self.core.step(Input::Read(token));
     }
 
-    /// A quorum has confirmed the round of these renewals; `false`: it is not one of theirs.
+    /// Handles a confirmed round. Returns `false` if the token does not belong to renewals.
     pub(super) fn confirm_renewals(&mut self, token: u64, index: u64) -> bool {
         if token & RENEWAL_TOKEN == 0 {
             return false;
@@ -151,7 +151,7 @@ impl<F> Replica<F> {
         true
     }
 
-    /// The changes of leases up to this index are known to the clock.
+    /// Executes the confirmed renewals up to `applied_index`. The clock must have all lease changes up to that index.
     pub(super) fn renew_applied(&mut self, applied_index: u64) {
         self.leases.applied_index = self.leases.applied_index.max(applied_index);
         while self
@@ -202,7 +202,7 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Answers those who have waited long enough.
+    /// Fails renewals whose deadline has passed.
     pub(super) fn time_out_renewals(&mut self) {
         let now_ms = self.now_ms;
         let leases = &mut self.leases;

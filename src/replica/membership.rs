@@ -1,7 +1,7 @@
-//! Changes of the membership on the leader: one at a time, each refused if it would cost the quorum.
+//! Membership changes on the leader. Changes run one at a time and are rejected if they would cause a quorum loss.
 //!
-//! A request that takes more than a moment is a [`Task`]: whatever happens, it is looked at again and goes one step further, until it is done,
-//! refused or past its deadline. What several members must carry through (a replacement) is remembered in the state: whoever leads then goes on.
+//! A request with several steps is a [`Task`], which is polled until it completes, fails or times out. A replacement is recorded in the
+//! replicated state, so that a later leader can complete it.
 
 use std::collections::BTreeMap;
 use std::task::{Poll, ready};
@@ -15,22 +15,22 @@ use crate::state::StateReader;
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 use crate::state::outcome::ConflictCode;
 
-/// A voter that answers nothing for so long is not reachable: heartbeats are answered within one interval.
+/// Time without a response after which a voter counts as unreachable. A live voter responds within one heartbeat interval.
 const ANSWER_WITHIN_MS: u64 = 1_000;
-/// Whoever does not vote asks the leader every second whether it is still a member.
+/// Time to wait for a request from a learner, which checks its membership with the leader every second.
 const HEARD_WITHIN_MS: u64 = 2_500;
-/// `replace` answers this long before its deadline if it is not done.
+/// Time before the deadline at which an unfinished replacement is reported as in progress.
 const UNDERWAY_MARGIN_MS: u64 = 200;
 
-/// What comes of a step.
+/// Result of polling a task.
 type Step = Poll<Result<LeaderReply, LeaderError>>;
 
-/// The requests under way.
+/// Requests in progress, by ticket.
 #[derive(Debug, Default)]
 pub(super) struct Tasks {
     tasks: BTreeMap<u64, Task>,
-    /// Whose replacement may change the voters: of two requests at once the second one sees what the first one did. Held from the look at the members
-    /// until the new one has entered; and where the new member was there before, from the look at the voters to the end of the removal that follows.
+    /// Lock that serializes replacements, with the ticket of its holder. It is held from validation until the new member is added. If the
+    /// new member already existed, it is also held from the check of the voters until the removal completes.
     changing_voters: Option<u64>,
 }
 
@@ -40,7 +40,7 @@ impl Tasks {
         self.changing_voters.take_if(|holder| *holder == ticket);
     }
 
-    /// `false`: another replacement is at it.
+    /// Acquires the lock. Returns `false` if another replacement holds it.
     fn hold_voters(&mut self, ticket: u64) -> bool {
         *self.changing_voters.get_or_insert(ticket) == ticket
     }
@@ -61,7 +61,7 @@ enum Work {
     Transfer(Transfer),
 }
 
-/// Brings a member in as a learner; with `replaces`, the pair is remembered with it.
+/// Adds a member as a learner. A nonzero `replaces` is stored in its record.
 #[derive(Debug)]
 struct Addition {
     member: NewMember,
@@ -84,15 +84,15 @@ struct Removal {
     how: Option<RemovalStep>,
 }
 
-/// How a member goes.
+/// The current step of a removal.
 #[derive(Debug)]
 enum RemovalStep {
     Removed(Change),
-    /// The leader hands over before it goes; its successor carries the request out.
+    /// The leader is being removed. It transfers leadership, and its successor executes the request.
     HandsOver(Transfer),
 }
 
-/// Learner first, then one joint change; the leader's standing duties carry it through, whoever leads then.
+/// Adds a learner, then swaps it in with one joint change. The reconciler of any leader can complete the swap.
 #[derive(Debug)]
 struct Replacement {
     remove: u64,
@@ -104,10 +104,10 @@ struct Replacement {
 #[derive(Debug)]
 struct Entered {
     id: u64,
-    /// Other voters there were then.
+    /// Number of other voters when the member was added.
     voters_wanted: usize,
-    /// The new member was there before the replacement was asked for (it registered itself, perhaps): nothing remembers the pair, so the request
-    /// carries out the second half itself.
+    /// Set if the new member existed before the request, for example because it joined automatically. Its record then lacks `replaces`, so
+    /// this task performs the promotion and removal.
     pair: Option<Pair>,
 }
 
@@ -145,7 +145,7 @@ impl<F> Replica<F> {
             })),
             LeaderRequest::Transfer { to } => Work::Transfer(self.begin_transfer(to)?),
             LeaderRequest::KeepAlive { .. } | LeaderRequest::TimeToLive { .. } | LeaderRequest::Progress => {
-                return Err(LeaderError::Invalid("this request is answered at once".into()));
+                return Err(LeaderError::Invalid("this request is not a membership change".into()));
             }
         })
     }
@@ -204,19 +204,19 @@ impl<F> Replica<F> {
                 Some(there) if there.peer_url == addition.member.peer_url => {
                     return Poll::Ready(Ok(LeaderReply::Member { id, existed: false }));
                 }
-                // Another request has given this id away meanwhile: what there is now decides.
+                // A concurrent request took this ID. Start over with the current member table.
                 Some(_) => addition.change = None,
                 None => {
                     return Poll::Ready(Err(conflict(
                         ConflictCode::ChangeInProgress,
-                        format!("another change came first; member {id} was not added"),
+                        format!("member {id} was not added because of a concurrent membership change"),
                     )));
                 }
             }
         }
     }
 
-    /// The id for a new member, and whether it is there already.
+    /// Returns the ID for a new member and whether the member already exists.
     fn place_for(&self, member: &NewMember) -> Result<(u64, bool), LeaderError> {
         let members = self.reader.members();
         let is_it = |there: &&MemberRecord| Some(there.id) == member.id || there.peer_url == member.peer_url;
@@ -229,7 +229,7 @@ impl<F> Replica<F> {
         match member.id {
             Some(id) if self.reader.is_removed(id) => Err(conflict(
                 ConflictCode::MemberIdUsed,
-                format!("member id {id} was used and removed: ids are never used again; leave it out to be given a new one"),
+                format!("member ID {id} was removed and IDs are never reused. Omit the ID to get a new one"),
             )),
             Some(id) => Ok((id, false)),
             None => Ok((free_id(&self.reader, &members), false)),
@@ -237,7 +237,7 @@ impl<F> Replica<F> {
     }
 }
 
-/// Why a member that is there is not the one to add; `None`: it is.
+/// Describes the conflict between an existing member and the member to add. Returns `None` if they match.
 fn difference(there: &MemberRecord, member: &NewMember) -> Option<String> {
     let same_id = member.id.is_none_or(|id| id == there.id);
     let same_place = there.peer_url == member.peer_url;
@@ -247,10 +247,10 @@ fn difference(there: &MemberRecord, member: &NewMember) -> Option<String> {
     match (same_id, same_place) {
         (true, true) if same_disk => None,
         (true, true) => Some(format!(
-            "member {} at {} is bound to another data directory: remove it first, then add it under a new id",
+            "member {} at {} is bound to another data directory: remove it first, then add it with a new ID",
             there.id, there.peer_url
         )),
-        (true, false) => Some(format!("member {} is already there with the address {}", there.id, there.peer_url)),
+        (true, false) => Some(format!("member {} already exists with the address {}", there.id, there.peer_url)),
         (false, _) => Some(format!("the address {} belongs to member {}", there.peer_url, there.id)),
     }
 }
@@ -270,12 +270,12 @@ fn record_of(member: &NewMember, id: u64, replaces: u64) -> MemberRecord {
     }
 }
 
-/// The one after the highest; or, where that is the last there is, the lowest that was never used.
+/// Returns the first unused ID above the highest member ID, wrapping around at the maximum.
 fn free_id(reader: &StateReader, members: &[MemberRecord]) -> u64 {
     let highest = members.iter().map(|member| member.id).max().unwrap_or(0);
     let is_free = |id: &u64| !reader.is_removed(*id) && members.iter().all(|member| member.id != *id);
     let mut ids = (highest.saturating_add(1)..=MAX_MEMBER_ID).chain(1..=MAX_MEMBER_ID);
-    // The table of members has not room for so many.
+    // The member table cannot grow enough to use all IDs.
     ids.find(is_free).unwrap_or(MAX_MEMBER_ID)
 }
 
@@ -287,10 +287,7 @@ impl<F> Replica<F> {
             return Err(LeaderError::MemberNotFound { id });
         }
         if self.core.view().voters.contains(&id) {
-            return Err(conflict(
-                ConflictCode::NotALearner,
-                format!("member {id} votes already: there is nothing to promote"),
-            ));
+            return Err(conflict(ConflictCode::NotALearner, format!("member {id} is already a voter")));
         }
         Ok(Promotion {
             id,
@@ -317,12 +314,12 @@ impl<F> Replica<F> {
             true => Ok(LeaderReply::Done),
             false => Err(conflict(
                 ConflictCode::ChangeInProgress,
-                format!("another change came first; member {id} was not promoted"),
+                format!("member {id} was not promoted because of a concurrent membership change"),
             )),
         })
     }
 
-    /// A leader that is new has not heard everybody yet, and a learner speaks by itself once a second: both are waited for.
+    /// Waits until a learner can be promoted. Allows time for the first responses to a new leader and for the learner's periodic request.
     fn wait_until_fit(&self, id: u64, since_ms: u64, deadline_ms: u64) -> Poll<Result<(), LeaderError>> {
         if !self.leads() {
             return Poll::Ready(Err(LeaderError::NoLeader));
@@ -343,14 +340,16 @@ impl<F> Replica<F> {
         let own_id = self.options.id;
         let detail = match unfit {
             Unfit::Silent => format!(
-                "member {id} does not answer the leader at {}: is it running, is this its address, is the port open?",
+                "member {id} at {} does not respond to the leader. Check that it is running, the address is correct and the port \
+                 is open",
                 address(id)
             ),
             Unfit::Behind => {
-                format!("member {id} is not caught up with the log yet: try again later (`GET /members` shows its match_index)")
+                format!("member {id} is not caught up with the log yet. Retry later (`GET /members` shows its match_index)")
             }
             Unfit::CutOff => format!(
-                "member {id} does not reach the leader, member {own_id}, at {}: open that port to it, or start member {own_id} with --listen-peer (where something forwards to it, --advertise-peer-url) and an address where the others reach it",
+                "member {id} cannot reach the leader, member {own_id}, at {}. Open that port, or start member {own_id} with a \
+                 reachable address in --listen-peer (or --advertise-peer-url behind port forwarding)",
                 address(own_id)
             ),
         };
@@ -391,7 +390,7 @@ impl<F> Replica<F> {
                     true => Ok(LeaderReply::Done),
                     false => Err(conflict(
                         ConflictCode::ChangeInProgress,
-                        format!("another change came first; member {id} was not removed"),
+                        format!("member {id} was not removed because of a concurrent membership change"),
                     )),
                 })
             }
@@ -416,9 +415,8 @@ impl<F> Replica<F> {
         Ok(RemovalStep::HandsOver(self.begin_transfer(successor)?))
     }
 
-    /// Rule 24: what remains must have a majority that is reachable now. A member that died just now still counts as active, so this
-    /// waits for an answer from after the request. A member that is merely heard of may have an address at which nobody reaches it. Gives the voters
-    /// that remain.
+    /// Returns the remaining voters if a majority of them is reachable (rule 24). Only responses received after the request count: a member
+    /// that has just crashed still appears active, and a member that only sends can have an unreachable address.
     fn check_remaining_quorum(&self, removal: &Removal, deadline_ms: u64) -> Poll<Result<Vec<u64>, LeaderError>> {
         if !self.leads() {
             return Poll::Ready(Err(LeaderError::NoLeader));
@@ -429,7 +427,7 @@ impl<F> Replica<F> {
         if rest.is_empty() {
             return Poll::Ready(Err(conflict(
                 ConflictCode::UnsafeChange,
-                format!("member {id} is the last voter: add another one first, or stop it and delete its data directory"),
+                format!("member {id} is the last voter: add another voter first, or stop the member and delete its data directory"),
             )));
         }
         if removal.force || !voters.contains(&id) {
@@ -445,7 +443,8 @@ impl<F> Replica<F> {
             return Poll::Pending;
         }
         let detail = format!(
-            "only {alive} of the {} remaining voters are reachable and {needed} are needed for a quorum; `?force=true` (on the command line --force) overrides",
+            "only {alive} of the {} remaining voters are reachable and {needed} are needed for a quorum. Override with \
+             `?force=true` or --force",
             rest.len()
         );
         Poll::Ready(Err(conflict(ConflictCode::UnsafeChange, detail)))
@@ -501,11 +500,11 @@ impl<F> Replica<F> {
         }
         Poll::Ready(Err(conflict(
             ConflictCode::ChangeInProgress,
-            "another replacement is under way: nothing was done for this one; try again".to_owned(),
+            "another replacement is in progress. This request made no change and can be retried".to_owned(),
         )))
     }
 
-    /// The answer, if whom it replaces has gone already.
+    /// Returns the result if the member to replace is no longer in the cluster.
     fn find_replaced(&self, replacement: &Replacement) -> Result<Option<LeaderReply>, LeaderError> {
         let (remove, add) = (replacement.remove, &replacement.add);
         let members = self.reader.members();
@@ -527,11 +526,12 @@ impl<F> Replica<F> {
         let members = self.reader.members();
         let is_new = |member: &&MemberRecord| Some(member.id) == add.id || member.peer_url == add.peer_url;
         if let Some(other) = members.iter().find(|member| member.replaces == remove && !is_new(member)) {
-            // Both would come to vote, and only one would go.
+            // Two voters would be added and only one removed.
             return Err(conflict(
                 ConflictCode::ChangeInProgress,
                 format!(
-                    "member {} at {} is about to replace member {remove} already: wait until that is done, or give it up by DELETE /members/{}",
+                    "member {} at {} is already replacing member {remove}. Wait for that replacement, or cancel it with DELETE \
+                     /members/{}",
                     other.id, other.peer_url, other.id
                 ),
             ));
@@ -540,8 +540,8 @@ impl<F> Replica<F> {
         let Some(&MemberRecord { id, replaces, .. }) = members.iter().find(is_new) else {
             return Ok(());
         };
-        // It may have joined by itself before this request, which makes their number even. Otherwise nothing would be added: the cluster
-        // would survive one failure less, and whoever mistyped an id would not notice.
+        // An even number of voters suggests that the new member joined before this request. With an odd number, the request would only
+        // remove a voter, so a mistyped ID would silently reduce fault tolerance.
         if replaces == remove || !voters.contains(&id) || voters.len().is_multiple_of(2) {
             return Ok(());
         }
@@ -549,17 +549,21 @@ impl<F> Replica<F> {
             ConflictCode::MemberExists,
             match add.id {
                 Some(given) if given == id => {
-                    format!("member {id} votes already and replaces nobody: give a new id, or remove {remove} by DELETE /members/{remove}")
+                    format!(
+                        "member {id} is already a voter and cannot be a replacement. Specify a new ID, or remove {remove} with DELETE \
+                     /members/{remove}"
+                    )
                 }
                 _ => format!(
-                    "the address {} belongs to member {id}, which votes already and replaces nobody: give the address of the new member, or remove {remove} by DELETE /members/{remove}",
+                    "the address {} belongs to member {id}, which is already a voter and cannot be a replacement. Specify the \
+                     address of the new member, or remove {remove} with DELETE /members/{remove}",
                     add.peer_url
                 ),
             },
         ))
     }
 
-    /// The new member may have been there before this request, and another one may be about to put it in somebody else's place.
+    /// Fails if the new member is already replacing a different member.
     fn check_pair(&self, id: u64, remove: u64) -> Result<(), LeaderError> {
         let members = self.reader.members();
         let replaces = members.iter().find(|member| member.id == id).map_or(0, |member| member.replaces);
@@ -568,7 +572,7 @@ impl<F> Replica<F> {
         }
         Err(conflict(
             ConflictCode::ChangeInProgress,
-            format!("member {id} is about to replace member {replaces}: give another new member, or wait until that is done"),
+            format!("member {id} is already replacing member {replaces}. Specify another new member, or wait for that replacement"),
         ))
     }
 
@@ -581,7 +585,7 @@ impl<F> Replica<F> {
             return Poll::Ready(Ok(LeaderReply::Underway { id }));
         }
         if !self.leads() {
-            // It is remembered with the new member: whoever leads now goes on, and answers whoever asks again.
+            // The replacement is stored in the new member's record. The next leader continues it and responds to the retry.
             return Poll::Ready(Err(LeaderError::Timeout));
         }
         let members = self.reader.members();
@@ -594,7 +598,7 @@ impl<F> Replica<F> {
         Poll::Pending
     }
 
-    /// The next step of such a pair, if it is time for it.
+    /// Advances a replacement whose new member existed before the request.
     fn carry_on_pair(&mut self, entered: &mut Entered, remove: u64, deadline_ms: u64) -> Poll<Result<(), LeaderError>> {
         if entered.pair.is_none() {
             entered.pair = self.next_of_pair(entered, remove)?;
@@ -613,13 +617,13 @@ impl<F> Replica<F> {
         if view.voters.contains(&id) && view.voters.len() <= entered.voters_wanted {
             return Err(conflict(
                 ConflictCode::ChangeInProgress,
-                format!("another change came first, and removed another voter: member {remove} stays"),
+                format!("member {remove} was not removed because a concurrent membership change removed another voter"),
             ));
         }
         if view.voters.contains(&id) {
             return self.begin_removal(remove, false).map(|removal| Some(Pair::Removal(removal)));
         }
-        // A learner by wish waits to be told; others are promoted by the leader's standing duties.
+        // A member that was added as a permanent learner needs an explicit promotion. The reconciler promotes other learners.
         let is_content = |member: &MemberRecord| member.id == id && member.wanted_role == MemberRole::Learner as i32;
         if self.reader.members().iter().any(is_content) && check_fitness(&view, &self.progress(), id).is_ok() {
             return self.begin_promotion(id).map(|promotion| Some(Pair::Promotion(promotion)));

@@ -1,14 +1,13 @@
-//! A member as a value: PURE. [`Replica::step`] and [`Replica::tick`] take what happened, [`Replica::drain`] gives the jobs that follow from it.
+//! Sans-I/O replica (PURE). [`Replica::step`] and [`Replica::tick`] take events, and [`Replica::drain`] returns the resulting jobs.
 //!
-//! Everything that a member decides is decided here: the order of effects, which snapshot is offered or installed, when the log is cut, what a
-//! leader does unasked ([`duties`]), requests to the leader and changes of the membership with all their steps ([`membership`]). It
-//! sees no thread, channel, clock or disk: [`crate::runtime`] carries the jobs out on threads and tasks, the simulation (`tests/sim`) on
-//! virtual machines.
+//! The replica makes all decisions of a member: the order of effects, snapshot transfer, log compaction, periodic maintenance ([`duties`]),
+//! leader requests and membership changes ([`membership`]). It uses no threads, channels, clocks or disks. [`crate::runtime`] executes the
+//! jobs on threads and tasks, and the simulation (`tests/sim`) executes them on simulated machines.
 //!
 //! *Invariants*
-//! - Jobs are carried out in the order in which they come out. Those for the log, the state machine and the checkpoints form a queue each.
-//! - The log begins anew behind a received snapshot only after the state machine holds it durably (rule 11).
-//! - A request to the leader is answered exactly once.
+//! - Jobs are executed in the order of emission. The log, the state machine and checkpoints each have a queue.
+//! - The log is reset for a received snapshot only after the snapshot is durably installed (rule 11).
+//! - Each leader request gets exactly one response.
 
 pub mod admission;
 pub mod applier;
@@ -44,14 +43,14 @@ use crate::state::level;
 use crate::state::{SnapshotView, StateReader};
 use crate::wal::LogStart;
 
-/// What a member needs to know besides the protocol's own options; all of it constant.
+/// Static configuration of the replica, in addition to the consensus options.
 #[derive(Debug)]
 pub struct Options {
-    /// Own id.
+    /// ID of this member.
     pub id: u64,
-    /// Own boot id.
+    /// Boot ID of this member.
     pub boot: u64,
-    /// Own data directory.
+    /// Identifies the local data directory.
     pub incarnation: u64,
     /// The feature level to advertise.
     pub feature_level: u32,
@@ -61,13 +60,13 @@ pub struct Options {
     pub heartbeat_ticks: usize,
     /// Ticks of an election timeout.
     pub election_ticks: u64,
-    /// A checkpoint (snapshot file, or sync of the store) after so many applied entries.
+    /// Number of applied entries between checkpoints (a snapshot file or a store sync).
     pub snapshot_entries: u64,
-    /// Entries kept in the log behind it.
+    /// Number of log entries retained before a checkpoint.
     pub keep_entries: u64,
-    /// How long an offered snapshot is kept for followers that may ask for it again.
+    /// Ticks for which an unused snapshot offer is kept for further requests.
     pub offer_ticks: u64,
-    /// The store needs a sync only, and no snapshot file beside it.
+    /// The store is crash-safe, so a checkpoint is a sync without a snapshot file.
     pub store_survives_crashes: bool,
     /// `history.retain`, in milliseconds.
     pub retain_history_ms: u64,
@@ -75,94 +74,94 @@ pub struct Options {
     pub retain_revisions: u64,
     /// `idempotency.retain`, in milliseconds.
     pub retain_idempotency_ms: u64,
-    /// What the configuration says of this member.
+    /// Configured name and URLs of this member.
     pub own: Told,
-    /// What the cluster was told of that before.
+    /// Previously advertised name and URLs.
     pub advertised: Advertised,
 }
 
-/// What happened, besides the passing of time. `F` is a received snapshot file, as the runtime knows it.
+/// An input of the replica other than a tick. `F` is the runtime's handle to a received snapshot file.
 #[derive(Debug)]
 pub enum Event<F> {
     /// An admitted message of a peer.
     Message(Message),
-    /// Reads were gathered under this token: see [`Replica::can_begin_read`].
+    /// Requests a read index for the batch of reads with this token. See [`Replica::can_begin_read`].
     Read(u64),
-    /// The log holds everything up to this batch.
+    /// All log batches up to this number are durable.
     Persisted(u64),
-    /// Leases that the state machine granted or removed. Comes before anybody hears of them.
+    /// Leases that the state machine granted or removed. Delivered before the client gets its response.
     Leases(Vec<LeaseChange>),
-    /// The state machine stands here.
+    /// Progress of the state machine.
     Applied(Applied),
     /// Entries read back from the log.
     Fetched(FetchWish, Vec<Entry>),
-    /// A view of the state that was asked for.
+    /// A requested view of the state.
     View {
         /// The view.
         view: Box<SnapshotView>,
-        /// For a checkpoint; otherwise to be offered to followers.
+        /// Whether the view is for a checkpoint instead of a snapshot offer.
         for_checkpoint: bool,
     },
-    /// A snapshot arrived completely and its checksums hold.
+    /// A snapshot was received completely and verified.
     SnapshotReceived {
         /// Raft's message, without data.
         message: Message,
         /// The file.
         file: F,
     },
-    /// A snapshot stream ended.
+    /// A snapshot transfer finished.
     SnapshotSent {
         /// Receiver.
         to: u64,
-        /// Whether it arrived.
+        /// Whether the transfer succeeded.
         ok: bool,
     },
-    /// A received snapshot is in the state, durably.
+    /// A received snapshot is durably installed.
     Installed(LogStart),
-    /// The state at this index is durable outside the log; `None`: that failed, and is tried again later.
+    /// A checkpoint completed. `None` means that it failed and is retried later.
     Durable(Option<Checkpoint>),
     /// A peer could not be reached.
     Unreachable(u64),
-    /// A peer says that this member was removed.
+    /// A peer reports that this member was removed.
     ToldRemoved,
-    /// Those who have not heard of the commit index have waited long enough: see [`Replica::is_commit_unannounced`].
+    /// The delay for sending the commit index has passed. See [`Replica::is_commit_unannounced`].
     Announce,
-    /// A request that only the leader carries out.
+    /// A request that the leader must execute.
     Request {
-        /// Comes back with [`Job::Answer`].
+        /// Request ID, returned in [`Job::Answer`].
         ticket: u64,
         /// The request.
         request: LeaderRequest,
-        /// Time for it.
+        /// Timeout of the request.
         within_ms: u64,
-        /// Another member relays it, which finds the leader by itself.
+        /// A peer relayed the request and is responsible for finding the leader.
         is_relayed: bool,
     },
-    /// What became of a [`Job::Relay`].
+    /// Result of a [`Job::Relay`].
     Relayed {
-        /// As in the job.
+        /// Request ID from the job.
         ticket: u64,
-        /// As in the job.
+        /// Attempt number from the job.
         attempt: u32,
-        /// The answer, or why there is none.
+        /// The leader's response or an error.
         result: Result<LeaderReply, LeaderError>,
     },
 }
 
-/// See [`Event::Applied`].
+/// Progress of the state machine, reported in [`Event::Applied`].
 #[derive(Debug, Clone, Default)]
 pub struct Applied {
     /// Applied index.
     pub index: u64,
     /// Cluster time of the state.
     pub cluster_time_ms: u64,
-    /// Own sequences that are settled.
+    /// Sequence numbers of the completed local proposals.
     pub settled: Vec<u64>,
-    /// A new report of the state's hash, for the other members.
+    /// A new state hash to report to the cluster.
     pub hash_report: Option<HashReport>,
 }
 
-/// The state, durable outside the log.
+/// A durable copy of the state outside the log.
 #[derive(Debug, Clone, Copy)]
 pub struct Checkpoint {
     /// Applied index.
@@ -171,18 +170,18 @@ pub struct Checkpoint {
     pub bytes: u64,
 }
 
-/// What the runtime sees of the world at a tick.
+/// Disk and network conditions that the runtime reports on each tick.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
-    /// Writes are refused, because the disk is nearly full.
+    /// Writes are rejected because the disk is nearly full.
     pub is_disk_full: bool,
-    /// Members that sent something by themselves lately: that one answers shows only that it is reached.
+    /// Peers that recently initiated a request. A response does not prove that a peer can reach this member.
     pub reached_by: BTreeSet<u64>,
-    /// Members that have been saying for an election timeout that they cannot send to this one.
+    /// Peers that have reported for an election timeout that they cannot reach this member.
     pub unreached_by: Vec<u64>,
 }
 
-/// See the module.
+/// The decision logic of one member. See the module documentation.
 pub struct Replica<F> {
     options: Options,
     core: Consensus,
@@ -190,7 +189,7 @@ pub struct Replica<F> {
     ticks: u64,
     now_ms: u64,
     observed: Observed,
-    /// When a member last answered: it was reached then, and reached this one.
+    /// Time of the last response from each peer, which proves a complete round trip.
     answered_ms: BTreeMap<u64, u64>,
     leadership: (u64, u64),
     is_commit_unannounced: bool,
@@ -203,7 +202,7 @@ pub struct Replica<F> {
 }
 
 impl<F> Replica<F> {
-    /// Over a protocol that has just started, with a state that is durable outside the log up to `durable_index`.
+    /// Creates a replica from a newly started consensus layer. `durable_index` is the index of the last checkpoint.
     pub fn new(mut core: Consensus, reader: StateReader, options: Options, durable_index: u64) -> Replica<F> {
         if core.view().voters == [options.id] {
             core.step(Input::Campaign);
@@ -233,33 +232,33 @@ impl<F> Replica<F> {
         }
     }
 
-    /// The time that leases and cluster time go by; never less than before.
+    /// Advances the monotonic time for leases and cluster time.
     pub fn set_now(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.core.set_now(self.now_ms);
     }
 
-    /// The time of day, which a leader notes beside changes: for people, nothing is decided by it.
+    /// Sets the wall-clock time that the leader records with changes. It is only informational.
     pub fn set_time_of_day(&mut self, day_ms: u64) {
         if self.reader.feature_level() >= level::SECOND {
             self.core.set_time_of_day(day_ms);
         }
     }
 
-    /// Adds a proposal and tells its sequence: its outcome comes from the state machine, unless it [expires](Job::Expire).
+    /// Queues a proposal and returns its sequence number. The state machine returns the result unless the proposal [expires](Job::Expire).
     pub fn propose(&mut self, proposal: Proposal) -> u64 {
         self.core.propose(proposal)
     }
 
-    /// The state machine is at this configuration entry and waits for the answer (rule 22).
+    /// Applies a configuration change to Raft when the state machine reaches its entry (rule 22).
     ///
     /// # Errors
-    /// Raft refuses what was committed: this member cannot go on.
+    /// Raft rejects the committed change, which is fatal for this member.
     pub fn apply_conf_change(&mut self, change: &ConfChangeV2) -> raft::Result<ConfState> {
         self.core.apply_conf_change(change)
     }
 
-    /// Takes one event.
+    /// Processes one event.
     pub fn step(&mut self, event: Event<F>) {
         match event {
             Event::Message(message) => {
@@ -298,7 +297,7 @@ impl<F> Replica<F> {
         }
     }
 
-    /// So many ticks have passed, and it is `now_ms`.
+    /// Advances the replica by `ticks` ticks to the time `now_ms`.
     pub fn tick(&mut self, ticks: u32, now_ms: u64, observed: Observed) {
         for _ in 0..ticks {
             self.ticks += 1;
@@ -318,7 +317,7 @@ impl<F> Replica<F> {
         self.time_out_renewals();
     }
 
-    /// Appends what follows from everything so far to `jobs`.
+    /// Appends all pending jobs to `jobs`.
     pub fn drain(&mut self, jobs: &mut Vec<Job<F>>) {
         self.begin_renewals();
         let Effects {
@@ -356,37 +355,38 @@ impl<F> Replica<F> {
         jobs.append(&mut self.jobs);
     }
 
-    /// Whether a read that begins now is sent at once: the moment to gather all that wait (rule 16).
+    /// Whether a ReadIndex round can start immediately. If so, the caller submits all waiting reads as one batch (rule 16).
     pub fn can_begin_read(&self) -> bool {
         self.core.can_begin_read()
     }
 
-    /// Whether it has reads of its own to begin with the next [`drain`](Self::drain).
+    /// Whether lease renewals need a ReadIndex round in the next [`drain`](Self::drain).
     pub fn wants_read(&self) -> bool {
         self.leases.has_waiting()
     }
 
-    /// Some members do not know the commit index, as of the last [`drain`](Self::drain): unless appends tell them soon, [`Event::Announce`].
+    /// Whether followers lacked the commit index at the last [`drain`](Self::drain). The caller steps [`Event::Announce`] unless an append
+    /// is sent soon.
     pub fn is_commit_unannounced(&self) -> bool {
         self.is_commit_unannounced
     }
 
-    /// At the end: a commit index that nothing has written yet.
+    /// Takes the unwritten commit index for a graceful shutdown.
     pub fn take_lazy_hard_state(&mut self) -> Option<HardState> {
         self.core.take_lazy_hard_state()
     }
 
-    /// The protocol, to look at.
+    /// Returns the consensus layer for inspection.
     pub fn consensus(&self) -> &Consensus {
         &self.core
     }
 
-    /// One moment of the protocol.
+    /// Returns the current consensus state.
     pub fn view(&self) -> View {
         self.core.view()
     }
 
-    /// On the leader: what it knows of the members, itself included.
+    /// Returns the replication progress of all members. Empty except on the leader.
     pub fn progress(&self) -> Vec<PeerProgress> {
         let mut peers = self.core.progress();
         for peer in peers.iter_mut().filter(|peer| peer.id != self.options.id) {
@@ -395,7 +395,6 @@ impl<F> Replica<F> {
         peers
     }
 
-    /// The own state machine is done with these entries.
     fn handle_applied(&mut self, applied: Applied) {
         let Applied {
             index,
@@ -416,7 +415,7 @@ impl<F> Replica<F> {
         self.advance_tasks();
     }
 
-    /// Who waits for another leader, or for one at all, looks again.
+    /// Retries pending calls and tasks after a leader change.
     fn follow_leadership(&mut self) {
         let now = self.core.leadership();
         if self.leadership != now {
@@ -430,7 +429,7 @@ impl<F> Replica<F> {
         self.core.leadership().1 == self.options.id
     }
 
-    /// A member that was removed, or that lost its log, stops; it must not campaign, vote or serve again.
+    /// Stops a member that was removed or lost its log. It must not campaign, vote or serve again.
     fn check_own_membership(&mut self) {
         let id = self.options.id;
         if self.core.has_left() {
@@ -438,8 +437,9 @@ impl<F> Replica<F> {
         }
         if self.core.has_lost_log() {
             self.jobs.push(Job::Stop(Fatal::outdated(format!(
-                "the log lacks entries that this member acknowledged to the leader: its data directory is an older copy of itself, or its disk lost what was synced. \
-                 Remove the member (metcd member remove {id}), and add it anew with an empty data directory",
+                "the log lacks entries that this member acknowledged to the leader: the data directory is an older copy, or the \
+                 disk lost synced data. Remove the member (metcd member remove {id}) and add it again with an empty data \
+                 directory",
             ))));
         }
     }

@@ -1,4 +1,4 @@
-//! From the members as they are wanted to the configuration that raft has: what is the next step, who can vote, who can lead.
+//! Reconciles the Raft configuration with the desired member roles. Also selects learners for promotion and successors for the leader.
 
 use std::collections::BTreeMap;
 
@@ -8,34 +8,34 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, Conf
 use crate::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, View};
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 
-/// A learner is promoted after being caught up for so many looks in a row.
+/// Number of consecutive checks in which a learner must be caught up before promotion.
 const LOOKS_BEFORE_PROMOTION: u32 = 5;
 
-/// What the leader does next for the members.
+/// The leader's next membership action.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step {
     /// Leave a joint configuration that an earlier leader entered (rule 23).
     LeaveJoint,
-    /// Hand leadership to this member: the leader itself is to be replaced, and its successor looks after that.
+    /// Transfer leadership to the given member, which then replaces the current leader.
     HandOver(u64),
-    /// Promote a learner, and remove whom it replaces.
+    /// Promote a learner and remove the member that it replaces.
     Change(MembershipChange),
 }
 
-/// The leader's standing work on the members: one change at a time.
+/// Plans the leader's automatic membership changes, one at a time.
 #[derive(Debug, Default)]
 pub struct Reconciler {
-    /// Looks in a row at which a learner could have voted.
+    /// Number of consecutive checks that each learner has passed.
     caught_up: BTreeMap<u64, u32>,
 }
 
 impl Reconciler {
-    /// This member does not lead (any more).
+    /// Resets the state when this member is not the leader.
     pub fn forget(&mut self) {
         self.caught_up.clear();
     }
 
-    /// One look, by the leader and once per heartbeat: leave a joint configuration, complete a replacement, promote.
+    /// Returns the next action: leaving a joint configuration, a promotion or completing a replacement. Called once per heartbeat.
     pub fn next_step(&mut self, own_id: u64, view: &View, peers: &[PeerProgress], members: &[MemberRecord]) -> Option<Step> {
         if view.conf_pending || view.transferring {
             return None;
@@ -71,7 +71,7 @@ fn is_there(view: &View, id: u64) -> bool {
     view.voters.contains(&id) || view.learners.contains(&id)
 }
 
-/// The replacement votes already; whom it replaces is to go.
+/// Removes a member whose replacement is already a voter.
 fn complete(own_id: u64, view: &View, peers: &[PeerProgress], member: &MemberRecord) -> Step {
     if member.replaces == own_id {
         return Step::HandOver(best_successor(own_id, view, peers).unwrap_or(member.id));
@@ -82,7 +82,7 @@ fn complete(own_id: u64, view: &View, peers: &[PeerProgress], member: &MemberRec
     })
 }
 
-/// The successor of a leader whose state differs from a majority's: a voter that can be reached and is not known to differ as well.
+/// Selects the most up-to-date reachable voter that satisfies `is_sound`, for example a voter that has not diverged.
 pub fn sound_successor(own_id: u64, view: &View, peers: &[PeerProgress], is_sound: impl Fn(u64) -> bool) -> Option<u64> {
     let voters = peers
         .iter()
@@ -93,8 +93,8 @@ pub fn sound_successor(own_id: u64, view: &View, peers: &[PeerProgress], is_soun
         .map(|peer| peer.id)
 }
 
-/// The successor of a leader that a majority of the voters cannot send to, although it reaches them: the answers to what it sends keep
-/// it in office, and whatever they forward to it is lost. `None` while others than a majority say so: they could not go on without it.
+/// Selects a successor for a leader that a majority of voters cannot reach. Their responses keep it leader, but their forwarded requests
+/// are lost. Returns `None` if fewer voters are affected, because they could not form a quorum without the leader.
 pub fn successor_when_unreachable(own_id: u64, view: &View, peers: &[PeerProgress], unreached_by: &[u64]) -> Option<u64> {
     let cut_off = view
         .voters
@@ -113,7 +113,7 @@ fn best_successor(own_id: u64, view: &View, peers: &[PeerProgress]) -> Option<u6
 fn advance(own_id: u64, view: &View, peers: &[PeerProgress], learner: &MemberRecord) -> Step {
     let replaced = Some(learner.replaces).filter(|&id| is_there(view, id));
     if replaced == Some(own_id) {
-        // A leader never removes itself: it would stop before the others know that the change is committed, and they may need its vote.
+        // A leader never removes itself. It would stop before its peers learn of the commit, while they can still need its vote.
         return match best_successor(own_id, view, peers) {
             Some(best) => Step::HandOver(best),
             None => Step::Change(MembershipChange {
@@ -129,7 +129,7 @@ fn advance(own_id: u64, view: &View, peers: &[PeerProgress], learner: &MemberRec
     })
 }
 
-/// Raft's side of a membership change: a single step where that is enough, a joint configuration otherwise.
+/// Converts a membership change to a Raft configuration change. Joint consensus is used if a single step is not enough.
 pub fn conf_change(change: &MembershipChange) -> ConfChangeV2 {
     let single = |kind: ConfChangeType, node_id: u64| ConfChangeSingle {
         change_type: kind,
@@ -147,21 +147,21 @@ pub fn conf_change(change: &MembershipChange) -> ConfChangeV2 {
     conf_change
 }
 
-/// What keeps a learner from voting.
+/// The reason why a learner cannot be promoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unfit {
-    /// The leader does not reach it.
+    /// The leader cannot reach the learner.
     Silent,
-    /// It lacks more of the log than it would get in a moment.
+    /// The learner lags too far.
     Behind,
-    /// It does not reach the leader: its vote and its acknowledgements would be lost, and with them the majority that needs them.
+    /// The learner cannot reach the leader. Its votes and acknowledgements would be lost, which could cause a quorum loss.
     CutOff,
 }
 
-/// Whether a learner can vote: reached and reaching, close to the end of the log, no snapshot under way.
+/// Checks that a learner can be promoted: it is connected in both directions, caught up and not receiving a snapshot.
 pub fn check_fitness(view: &View, peers: &[PeerProgress], id: u64) -> Result<(), Unfit> {
     let peer = peers.iter().find(|peer| peer.id == id && peer.active).ok_or(Unfit::Silent)?;
-    // In a short log everything is close to its end: what counts is that the member holds some of it, and says so.
+    // In a short log every index is near the end, so also require an acknowledged entry.
     let is_near = peer.match_index > 0 && peer.match_index + CAUGHT_UP_ENTRIES >= view.last_index;
     if peer.snapshot || !is_near {
         return Err(Unfit::Behind);
@@ -175,7 +175,7 @@ mod tests {
     use crate::consensus::Role;
     use crate::wal::LogStart;
 
-    /// Of a leader that has learners beside these voters.
+    /// Returns the view of a leader with these voters and a learner.
     fn leading(voters: &[u64]) -> View {
         View {
             role: Role::Leader,
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_differs_hands_over_to_the_furthest_that_does_not() {
+    fn diverged_leader_transfers_to_the_most_current_sound_voter() {
         let peer = |id, match_index, active| PeerProgress {
             id,
             match_index,
@@ -215,11 +215,11 @@ mod tests {
         ];
         let view = leading(&[1, 2, 3, 4, 5]);
         assert_eq!(sound_successor(1, &view, &peers, |id| id != 2), Some(3));
-        assert_eq!(sound_successor(1, &view, &peers, |id| id == 4), None, "it cannot be reached");
+        assert_eq!(sound_successor(1, &view, &peers, |id| id == 4), None, "member 4 is unreachable");
     }
 
     #[test]
-    fn a_leader_that_a_majority_cannot_send_to_hands_over_to_one_of_it() {
+    fn leader_unreachable_by_a_majority_transfers_to_that_majority() {
         let peer = |id, match_index| PeerProgress {
             id,
             match_index,
@@ -232,13 +232,13 @@ mod tests {
         assert_eq!(to(&[1, 2, 3], &[]), None);
         assert_eq!(to(&[1, 2, 3], &[3]), None, "2 and 3 may be unable to reach each other");
         assert_eq!(to(&[1, 2, 3], &[2, 3]), Some(2));
-        assert_eq!(to(&[1, 2], &[2]), None, "2 alone is no majority");
+        assert_eq!(to(&[1, 2], &[2]), None, "member 2 is not a majority");
         assert_eq!(to(&[1, 2, 3, 4, 5], &[3, 4]), None);
         assert_eq!(to(&[1, 2, 3, 4, 5], &[3, 4, 9]), None, "9 does not vote");
         assert_eq!(to(&[1, 2, 3, 4, 5], &[3, 4, 5]), Some(5));
     }
 
-    /// Of a leader whose log ends at 2000, with a learner that is to vote in the place of member 3.
+    /// Returns the view of a leader at index 2000, and members in which learner 4 replaces member 3.
     fn replacing() -> (View, Vec<MemberRecord>) {
         let mut view = leading(&[1, 2, 3]);
         (view.last_index, view.learners) = (2000, vec![4]);
@@ -263,27 +263,27 @@ mod tests {
     }
 
     #[test]
-    fn a_replacement_votes_and_whom_it_replaces_goes_in_one_joint_change() {
+    fn replacement_promotes_and_removes_in_one_joint_change() {
         let (view, members) = replacing();
         let mut reconciler = Reconciler::default();
         let mut look = |match_index| reconciler.next_step(1, &view, &learner_at(match_index), &members);
         for _ in 1..LOOKS_BEFORE_PROMOTION {
             assert_eq!(look(2000), None);
         }
-        // One look at which it lags, and it is counted anew.
+        // One failed check resets the count.
         assert_eq!(look(2000 - CAUGHT_UP_ENTRIES - 1), None);
         for _ in 1..LOOKS_BEFORE_PROMOTION {
             assert_eq!(look(2000 - CAUGHT_UP_ENTRIES), None);
         }
         let Some(Step::Change(change)) = look(2000) else {
-            panic!("it has been caught up for long enough");
+            panic!("the caught-up learner was not promoted");
         };
         assert_eq!((&change.promote[..], &change.remove[..]), (&[4][..], &[3][..]));
 
         let changes = conf_change(&change);
         let steps: Vec<(ConfChangeType, u64)> = changes.changes.iter().map(|step| (step.change_type, step.node_id)).collect();
         assert_eq!(steps, [(ConfChangeType::AddNode, 4), (ConfChangeType::RemoveNode, 3)]);
-        assert_eq!(changes.enter_joint(), Some(true), "left by itself");
+        assert_eq!(changes.enter_joint(), Some(true), "the joint configuration is left automatically");
     }
 
     #[test]
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_is_replaced_too() {
+    fn learner_can_be_replaced() {
         let (mut view, mut members) = replacing();
         view.learners.push(5);
         members.push(MemberRecord {
@@ -315,7 +315,7 @@ mod tests {
         let done = (0..LOOKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &learner_at(2000), &members));
         let Some(Step::Change(change)) = done else { panic!("{done:?}") };
         assert_eq!((&change.promote[..], &change.remove[..]), (&[4][..], &[5][..]));
-        // Promoted by itself before that was asked.
+        // The new member was promoted automatically before the replacement.
         (view.voters, view.learners) = (vec![1, 2, 3, 4], vec![5]);
         let done = reconciler.next_step(1, &view, &learner_at(2000), &members);
         let Some(Step::Change(change)) = done else { panic!("{done:?}") };
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_replaced_hands_over_first() {
+    fn replaced_leader_transfers_leadership_first() {
         let (view, mut members) = replacing();
         members[3].replaces = 1;
         let mut peers = learner_at(2000).to_vec();
@@ -336,11 +336,11 @@ mod tests {
         }));
         let mut reconciler = Reconciler::default();
         let done = (0..LOOKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &peers, &members));
-        assert_eq!(done, Some(Step::HandOver(3)), "the furthest of the others");
+        assert_eq!(done, Some(Step::HandOver(3)), "the most up-to-date peer");
     }
 
     #[test]
-    fn a_learner_that_holds_nothing_is_not_caught_up_with_a_short_log() {
+    fn empty_learner_is_not_caught_up_with_a_short_log() {
         let view = leading(&[1]);
         let peer = |match_index, active, snapshot| PeerProgress {
             id: 2,

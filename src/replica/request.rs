@@ -1,4 +1,4 @@
-//! Requests that only the leader carries out, and their answers: between members they travel as JSON.
+//! Leader requests and their responses. Members exchange them as JSON.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,33 +8,33 @@ use crate::state::outcome::ConflictCode;
 /// A member to add.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewMember {
-    /// Wanted id; `None`: the cluster assigns one.
+    /// Requested ID. If `None`, the cluster assigns an ID.
     pub id: Option<u64>,
-    /// Where peers reach it.
+    /// Peer URL.
     pub peer_url: String,
-    /// Where clients reach it, if known.
+    /// Client URL, if known.
     pub client_url: Option<String>,
     /// Name, if known.
     pub name: Option<String>,
-    /// Wanted as a voter (promoted by itself once caught up) or as a learner.
+    /// Whether the member is promoted automatically once it has caught up. Otherwise it stays a learner.
     pub voter: bool,
-    /// The data directory it will come from; `None` when added by hand: bound at first contact.
+    /// Identifies the member's data directory. `None` for a manually added member, which is bound at first contact.
     pub incarnation: Option<u64>,
 }
 
-/// Requests that the leader carries out.
+/// A request that the leader executes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the fields say what they are")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum LeaderRequest {
-    /// Renews a lease to its full ttl, or to a part of it: an older leader knows only the full one. Answered only by a leader proven to be one
-    /// after the request arrived.
+    /// Renews a lease to its full TTL or to `left_ms`, which older releases ignore. The leader responds only after a quorum has confirmed
+    /// its leadership since the request arrived.
     KeepAlive {
         lease: u64,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         left_ms: Option<u64>,
     },
-    /// Remaining ttl of a lease.
+    /// Returns the remaining TTL of a lease.
     TimeToLive { lease: u64 },
     /// `POST /members`.
     AddMember(NewMember),
@@ -42,62 +42,62 @@ pub enum LeaderRequest {
     Promote { id: u64 },
     /// `DELETE /members/{id}`.
     Remove { id: u64, force: bool },
-    /// `POST /members/replace`: answered when done, or with [`LeaderReply::Underway`] shortly before the deadline.
+    /// `POST /members/replace`. Returns on completion, or with [`LeaderReply::Underway`] shortly before the deadline.
     Replace { remove: u64, add: NewMember },
-    /// `POST /leader`: answered when the new leader is in place.
+    /// `POST /leader`. Returns when the new leader is elected.
     Transfer { to: u64 },
     /// The leader's view of the members, for `GET /members`.
     Progress,
 }
 
-/// Their answers.
+/// Response to a [`LeaderRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the fields say what they are")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum LeaderReply {
-    /// Granted and remaining ttl in milliseconds.
+    /// Granted and remaining TTL in milliseconds.
     Lease { ttl_ms: u64, remaining_ms: u64 },
-    /// The member that was added (`existed`: it was there already with the same address).
+    /// The added member. `existed` is true if it was already a member with the same address.
     Member { id: u64, existed: bool },
     /// The change is applied.
     Done,
-    /// Accepted; the leader goes on by itself.
+    /// The change was accepted, and the leader completes it automatically.
     Underway { id: u64 },
     /// See [`LeaderRequest::Progress`].
     Progress { term: u64, peers: Vec<PeerProgress> },
-    /// Leadership is at `id` in `term`.
+    /// Member `id` is the leader in `term`.
     Transferred { id: u64, term: u64 },
 }
 
-/// Why not. Serialised too: the relaying member passes it on.
+/// Error of a [`LeaderRequest`]. It is serialized for the relaying member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the fields say what they are")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum LeaderError {
-    /// No leader within the deadline; nothing was begun.
+    /// No leader was available before the deadline. The request was not started.
     #[error("no leader was elected within the request's timeout")]
     NoLeader,
-    /// Begun, and not known to be done at the deadline.
-    #[error("not done within the request's timeout; it may still happen")]
+    /// The request was started, and its outcome is unknown at the deadline.
+    #[error("the request timed out and may still take effect")]
     Timeout,
-    /// 409.
+    /// The request conflicts with the cluster's state (409).
     #[error("{detail}")]
     Conflict { code: ConflictCode, detail: String },
-    /// 404 for a member.
+    /// The member does not exist (404).
     #[error("there is no member {id}")]
     MemberNotFound { id: u64 },
-    /// 404 for a lease.
+    /// The lease does not exist (404).
     #[error("there is no lease {id}")]
     LeaseNotFound { id: u64 },
-    /// 400.
+    /// The request is invalid (400).
     #[error("{0}")]
     Invalid(String),
-    /// The node is stopping; nothing was begun.
+    /// The member is stopping. The request was not started.
     #[error("the member is shutting down")]
     ShuttingDown,
 }
 
-/// The answer to a request that was asked again because an earlier try may have carried it out.
+/// Maps the error of a retry to success if it shows that an earlier attempt completed the request.
 pub(super) fn found_done(request: &LeaderRequest, result: Result<LeaderReply, LeaderError>) -> Result<LeaderReply, LeaderError> {
     match (request, result) {
         (LeaderRequest::Remove { .. }, Err(LeaderError::MemberNotFound { .. })) => Ok(LeaderReply::Done),
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_an_earlier_try_did_counts_as_done_and_a_refusal_stays_one() {
+    fn retry_of_a_completed_request_succeeds_and_other_errors_remain() {
         let gone = Err(LeaderError::MemberNotFound { id: 2 });
         assert_eq!(
             found_done(&LeaderRequest::Remove { id: 2, force: false }, gone.clone()),

@@ -1,4 +1,4 @@
-//! Snapshots offered to followers, snapshots received from a leader, and checkpoints, behind which the log is cut.
+//! Sending and installing snapshots, checkpoints and log compaction.
 
 use std::collections::VecDeque;
 
@@ -11,10 +11,10 @@ use crate::consensus::{Input, LogSize, Persist};
 use crate::state::SnapshotView;
 use crate::wal::LogStart;
 
-/// Bytes of the log kept behind a checkpoint for slow followers, whatever `raft.keep_entries` allows.
+/// Maximum log size retained before a checkpoint for lagging followers, regardless of `raft.keep_entries`.
 const MAX_KEPT_BYTES: u64 = 64 << 20;
 
-/// A snapshot that followers may have.
+/// A snapshot that is available to followers.
 struct Offer {
     index: u64,
     view: SnapshotView,
@@ -22,22 +22,22 @@ struct Offer {
     streams: usize,
 }
 
-/// A snapshot of the leader that is being installed: everything for the log waits behind it.
+/// A snapshot installation in progress. Log writes are deferred until it completes.
 struct Installing {
     persist: Persist,
     deferred: VecDeque<Persist>,
 }
 
-/// What a member knows of them.
+/// Snapshot and checkpoint state of a member.
 pub(super) struct Snapshots<F> {
     offer: Option<Offer>,
     is_view_requested: bool,
-    /// Received, until the state machine is at rest.
+    /// A received snapshot that waits for the state machine to become idle.
     arrived: Option<(Message, F)>,
-    /// Given to raft, which takes it or does not.
+    /// A snapshot that was passed to Raft, which can accept or ignore it.
     received: Option<(LogStart, F)>,
     installing: Option<Installing>,
-    /// The state is durable outside the log up to here.
+    /// Index of the last checkpoint.
     durable_index: u64,
     log_size: LogSize,
     schedule: CheckpointSchedule,
@@ -84,7 +84,7 @@ impl<F> Replica<F> {
                 let view = Box::new(offer.view.fork());
                 self.jobs.push(Job::SendSnapshot { message, view });
             }
-            // Withdrawn meanwhile: raft asks again. Not an event, which would count a stream of the present offer as ended.
+            // The offer was withdrawn, so Raft must retry. `handle_sent_snapshot` would wrongly decrement the current offer's stream count.
             _ => self.core.step(Input::SnapshotSent { to: message.to, ok: false }),
         }
     }
@@ -97,7 +97,7 @@ impl<F> Replica<F> {
         self.core.step(Input::SnapshotSent { to, ok });
     }
 
-    /// A follower lacks what left the log.
+    /// Requests a view for a follower that needs compacted entries.
     pub(super) fn ask_for_view(&mut self) {
         if !std::mem::replace(&mut self.snapshots.is_view_requested, true) {
             self.jobs.push(Job::Apply(ApplyJob::View { for_checkpoint: false }));
@@ -148,7 +148,7 @@ impl<F> Replica<F> {
         self.take_arrived_snapshot();
     }
 
-    /// Hands raft the snapshot that arrived, once nothing is on its way to the state machine any more.
+    /// Passes a received snapshot to Raft once all committed entries are applied.
     pub(super) fn take_arrived_snapshot(&mut self) {
         if self.core.is_applying() && !mutant!(InstallInFront) {
             return;
@@ -165,7 +165,7 @@ impl<F> Replica<F> {
         self.core.step(Input::Message(message));
     }
 
-    /// A received snapshot that raft did not want (older than what is here): its file goes.
+    /// Removes the file of a snapshot that Raft ignored because it is older than the local state.
     pub(super) fn drop_refused_snapshot(&mut self) {
         if let Some((_, file)) = self.snapshots.received.take() {
             self.jobs.push(Job::Checkpoint(CheckpointJob::Remove(file)));
@@ -194,13 +194,13 @@ impl<F> Replica<F> {
             other => {
                 let received = other.map(|(start, _)| start);
                 self.jobs.push(Job::Stop(Fatal::new(format!(
-                    "raft installs snapshot {start:?}, received was {received:?}"
+                    "Raft installs snapshot {start:?}, but {received:?} was received"
                 ))));
             }
         }
     }
 
-    /// The wrong order, which the simulation has to notice: the log begins anew before the snapshot it begins with is in the state.
+    /// Injected bug for the simulation: resets the log before the snapshot is installed.
     fn clear_log_first(&mut self, unit: Persist) -> Persist {
         if !mutant!(ClearLogFirst) {
             return unit;
@@ -213,16 +213,16 @@ impl<F> Replica<F> {
         }
     }
 
-    /// The state holds the snapshot durably: now the old log may go (rule 11).
+    /// Resets the log after the snapshot is durably installed (rule 11).
     pub(super) fn handle_installed_snapshot(&mut self, start: LogStart) {
         let Some(installing) = self.snapshots.installing.take() else {
             return;
         };
-        // Its view is of the state that was replaced, and can be read by nobody any more.
+        // The offered view belongs to the replaced state and is no longer readable.
         self.withdraw_offer();
         self.snapshots.durable_index = start.index;
         self.snapshots.log_size.forget(start.index);
-        // What it replaced is worthless, and takes the room that the next one needs.
+        // Older snapshots are obsolete and use disk space that the next snapshot needs.
         self.jobs.push(Job::Checkpoint(CheckpointJob::RemoveOlder(start.index)));
         let state_bytes = self.checkpoint_bytes();
         self.snapshots.schedule.installed(state_bytes);
@@ -241,7 +241,7 @@ impl<F> Replica<F> {
 // ---- checkpoints and the log
 
 impl<F> Replica<F> {
-    /// About the size of a snapshot of the state as it is; 0 where the store only has to be synced.
+    /// Estimates the snapshot size. Returns 0 for a store that only needs a sync.
     fn checkpoint_bytes(&self) -> u64 {
         match self.options.store_survives_crashes {
             true => 0,
@@ -249,7 +249,7 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Makes the state durable outside the log when enough was logged since, so that the log can be cut.
+    /// Starts a checkpoint if one is due.
     pub(super) fn maybe_make_checkpoint(&mut self) {
         let state_bytes = self.reader.logical_bytes();
         let snapshots = &mut self.snapshots;
@@ -264,7 +264,7 @@ impl<F> Replica<F> {
         }
     }
 
-    /// The state outlives a power cut without the log, up to there.
+    /// Records the result of a checkpoint and compacts the log on success.
     pub(super) fn handle_checkpoint(&mut self, checkpoint: Option<Checkpoint>) {
         let bytes = checkpoint.map(|checkpoint| checkpoint.bytes);
         self.snapshots.schedule.end(bytes, self.now_ms);
@@ -274,8 +274,10 @@ impl<F> Replica<F> {
         }
     }
 
-    /// Cuts the log behind what is durable without it, but not what a snapshot under way builds on. On a disk that is nearly full nothing is kept
-    /// for slow followers, who get a snapshot instead: the room may be all that writes wait for, and without them no other occasion comes.
+    /// Compacts the log up to the last checkpoint, but not beyond an offered snapshot.
+    ///
+    /// On a nearly full disk, no entries are retained and lagging followers get a snapshot. Writes may be waiting for that space, and
+    /// without writes no later compaction would be triggered.
     pub(super) fn cut_log(&mut self) {
         let snapshots = &mut self.snapshots;
         let index = snapshots.durable_index;
@@ -384,7 +386,7 @@ mod tests {
         message
     }
 
-    /// What it wants done, the log's part of which is done at once: the entries and snapshots that the state machine gets.
+    /// Drains the replica and completes log jobs immediately. Returns the entries and snapshots for the state machine.
     fn for_the_state(replica: &mut Replica<&'static str>) -> Vec<String> {
         let mut wanted = Vec::new();
         loop {
@@ -407,9 +409,9 @@ mod tests {
         }
     }
 
-    /// Installed in front of them it would be followed by entries that it has already.
+    /// If the snapshot were installed first, entries that it already contains would be applied again.
     #[test]
-    fn a_snapshot_waits_for_entries_that_are_on_their_way_to_the_state_machine() {
+    fn snapshot_waits_for_unapplied_entries() {
         let mut replica = follower();
         let mut append = from_leader(MessageType::MsgAppend);
         (append.index, append.log_term, append.commit) = (1, 1, 2);

@@ -1,15 +1,14 @@
-//! The time that leases and cluster time go by. PURE; times are milliseconds of the caller's monotonic clock.
+//! The time source for leases and cluster time (PURE). Times are milliseconds of the caller's monotonic clock.
 //!
-//! A clock that leaps shows time that perhaps nobody lived through: a virtual machine was set forward, or this process stood still. From
-//! within the two look the same. So a leap counts as nothing: leases, idempotency records and history last longer than was promised
-//! for once, and never shorter. Steps that a slow machine may make are believed.
+//! A process cannot distinguish a clock jump, as in a virtual machine, from its own pause. Both count as zero elapsed time, so leases,
+//! idempotency records and history can expire late but never early. Steps that are plausible on a slow machine are counted.
 
-/// Nothing that happens to a healthy process keeps it from its clock for so long.
+/// Longest interval between two clock readings in a healthy process.
 const LONGEST_STEP_MS: u64 = 1_000;
-/// Nor for so many ticks: each tick looks at the clock.
+/// The limit in ticks, used if it is longer. Each tick reads the clock.
 const LONGEST_STEP_TICKS: u64 = 3;
 
-/// A monotonic clock without its leaps.
+/// A monotonic clock that ignores jumps.
 #[derive(Debug)]
 pub struct SteadyClock {
     longest_step_ms: u64,
@@ -18,7 +17,7 @@ pub struct SteadyClock {
 }
 
 impl SteadyClock {
-    /// Begins at 0, when the clock shows `now_ms`. It is looked at once a tick at least.
+    /// Creates a clock that starts at 0 at `now_ms`. It must be read at least once per tick.
     pub fn new(now_ms: u64, tick_ms: u64) -> SteadyClock {
         SteadyClock {
             longest_step_ms: LONGEST_STEP_MS.max(tick_ms.saturating_mul(LONGEST_STEP_TICKS)),
@@ -27,7 +26,7 @@ impl SteadyClock {
         }
     }
 
-    /// What has passed for certain, when the clock shows `now_ms`.
+    /// Returns the elapsed time at `now_ms`, excluding jumps.
     pub fn at(&mut self, now_ms: u64) -> u64 {
         let step_ms = now_ms.saturating_sub(self.last_ms);
         self.last_ms = now_ms;
@@ -43,11 +42,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leap_counts_as_nothing_and_time_goes_on_behind_it() {
+    fn clock_jumps_are_ignored() {
         let mut clock = SteadyClock::new(5_000, 100);
         assert_eq!(clock.at(5_000), 0);
         assert_eq!(clock.at(5_100), 100);
-        assert_eq!(clock.at(6_100), 1_100, "a step as long as that may be a slow machine's");
+        assert_eq!(clock.at(6_100), 1_100, "this step is plausible on a slow machine");
         assert_eq!(clock.at(60_000), 1_100, "forward");
         assert_eq!(clock.at(60_100), 1_200);
         assert_eq!(clock.at(10_000), 1_200, "back");
@@ -55,7 +54,7 @@ mod tests {
     }
 
     #[test]
-    fn long_ticks_are_no_leaps() {
+    fn long_ticks_are_not_jumps() {
         let mut clock = SteadyClock::new(0, 5_000);
         assert_eq!(clock.at(5_000), 5_000);
         assert_eq!(clock.at(12_000), 12_000);

@@ -1,4 +1,4 @@
-//! Leadership handed over on request.
+//! Leadership transfer on request.
 
 use std::task::Poll;
 
@@ -7,12 +7,12 @@ use super::{LeaderError, LeaderReply, Replica};
 use crate::consensus::Input;
 use crate::state::outcome::ConflictCode;
 
-/// A new leader has the answers of all live members to its first heartbeats; so long a transfer waits for that.
+/// Time to wait for a response from the target. It covers the first heartbeats of a new leader.
 pub(super) const ANSWERS_WITHIN_MS: u64 = 500;
-/// raft gives a transfer up after an election timeout, and forgets it: it is asked again.
+/// Retry interval, because Raft aborts a transfer after an election timeout.
 const AGAIN_MS: u64 = 500;
 
-/// Done when the new leader is in place.
+/// A transfer in progress. It completes when the target is the leader.
 #[derive(Debug)]
 pub(super) struct Transfer {
     to: u64,
@@ -47,7 +47,7 @@ impl<F> Replica<F> {
             if now_ms < deadline_ms.min(transfer.since_ms + ANSWERS_WITHIN_MS) {
                 return Poll::Pending;
             }
-            let detail = format!("member {to} has not answered within the last election timeout");
+            let detail = format!("member {to} has not responded within the last election timeout");
             return Poll::Ready(Err(conflict(ConflictCode::UnsafeChange, detail)));
         }
         if now_ms >= deadline_ms {

@@ -1,4 +1,4 @@
-//! What packages the program fits the program: paths, configuration, users. (scripts/package --try installs the real thing.)
+//! Checks paths, configuration and users of the package and the image. `scripts/package --try` tests a real installation.
 
 #![allow(clippy::disallowed_methods, reason = "a process is polled, with a deadline")]
 
@@ -22,7 +22,7 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The instructions of the Dockerfile with their arguments, continued lines joined, comments left out.
+/// Parses the Dockerfile into instructions and arguments.
 fn instructions() -> Vec<(String, String)> {
     let text = read("Dockerfile");
     let lines = text.lines().filter(|line| !line.trim_start().starts_with('#'));
@@ -54,7 +54,7 @@ fn the_packaged_configurations_are_accepted() {
 }
 
 #[test]
-fn the_image_is_slim_not_root_and_asks_the_member_for_its_health() {
+fn image_is_slim_unprivileged_and_has_a_health_check() {
     let instructions = instructions();
     let known = [
         "FROM",
@@ -89,18 +89,18 @@ fn the_image_is_slim_not_root_and_asks_the_member_for_its_health() {
     }
 }
 
-/// A member that is killed with its handle.
+/// A member that is killed on drop.
 struct Member(Child);
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// Whether the image's own check calls what listens at this port healthy.
+/// Runs the image's health check against this port.
 fn is_healthy(port: u16) -> bool {
     let instructions = instructions();
     let check = instructions.iter().find(|(name, _)| name == "HEALTHCHECK").expect("a check");
@@ -119,7 +119,7 @@ fn is_healthy(port: u16) -> bool {
 }
 
 #[test]
-fn the_health_check_of_the_image_tells_a_live_member_from_a_dead_and_from_an_ill_one() {
+fn image_health_check_detects_stopped_and_failing_members() {
     let dir = tempfile::tempdir().expect("a directory");
     let [client, peer] = free_ports();
     let listen = [
@@ -136,12 +136,12 @@ fn the_health_check_of_the_image_tells_a_live_member_from_a_dead_and_from_an_ill
     let mut member = Member(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("starts"));
     let deadline = Instant::now() + Duration::from_secs(30);
     while !is_healthy(client) {
-        assert!(member.0.try_wait().expect("a state").is_none(), "it has ended");
+        assert!(member.0.try_wait().expect("a state").is_none(), "the member exited");
         assert!(Instant::now() < deadline, "never healthy");
         std::thread::sleep(Duration::from_millis(50));
     }
     drop(member);
-    assert!(!is_healthy(client), "nobody listens there");
+    assert!(!is_healthy(client), "the port is closed");
 
     let ill = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = ill.local_addr().expect("an address").port();
@@ -150,16 +150,16 @@ fn the_health_check_of_the_image_tells_a_live_member_from_a_dead_and_from_an_ill
         let mut request = Vec::new();
         while !request.ends_with(b"\r\n\r\n") {
             let mut byte = [0];
-            stream.read_exact(&mut byte).expect("a whole request");
+            stream.read_exact(&mut byte).expect("a complete request");
             request.extend(byte);
         }
-        stream.write_all(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").expect("an answer");
+        stream.write_all(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").expect("a response");
     });
-    assert!(!is_healthy(port), "503 is not health");
-    answered.join().expect("it was asked");
+    assert!(!is_healthy(port), "503 is unhealthy");
+    answered.join().expect("the check connected");
 }
 
-/// What `metcd cert new` makes is what package and image want to find in /etc/metcd, as it is.
+/// The output of `metcd cert new` works unchanged in /etc/metcd.
 #[test]
 fn a_secure_member_starts_as_the_service_and_in_the_image() {
     const INSTALLED: &str = "/etc/metcd";
@@ -198,14 +198,14 @@ fn a_secure_member_starts_as_the_service_and_in_the_image() {
         let mut list = metcd(&format!(
             "--cacert {INSTALLED}/ca.pem --endpoints https://127.0.0.1:{client} --timeout 60s user list"
         ));
-        assert!(!list.status().expect("runs").success(), "{command}: nobody signed in");
+        assert!(!list.status().expect("runs").success(), "{command}: credentials are required");
         assert!(list.env("METCD_TOKEN", token.trim()).status().expect("runs").success(), "{command}");
-        assert!(data.join("member1-data").is_dir(), "the data are where the process was started");
+        assert!(data.join("member1-data").is_dir(), "the data directory is in the working directory");
     }
 }
 
 #[test]
-fn the_image_copies_what_is_there_and_not_ignored() {
+fn image_sources_exist_and_are_not_ignored() {
     let ignore = read(".dockerignore");
     let sent: Vec<&str> = ignore.lines().filter_map(|line| line.strip_prefix('!')).collect();
     let copied = instructions()
@@ -232,9 +232,9 @@ fn keys_of_unit(text: &str) -> BTreeMap<&str, Vec<&str>> {
     keys
 }
 
-/// What the unit takes away from the process. A key that is lost is noticed by nobody: the member runs as before.
+/// A missing sandbox setting would have no other visible effect.
 #[test]
-fn the_unit_gives_the_member_no_more_than_it_needs() {
+fn unit_has_all_sandbox_settings() {
     let text = read("packaging/metcd.service");
     let keys = keys_of_unit(&text);
     for (key, values) in [
@@ -271,15 +271,15 @@ fn the_unit_gives_the_member_no_more_than_it_needs() {
     }
 }
 
-/// The guide says 1.2; what another version of systemd looks at besides may make a little more of it.
+/// The documented exposure is 1.2. The threshold allows for other versions of systemd.
 #[test]
-fn systemd_finds_little_that_the_unit_leaves_open() {
+fn systemd_rates_the_exposure_as_low() {
     let asked = Command::new("systemd-analyze")
         .args(["security", "--no-pager", "--offline=true", "--threshold=15"])
         .arg(root().join("packaging/metcd.service"))
         .output();
     let Ok(asked) = asked else {
-        // Written past the harness, which shows nothing of a test that passes.
+        // Bypasses the output capture of the test harness.
         let _ = writeln!(
             std::io::stderr(),
             "!!! NOT TESTED: how systemd rates the unit. There is no systemd-analyze here (package systemd)"
@@ -311,8 +311,7 @@ fn unit_and_package_agree_on_their_paths() {
     }
 }
 
-/// `cargo install --git URL` takes a repository with one package that has a program. This asks cargo itself, about the manifests and sources as
-/// they are; with no registry there, it gets as far as the choice of the package.
+/// `cargo install --git URL` requires exactly one package with a binary. With an empty registry, cargo stops after selecting it.
 #[test]
 fn cargo_finds_one_program_to_install_in_the_repository() {
     fn copy(from: &Path, to: &Path) {
@@ -350,7 +349,7 @@ fn cargo_finds_one_program_to_install_in_the_repository() {
             .status()
     };
     if git(&["init", "-q"]).is_err() {
-        // Written past the harness, which shows nothing of a test that passes.
+        // Bypasses the output capture of the test harness.
         let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: `cargo install --git`. There is no git here");
         return;
     }
@@ -374,7 +373,7 @@ fn cargo_finds_one_program_to_install_in_the_repository() {
     assert!(said.contains("Installing metcd v"), "{said}");
 }
 
-/// What the sources include has to be in the crate that `cargo package` makes.
+/// `cargo package` must contain all files that the sources include.
 #[test]
 fn the_crate_has_every_file_that_its_sources_include() {
     fn included(directory: &Path, found: &mut Vec<PathBuf>) {
@@ -413,12 +412,12 @@ fn the_crate_has_every_file_that_its_sources_include() {
     }
 }
 
-/// Wherever it was installed from: nothing of the checkout is needed when it runs.
+/// The binary needs no files from the checkout.
 #[test]
 fn the_program_alone_serves_in_an_empty_directory() {
     let directory = tempfile::tempdir().expect("a directory");
     let program = directory.path().join("metcd");
-    // By a process of its own: whatever another test starts while this one has the file open for writing keeps it from being run.
+    // Copy in a subprocess: children of other tests could inherit a writable descriptor, which causes ETXTBSY.
     let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_metcd")).arg(&program).status();
     assert!(copied.expect("cp runs").success());
     let [client, peer] = free_ports();

@@ -1,2 +1,2 @@
-# Asks the program itself, so that it fits the one that is installed.
+# Generated at load time, so that the completions match the installed version.
 . <(metcd completions bash)

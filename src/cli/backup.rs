@@ -1,4 +1,4 @@
-//! `metcd snapshot status|restore` and `metcd recover`: tools for files, not for a running cluster.
+//! `metcd snapshot status|restore` and `metcd recover`: offline commands that work on files.
 
 use std::path::{Path, PathBuf};
 
@@ -16,17 +16,17 @@ use crate::snapshot::{SnapshotError, verify_file};
 /// `metcd snapshot restore`
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd snapshot restore backup.snap --data-dir metcd-data\n  \
-                        # The first of its members, and so on for each\n  \
+                        # Member 1 of three; repeat for each member\n  \
                         metcd snapshot restore backup.snap --config config/node1.toml\n  \
                         metcd snapshot restore backup.snap --id 1 --data-dir d1 --listen-peer 127.0.0.1:3380 \\\n      \
                         --member 1=http://127.0.0.1:3380 --member 2=http://127.0.0.1:4380 \\\n      \
                         --member 3=http://127.0.0.1:5380\n\n\
-                        Run it once for each new member with the same file and the same members, then start them as usual. It is a new \
-                        cluster: revisions jump by 1,000,000,000, and watches and pages of the old one end with 410.")]
+                        Run the command for each member with the same file and member list, then start the members. The result is a new \
+    cluster: the revision jumps by 1,000,000,000, and watches and paginated reads of the old cluster fail with 410.")]
 pub struct RestoreArgs {
-    /// The snapshot.
+    /// The snapshot file, or - for standard input.
     file: PathBuf,
-    /// Leave the tokens of users out: some may have been revoked since. `metcd --local token new root` makes the first new one.
+    /// Omit all tokens, which may have been revoked since the backup. Create a new one with `metcd --local token new root`.
     #[arg(long)]
     drop_tokens: bool,
     #[command(flatten)]
@@ -35,58 +35,60 @@ pub struct RestoreArgs {
 
 /// `metcd recover`
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  metcd recover --data-dir metcd-data --force-new-cluster\n\n\
-                        Only when a quorum of members is lost for ever. All other members must stay stopped and be joined anew with empty \
-                        directories. What only they had is lost.")]
+#[command(
+    after_help = "Example:\n  metcd recover --data-dir metcd-data --force-new-cluster\n\nUse this command only after permanent quorum loss. Keep \
+ all other members stopped, then add them with --join and empty data directories. Writes that did not reach this member are lost."
+)]
 pub struct RecoverArgs {
-    /// The directory of the member that is left; it must be stopped.
+    /// Data directory of the surviving member, which must be stopped.
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Make it the only member of a new cluster; nothing is done without it.
+    /// Make this member the only member of a new cluster (required).
     #[arg(long)]
     force_new_cluster: bool,
-    /// Where other members will reach it; as before if left out.
+    /// Peer URL of the member in the new cluster. Default: its previous peer URL.
     #[arg(long, value_name = "URL")]
     peer_url: Option<String>,
 }
 
-/// Makes a data directory from a snapshot; says where, and what it is.
+/// Creates a data directory from a snapshot. Returns its path and the new cluster.
 pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
-    // A file that is no snapshot is named before anything else that may be wrong.
+    // An invalid snapshot is reported before any configuration error.
     verify_file(&args.file).map_err(|error| unusable(&args.file, &error))?;
     let Loaded { config, .. } = args.config.load()?;
     let restored = recovery::restore(&args.file, &config, args.drop_tokens).map_err(failed)?;
     if restored.has_users && !args.drop_tokens {
         warn(
-            "warning: users sign in as they did when this backup was made: what was revoked since is valid again. --drop-tokens leaves all tokens out",
+            "warning: the backup contains credentials: passwords and tokens that were revoked after the backup are valid again. \
+             Use --drop-tokens to omit all tokens",
         );
     }
     Ok((config.node.data_dir, restored))
 }
 
-/// Of a file that is no whole snapshot: what is wrong with it, and what to do.
+/// Describes an unusable snapshot file and the remedy.
 pub fn unusable(file: &Path, error: &SnapshotError) -> CliError {
     if let SnapshotError::Corrupt(_) = error
         && let Some(Foreign { what, way }) = foreign::recognise_file(file)
     {
-        return CliError::Failed(format!("{} is {what}, and no snapshot of metcd: {way}", file.display()));
+        return CliError::Failed(format!("{} is {what}, not a metcd snapshot: {way}", file.display()));
     }
     let advice = match error {
-        SnapshotError::Corrupt(_) => "use another backup (metcd snapshot save makes one)",
+        SnapshotError::Corrupt(_) => "use another backup (create one with metcd snapshot save)",
         SnapshotError::TooNew { .. } => "use the build that wrote it, or a newer one",
-        SnapshotError::Io { .. } => "name a file that metcd snapshot save wrote",
+        SnapshotError::Io { .. } => "specify a file that metcd snapshot save wrote",
         SnapshotError::State(_) | SnapshotError::Store(_) => return failed(error),
     };
     CliError::Failed(format!("{}: {error}: {advice}", file.display()))
 }
 
-/// Makes the member that is left a cluster of its own.
+/// Turns the surviving member into a new single-member cluster.
 pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let data_dir = config::find_home(&args.data_dir).map_err(CliError::Usage)?;
     if !args.force_new_cluster {
         return Err(CliError::Usage(
-            "a recovery gives up the old cluster, and with it every write that only its other members have: if a majority of them is lost \
-             for ever, repeat the command with --force-new-cluster; if they are only down, start them again instead"
+            "recovery abandons the old cluster and all writes that did not reach this member. If the quorum is permanently lost, \
+             repeat the command with --force-new-cluster; otherwise restart the other members"
                 .to_owned(),
         ));
     }
@@ -96,30 +98,30 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let restored = recovery::force_new_cluster(&config, peer_url.as_deref()).map_err(failed)?;
     let kept = restored.kept.clone().unwrap_or_default();
     print(&format!(
-        "{} is the only member, {}, of {}; what was there is kept in {}; new members come with --join\n",
+        "{} is the only member, {}, of {}; the previous data is kept in {}; add members with --join\n",
         data_dir.display(),
         restored.id,
         described(&restored),
         kept.display(),
     ))?;
     warn(
-        "warning: writes that only the other members of the old cluster had are gone. Those that are left must stay stopped: empty their data \
-         directories, and they can join this cluster as new members, with their old ids or with others",
+        "warning: writes that did not reach this member are lost. The other members of the old cluster must stay stopped. To \
+         reuse them, delete their data directories and start them with --join; their old IDs are allowed",
     );
     Ok(())
 }
 
-/// The cluster that it belongs to.
+/// Describes the new cluster.
 pub fn described(restored: &Restored) -> String {
     format!("the new cluster {:016x}, at revision {}", restored.cluster_id, restored.revision)
 }
 
-/// The directory knows which member it is and which engines wrote it.
+/// Derives the member ID and the storage engines from the data directory.
 fn config_of(data_dir: &Path) -> Result<config::Config, CliError> {
     let identity = DataDir::open_offline(data_dir).map_err(failed)?.identity().clone();
     let id = identity
         .node_id
-        .ok_or_else(|| CliError::Failed(format!("{} belongs to no member yet", data_dir.display())))?;
+        .ok_or_else(|| CliError::Failed(format!("{} does not belong to a member yet", data_dir.display())))?;
     let flag = |path: &str, value: FlagValue| Flag {
         path: path.to_owned(),
         value,

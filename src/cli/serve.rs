@@ -18,11 +18,11 @@ use crate::telemetry::{self, LogHandle};
 
 const EXAMPLES: &str = "\
 Examples:
-  # A single node: clients on 127.0.0.1:3379, data in ./metcd-data
+  # A single member: clients on 127.0.0.1:3379, data in ./metcd-data
   metcd serve
   # A file, with one key changed
   metcd serve --config config/node2.toml --data-dir /var/lib/metcd
-  # The first of three founding members
+  # The first of three initial members
   metcd serve --id 1 --listen-client 10.0.0.1:3379 --listen-peer 10.0.0.1:3380 \\
       --member 1=http://10.0.0.1:3380 \\
       --member 2=http://10.0.0.2:3380 \\
@@ -33,7 +33,7 @@ Examples:
   # Any key; all of them are in config/metcd.toml
   metcd serve --set raft.tick=100ms --set log.level=debug
 
-Layers, later ones win: built-in defaults, --config, METCD__SECTION__KEY in the environment, flags.";
+Precedence, lowest first: built-in defaults, --config, METCD__SECTION__KEY in the environment, flags.";
 
 /// Flags of `metcd serve`.
 #[derive(Debug, Args)]
@@ -43,34 +43,34 @@ pub struct ServeArgs {
     config: ConfigArgs,
 }
 
-/// The flags that are settings. All are texts here: the configuration's own checks speak about ranges and spelling.
+/// Flags that set configuration keys. The values are strings, which the configuration loader validates.
 #[derive(Debug, Default, Args)]
 pub struct ConfigArgs {
     /// Read settings from a TOML file.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// This member's id [node.id].
+    /// Member ID [node.id].
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     id: Option<String>,
-    /// This member's name [node.name].
+    /// Member name [node.name].
     #[arg(long, value_name = "S")]
     name: Option<String>,
-    /// Where its data lives [node.data_dir].
+    /// Data directory [node.data_dir].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Where clients are served [listen.client].
+    /// Listen address for clients [listen.client].
     #[arg(long, value_name = "ADDR")]
     listen_client: Option<String>,
-    /// Where the other members are served [listen.peer].
+    /// Listen address for peers [listen.peer].
     #[arg(long, value_name = "ADDR")]
     listen_peer: Option<String>,
-    /// How clients reach this member [advertise.client_url].
+    /// URL advertised to clients [advertise.client_url].
     #[arg(long, value_name = "URL")]
     advertise_client_url: Option<String>,
-    /// How the other members reach it [advertise.peer_url].
+    /// URL advertised to peers [advertise.peer_url].
     #[arg(long, value_name = "URL")]
     advertise_peer_url: Option<String>,
-    /// A founding member, and later where it is; once for each, the same on all of them [cluster.members].
+    /// An initial member; repeat for each member and use the same list on all of them [cluster.members].
     #[arg(long = "member", value_name = "ID=PEER_URL")]
     members: Vec<String>,
     /// A client URL of the running cluster to join; may be repeated [cluster.join].
@@ -87,7 +87,7 @@ pub struct ConfigArgs {
     sets: Vec<String>,
 }
 
-/// A text whose usual values completions offer. Whether it is one of them is for the configuration's own check to say.
+/// Accepts any string and offers these values for shell completion.
 #[derive(Debug, Clone)]
 struct WellKnown(&'static [&'static str]);
 
@@ -104,10 +104,10 @@ impl TypedValueParser for WellKnown {
 }
 
 impl ConfigArgs {
-    /// The configuration these flags, the file they name and the environment make.
+    /// Loads the configuration from the file, the environment and these flags.
     ///
     /// # Errors
-    /// Wrong usage if only flags are to blame, else refused.
+    /// A usage error if only flags are malformed, otherwise a failure.
     pub fn load(&self) -> Result<Loaded, CliError> {
         let sources = Sources {
             file: self.config.clone(),
@@ -167,7 +167,7 @@ fn parse_set(set: &str) -> Result<Flag, CliError> {
     Ok(flag(&format!("--set {path}"), path.trim(), FlagValue::Text(value.to_owned())))
 }
 
-/// Runs a member until it is told to stop.
+/// Runs a member until it receives a shutdown signal or fails.
 pub fn run(args: &ServeArgs) -> Result<(), CliError> {
     let Loaded { config, mut warnings, .. } = args.config.load()?;
     let name = config.name().unwrap_or_else(|| "joining".to_owned());
@@ -178,7 +178,7 @@ pub fn run(args: &ServeArgs) -> Result<(), CliError> {
     warnings.extend(of_the_machine.into_iter().flatten());
     warn(&warnings, has_log_file);
     let result = run_to_the_end(config, log.clone());
-    // On stderr it is said once, as of every command: by whoever is told the result.
+    // The caller prints the error on stderr.
     if let Err(error) = &result
         && has_log_file
     {
@@ -188,13 +188,13 @@ pub fn run(args: &ServeArgs) -> Result<(), CliError> {
     result
 }
 
-/// What is said at every start: in the log and, where that goes to a file or leaves warnings out, on stderr as well.
+/// Logs startup warnings. Also prints them on stderr if the log is a file or filters out warnings.
 fn warn(warnings: &[String], has_log_file: bool) {
     let is_seen = tracing::enabled!(tracing::Level::WARN) && !has_log_file;
     for warning in warnings {
         tracing::warn!("{warning}");
         if !is_seen {
-            // Nobody is left to tell if stderr is gone.
+            // A failure to write to stderr cannot be reported.
             let _ = writeln!(std::io::stderr(), "metcd: warning: {warning}");
         }
     }
@@ -207,12 +207,11 @@ fn run_to_the_end(config: Config, log: LogHandle) -> Result<(), CliError> {
         .build()
         .map_err(|error| CliError::Failed(format!("cannot start the runtime's threads: {error}")))?;
     let result = runtime.block_on(serve(config, log)).map_err(CliError::Failed);
-    // Whatever is still waiting for a disk or a peer is not waited for.
+    // Do not wait for tasks that are blocked on a disk or a peer.
     runtime.shutdown_background();
     result
 }
 
-/// Runs the member; it returns when the member has stopped in order.
 async fn serve(config: Config, log: LogHandle) -> Result<(), String> {
     let stop = stop_signal().map_err(|error| format!("cannot listen for signals: {error}"))?;
     crate::server::run(config, log, stop).await.map_err(|error| error.to_string())
@@ -237,8 +236,8 @@ fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
             }
         };
         let name = next().await;
-        tracing::info!(signal = name, "stopping in order; a second signal ends the process at once");
-        // The receiver is gone only when the server has ended already.
+        tracing::info!(signal = name, "shutting down gracefully; a second signal exits immediately");
+        // Fails only if the server has already stopped.
         let _ = first.send(());
         next().await;
         end_process(1);
@@ -248,9 +247,8 @@ fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
     })
 }
 
-/// Ends the process as the kernel ends one that was killed: without the destructors that libraries have registered for its end. Log and store
-/// are closed before, or survive this as they survive kill -9; but a task or a thread that is still being dropped may hold the store, and
-/// RocksDB aborts the process when its destructors run while a database is open.
+/// Exits without running the exit handlers of libraries. The log and the store are already closed or recover as after a crash. A task that
+/// is still being dropped may hold the store, and RocksDB aborts if its exit handlers run while a database is open.
 pub(super) fn end_process(code: u8) -> ! {
     signal_hook::low_level::exit(i32::from(code))
 }
@@ -260,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_flag_names_a_key_and_itself() {
+    fn each_flag_sets_its_key() {
         let some = |text: &str| Some(text.to_owned());
         let args = ConfigArgs {
             config: None,
@@ -299,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_that_is_wrong_is_wrong_usage() {
+    fn malformed_flag_is_a_usage_error() {
         let args = ConfigArgs {
             id: Some("zero".to_owned()),
             ..ConfigArgs::default()

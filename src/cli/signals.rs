@@ -1,9 +1,8 @@
-//! Which signals this process was started to ignore, and whether its terminal sends it any.
+//! Inherited signal dispositions and the terminal of the process.
 
 use tokio::signal::unix::SignalKind;
 
-/// Whether a signal was turned off by whoever started the process, as `nohup` does with SIGHUP. To listen to it would turn it on again.
-/// False where that cannot be told.
+/// Returns whether the signal is ignored, as SIGHUP is under `nohup`. Installing a handler overrides that. Returns false if unknown.
 pub fn is_ignored(kind: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     holds(&status, kind)
@@ -16,14 +15,14 @@ fn holds(status: &str, kind: SignalKind) -> bool {
     mask.checked_shr(bit).is_some_and(|rest| rest & 1 == 1)
 }
 
-/// Whether what is typed at the terminal, Ctrl-C as well, goes to this process and those of its group. False where that cannot be told.
+/// Returns whether this process is in the foreground process group of its terminal. Returns false if unknown.
 pub fn is_in_foreground() -> bool {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     owns_terminal(&stat)
 }
 
 fn owns_terminal(stat: &str) -> bool {
-    // The name before it may have anything in it, also brackets.
+    // The preceding process name can contain parentheses.
     let mut fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
     let group = fields.nth(2);
     let of_terminal = fields.nth(2);
@@ -43,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn the_group_in_the_foreground_is_the_terminals() {
+    fn detects_the_foreground_process_group() {
         assert!(owns_terminal("100 (a ) b) S 99 100 99 34816 100 4194304 1"));
         assert!(!owns_terminal("100 (metcd) S 99 100 99 34816 99 4194304 1"));
         assert!(!owns_terminal("100 (metcd) S 99 100 99 0 -1 4194304 1"));

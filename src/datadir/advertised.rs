@@ -1,6 +1,8 @@
-//! What a member last told its cluster of itself out of its configuration: its name and its URLs. A flag that has changed since is
-//! told; one that has not does not undo what was said by `PATCH /members/{id}` meanwhile. The first note is made before the cluster hears anything,
-//! the others once it knows: whoever is killed within that second, and is started with the flags of before again, is known by those in between.
+//! The name and URLs that a member last published from its configuration.
+//!
+//! Only changed settings are published again, so that a restart does not undo `PATCH /members/{id}`. The first record is written before
+//! publication, later records after it. If a member crashes in between and restarts with its previous settings, the cluster keeps the
+//! intermediate values.
 
 use std::io;
 use std::path::Path;
@@ -12,26 +14,26 @@ use crate::member_url::MemberUrl;
 
 const ADVERTISED_NAME: &str = "advertised.toml";
 
-/// What a configuration says of its member.
+/// The configured name and URLs of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Told {
-    /// Name.
+    /// The member name.
     pub name: String,
-    /// Where clients reach it.
+    /// The client URL.
     pub client_url: String,
-    /// Where the other members reach it. Notes of earlier releases lack it.
+    /// The peer URL. Missing in files of earlier releases.
     #[serde(default)]
     pub peer_url: Option<String>,
 }
 
-/// The note of it in the data directory.
+/// The content of `advertised.toml`.
 #[derive(Debug, Clone, Default)]
 pub struct Advertised {
     told: Option<Told>,
 }
 
 impl Advertised {
-    /// Reads the note. Without one, or with one that cannot be read, nothing counts as changed.
+    /// Reads the file. If it is missing or unreadable, no setting counts as changed.
     pub fn read(data_dir: &Path) -> Advertised {
         let path = data_dir.join(ADVERTISED_NAME);
         let told = match std::fs::read_to_string(&path) {
@@ -41,20 +43,20 @@ impl Advertised {
         };
         let told = told.unwrap_or_else(|error| {
             let file = path.display();
-            tracing::warn!(%file, error, "cannot read what this member last told of itself: a changed name or client URL is not noticed");
+            tracing::warn!(%file, error, "cannot read the last published settings; a changed name or client URL is not published");
             None
         });
         Advertised { told }
     }
 
-    /// What the cluster is to be told of a field whose record there is `record` and whose value in the configuration is `now`.
+    /// Returns the value to publish for a field that is `record` in the cluster and `now` in the configuration.
     pub fn news(&self, field: fn(&Told) -> &str, record: &str, now: &str) -> Option<String> {
         let has_changed = self.told.as_ref().is_some_and(|told| field(told) != now);
         ((record.is_empty() || has_changed) && record != now).then(|| now.to_owned())
     }
 
-    /// What a member that is alone tells of its address for peers: what is configured, if that has changed. Without a note of it nobody knows
-    /// whether the record was corrected by hand: only an address of this machine alone gives way.
+    /// Returns the peer URL that a single member publishes if the setting has changed. If the previous setting is unknown, only a loopback
+    /// address is replaced, because an operator may have set the registered URL.
     pub fn new_peer_url(&self, record: &str, now: &str) -> Option<String> {
         let has_changed = match self.told.as_ref().and_then(|told| told.peer_url.as_deref()) {
             Some(told) => told != now,
@@ -63,7 +65,7 @@ impl Advertised {
         (has_changed && record != now).then(|| now.to_owned())
     }
 
-    /// The cluster knows this. Tells whether it is to be [written down](Told::write).
+    /// Records published values. Returns whether they must be [written](Told::write).
     pub fn note(&mut self, told: &Told) -> bool {
         let is_new = self.told.as_ref() != Some(told);
         if is_new {
@@ -74,7 +76,7 @@ impl Advertised {
 }
 
 impl Told {
-    /// Writes the note of a member that is new, unless a start before this one did.
+    /// Writes the file unless it exists.
     pub fn write_first(&self, data_dir: &Path) -> io::Result<()> {
         match data_dir.join(ADVERTISED_NAME).try_exists()? {
             true => Ok(()),
@@ -82,10 +84,10 @@ impl Told {
         }
     }
 
-    /// Writes the note.
+    /// Writes the file atomically.
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let body = toml::to_string(self).map_err(io::Error::other)?;
-        let text = format!("# What this member last told its cluster of itself. Written by metcd.\n{body}");
+        let text = format!("# The settings that this member last published. Written by metcd.\n{body}");
         write_atomically(&data_dir.join(ADVERTISED_NAME), text.as_bytes())
     }
 }
@@ -103,12 +105,12 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_flag_is_told_and_an_unchanged_one_is_not() {
+    fn only_changed_settings_are_published() {
         let dir = tempfile::tempdir().unwrap();
         let name = |advertised: &Advertised, record: &str, now: &str| advertised.news(|told| &told.name, record, now);
         let mut advertised = Advertised::read(dir.path());
-        assert_eq!(name(&advertised, "", "one"), Some("one".to_owned()), "nobody has said anything");
-        assert_eq!(name(&advertised, "by hand", "one"), None, "somebody has");
+        assert_eq!(name(&advertised, "", "one"), Some("one".to_owned()), "not published yet");
+        assert_eq!(name(&advertised, "by hand", "one"), None, "set by an operator");
         assert!(advertised.note(&told("one")), "it is new");
         assert!(!advertised.note(&told("one")), "it is known");
         told("one").write_first(dir.path()).unwrap();
@@ -119,11 +121,11 @@ mod tests {
         assert_eq!(name(&advertised, "one", "one"), None);
         assert_eq!(name(&advertised, "renamed since", "one"), None);
         assert_eq!(name(&advertised, "renamed since", "two"), Some("two".to_owned()));
-        assert_eq!(name(&advertised, "two", "two"), None, "it is told");
+        assert_eq!(name(&advertised, "two", "two"), None, "already published");
     }
 
     #[test]
-    fn a_member_that_is_alone_tells_a_changed_address_and_leaves_one_that_was_corrected_by_hand() {
+    fn single_member_publishes_a_changed_peer_url_and_keeps_a_manual_one() {
         let dir = tempfile::tempdir().unwrap();
         let (here, there) = ("http://127.0.0.1:3380", "http://10.0.0.1:3380");
         // The directory of an earlier release.
@@ -133,18 +135,18 @@ mod tests {
             Some(there.to_owned()),
             "opened to the network"
         );
-        assert_eq!(advertised.new_peer_url(there, here), None, "corrected by hand, behind a proxy");
+        assert_eq!(advertised.new_peer_url(there, here), None, "set manually for a proxy");
         assert_eq!(advertised.new_peer_url("http://proxy:3380", there), None, "the same");
         assert!(advertised.note(&told("one")), "it is new");
         told("one").write(dir.path()).unwrap();
         let advertised = Advertised::read(dir.path());
-        assert_eq!(advertised.new_peer_url(there, "http://a:2"), None, "corrected by hand since");
+        assert_eq!(advertised.new_peer_url(there, "http://a:2"), None, "set manually");
         assert_eq!(advertised.new_peer_url("http://a:2", there), Some(there.to_owned()));
         assert_eq!(advertised.new_peer_url(there, there), None);
     }
 
     #[test]
-    fn a_note_that_cannot_be_read_is_none() {
+    fn unreadable_file_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(ADVERTISED_NAME), b"name = 7\xff").unwrap();
         let advertised = Advertised::read(dir.path());

@@ -1,19 +1,16 @@
-//! What the file system under a data directory promises.
-//!
-//! An acknowledged write is on a disk because the file system said so. Some say so and only mean their memory, or another machine's: that is named
-//! at every start, and left to whoever runs the member, for a test on such a one is fine.
+//! Detects file systems on which fsync does not guarantee durability. They cause a startup warning only, because they are fine for tests.
 
 use std::path::{Path, PathBuf};
 
-/// A sentence about a data directory whose file system does not keep what it says it has synced, if that is known.
+/// Returns a warning if the file system of the data directory is known to be unsafe.
 pub fn warning(data_dir: &Path) -> Option<String> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
     let path = std::path::absolute(data_dir).ok()?;
-    // It may have to be made first.
+    // The directory may not exist yet.
     let existing = path.ancestors().find_map(|ancestor| ancestor.canonicalize().ok())?;
     let weakness = weakness(&Mount::of(&existing, &mounts)?)?;
     Some(format!(
-        "node.data_dir = {:?} is on {weakness}: this is for tests; keep a member's data on a disk of its machine (ext4, XFS)",
+        "node.data_dir = {:?} is on {weakness}: use a local disk (ext4, XFS) in production",
         data_dir.display()
     ))
 }
@@ -26,7 +23,7 @@ struct Mount<'a> {
 }
 
 impl<'a> Mount<'a> {
-    /// The one that holds `path`: the deepest, and of several at one place the last, which hides the others.
+    /// Returns the deepest mount that contains `path`. The last mount at a mount point hides earlier ones.
     fn of(path: &Path, mounts: &'a str) -> Option<Mount<'a>> {
         let mounts = mounts.lines().filter_map(Mount::parse);
         let holding = mounts.filter(|(point, _)| path.starts_with(point));
@@ -44,7 +41,7 @@ impl<'a> Mount<'a> {
     }
 }
 
-/// The kernel writes blanks and the like as `\040`.
+/// The kernel escapes whitespace and backslashes in octal.
 fn unescape(text: &str) -> PathBuf {
     let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     let text = escapes
@@ -56,10 +53,10 @@ fn unescape(text: &str) -> PathBuf {
 fn weakness(mount: &Mount<'_>) -> Option<String> {
     let kind = mount.kind;
     let by_kind = match kind {
-        "tmpfs" | "ramfs" | "rootfs" | "hugetlbfs" => "which is memory, and gone with a reboot",
+        "tmpfs" | "ramfs" | "rootfs" | "hugetlbfs" => "which is memory and is lost at a reboot",
         "nfs" | "nfs4" | "cifs" | "smb3" | "smbfs" | "9p" | "afs" | "coda" | "ncpfs" | "vboxsf" | "virtiofs" | "lustre" | "prl_fs"
-        | "vmhgfs" => "where another machine decides whether what is synced is on a disk, and whether a lock holds",
-        _ if kind == "fuse" || kind.starts_with("fuse.") => "where a program decides whether what is synced is on a disk",
+        | "vmhgfs" => "where another machine controls durability and locking",
+        _ if kind == "fuse" || kind.starts_with("fuse.") => "where a program in user space controls durability",
         _ => "",
     };
     if !by_kind.is_empty() {
@@ -68,7 +65,7 @@ fn weakness(mount: &Mount<'_>) -> Option<String> {
     let careless = ["nobarrier", "barrier=0", "volatile"];
     let option = mount.options.iter().find(|option| careless.contains(option))?;
     Some(format!(
-        "{kind} mounted with `{option}`, with which a power cut takes what was synced"
+        "{kind} mounted with `{option}`, which can lose synced data in a power failure"
     ))
 }
 
@@ -87,7 +84,7 @@ mod tests {
 ";
 
     #[test]
-    fn the_mount_that_holds_a_directory_is_judged() {
+    fn classifies_the_mount_of_a_directory() {
         let judged = |path: &str| weakness(&Mount::of(Path::new(path), MOUNTS).expect("a mount"));
         for fine in ["/", "/var/lib/metcd", "/dev", "/dev/shmem", "/srv/my"] {
             assert_eq!(judged(fine), None, "{fine}");
@@ -104,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_is_not_there_yet_is_judged_by_the_one_above() {
+    fn missing_directory_uses_its_parent() {
         let above = tempfile::tempdir().expect("a directory");
         assert_eq!(warning(&above.path().join("a/b")).is_some(), warning(above.path()).is_some());
     }

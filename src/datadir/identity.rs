@@ -1,6 +1,6 @@
-//! Who a data directory belongs to: `identity.toml`, and `boot`, the count of its starts.
+//! The files `identity.toml` (owner of the data directory) and `boot` (boot count).
 //!
-//! Both are short texts that end with a line holding a checksum of what stands above: a flipped bit in an id must not make another member.
+//! Both end with a checksum line, so that a flipped bit cannot change the identity of a member.
 
 use std::io;
 use std::path::Path;
@@ -11,40 +11,39 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::DataDirError;
 use crate::disk::write_atomically;
 
-/// The newest format that this program reads. A directory is made with the first one, and has that of its cluster's feature level from then on:
-/// what an older release cannot read it refuses here, before it has opened anything.
+/// The newest format that this build reads. The format of a directory follows the feature level of its cluster, so that an older release
+/// rejects the directory before opening any engine.
 pub const FORMAT: u32 = crate::state::command::FEATURE_LEVEL;
 
-/// The format that a directory is made with.
+/// The format of a new directory.
 pub(super) const FIRST_FORMAT: u32 = 1;
 
 pub(super) const IDENTITY_NAME: &str = "identity.toml";
 pub(super) const BOOT_NAME: &str = "boot";
 
-/// What begins the last line.
 const CHECKSUM_MARK: &str = "# checksum ";
 
-/// Whose data this is.
+/// The cluster and member that own a data directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    /// The highest feature level of what is in it.
+    /// The highest feature level of the stored data.
     pub format: u32,
-    /// `cluster.name` when the directory was made to found that cluster; empty for one that joined, whose members do not tell its name.
+    /// `cluster.name` at bootstrap. Empty for a member that joined, because the cluster does not report its name.
     pub cluster_name: String,
-    /// The cluster; `None` until it was founded or joined. A TOML integer has 63 bits and this has 64, so it is written in hexadecimal.
+    /// `None` until the member has bootstrapped or joined a cluster. Stored in hexadecimal, because TOML integers are signed.
     #[serde(with = "hex", default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<u64>,
-    /// The member; `None` while a joiner waits for its id.
+    /// `None` while a joining member waits for its ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<u64>,
-    /// Random, drawn once per directory: tells a wiped and reused id from the member it was.
+    /// A random number per directory. Detects the reuse of a member ID with an empty directory.
     #[serde(with = "hex_always")]
     pub incarnation: u64,
     /// Engine of the log.
     pub wal_engine: String,
     /// Backend of the store.
     pub store_backend: String,
-    /// The log was made: if it is not there later, it was lost, and with it entries that this member acknowledged.
+    /// Whether the log was created. If so, a missing log means that acknowledged entries are lost.
     #[serde(default)]
     pub has_log: bool,
 }
@@ -61,18 +60,18 @@ impl Identity {
             .map_err(|e| DataDirError::damaged(&path, e.message()))
     }
 
-    /// Writes it durably.
+    /// Writes the file durably.
     pub(super) fn write(&self, data_dir: &Path) -> Result<(), DataDirError> {
         let path = data_dir.join(IDENTITY_NAME);
         let body = toml::to_string(self).map_err(|e| DataDirError::io(&path, io::Error::other(e)))?;
         write_verified(
             &path,
-            &format!("# Whose data this directory holds. Written by metcd; do not edit.\n{body}"),
+            &format!("# The owner of this data directory. Written by metcd; do not edit.\n{body}"),
         )
     }
 }
 
-/// Reads the count of starts; `None` if there is no file.
+/// Reads the boot count. Returns `None` if the file is missing.
 pub(super) fn read_boot(data_dir: &Path) -> Result<Option<u64>, DataDirError> {
     let path = data_dir.join(BOOT_NAME);
     let Some(text) = read_text(&path)? else { return Ok(None) };
@@ -83,7 +82,7 @@ pub(super) fn read_boot(data_dir: &Path) -> Result<Option<u64>, DataDirError> {
     Ok(Some(count))
 }
 
-/// Writes it durably.
+/// Writes the boot count durably.
 pub(super) fn write_boot(data_dir: &Path, boot: u64) -> Result<(), DataDirError> {
     write_verified(&data_dir.join(BOOT_NAME), &format!("{boot}\n"))
 }
@@ -98,7 +97,7 @@ fn read_text(path: &Path) -> Result<Option<String>, DataDirError> {
     }
 }
 
-/// Comes before the checksum: a newer format may have another one.
+/// Runs before the checksum is verified, because a newer format may use another checksum.
 fn refuse_newer(path: &Path, text: &str) -> Result<(), DataDirError> {
     let format = toml::from_str::<toml::Table>(text)
         .ok()
@@ -118,7 +117,7 @@ pub(super) fn verified<'a>(path: &Path, text: &'a str) -> Result<&'a str, DataDi
         .map(|at| text.split_at(at))
         .ok_or_else(|| DataDirError::damaged(path, "no checksum"))?;
     if mark != checksum_line(body) {
-        return Err(DataDirError::damaged(path, "the checksum does not fit"));
+        return Err(DataDirError::damaged(path, "checksum mismatch"));
     }
     Ok(body)
 }
@@ -146,7 +145,7 @@ mod hex_always {
     }
 }
 
-/// The same for an `Option`.
+/// An `Option<u64>` as 16 hexadecimal digits.
 mod hex {
     use serde::{Deserializer, Serializer};
 

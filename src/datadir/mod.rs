@@ -1,25 +1,27 @@
-//! The data directory: one process at a time, one member for ever.
+//! The data directory, which belongs permanently to one member.
 //!
 //! ```text
 //! metcd-data/
-//! ├─ LOCK            held while a process uses the directory; holds its pid
-//! ├─ identity.toml   whose data this is
-//! ├─ boot            how often it was started
-//! ├─ advertised.toml what the member last told its cluster of its name and its URL for clients
-//! ├─ reserve         space held back for a full disk
-//! ├─ departed        only once its member was removed from the cluster, and knows that nobody needs it
-//! ├─ outdated        only once its member has heard that it lacks what it acknowledged: an older copy, or a disk that lost writes
+//! ├─ LOCK                locked while in use; contains the PID
+//! ├─ identity.toml       cluster, member and engines
+//! ├─ origin.toml         confirmed join URLs and the cluster before a recovery
+//! ├─ boot                boot count
+//! ├─ advertised.toml     last published name and URLs
+//! ├─ reserve             deleted if the disk is full
+//! ├─ departed            marker: the member was removed
+//! ├─ outdated            marker: acknowledged data is missing
+//! ├─ restored-open       marker: restored from a backup with authentication disabled
 //! ├─ wal/  store/  snapshots/
-//! ├─ before-recovery-1/  what `metcd recover` has replaced (`replace.rs`)
+//! ├─ before-recovery-1/  content before `metcd recover` (`replace.rs`)
 //! ```
 //!
 //! *Invariants*
-//! - A directory is opened by at most one process.
-//! - It is never opened as another cluster's or another member's, or by another engine than it was written by.
-//! - The incarnation is drawn once; [`boot`](DataDir::boot) is greater at every start, durably, before anything is sent: a pair of
-//!   (incarnation, boot) never comes twice, not even from a copy of the directory (`boot.rs`).
-//! - Until [`set_cluster`](DataDir::set_cluster) the directory [is new](DataDir::is_new), however often it was opened: a founder that was
-//!   refused by its peers, or crashed while founding, asks them again the next time.
+//! - At most one process opens a directory.
+//! - A directory is never opened for another cluster, member or engine.
+//! - The incarnation is constant, and the [boot ID](DataDir::boot) increases durably before any message is sent. The pair is unique, even
+//!   among copies of the directory (`boot.rs`).
+//! - A directory [is new](DataDir::is_new) until [`set_cluster`](DataDir::set_cluster), so an initial member checks its peers again after a
+//!   rejected or interrupted first start.
 
 pub mod advertised;
 mod boot;
@@ -39,69 +41,68 @@ use crate::disk::{self, Locked};
 pub use boot::is_outdated;
 pub use identity::{FORMAT, Identity};
 
-/// The file with the token for whoever can read the directory; a new one at each start.
+/// The file with the local administrator token, which is replaced at each start.
 pub const ADMIN_TOKEN: &str = "admin-token";
 const LOCK_NAME: &str = "LOCK";
 const WAL_NAME: &str = "wal";
 const DEPARTED_NAME: &str = "departed";
 const OUTDATED_NAME: &str = "outdated";
 
-/// What is to be done about a member that has lost something that it acknowledged.
-pub const WAY_OUT: &str = "remove this member from the cluster and add it under a new id with an empty directory, or, if it is all there is of the cluster, restore a snapshot (`metcd snapshot restore`)";
+/// The remedy for a member that has lost acknowledged data.
+pub const WAY_OUT: &str = "remove this member from the cluster and add it under a new ID with an empty directory, or, if it is the only member, restore a \
+ snapshot (`metcd snapshot restore`)";
 
-/// Why a directory cannot be used; each says the way out.
+/// The reason why a data directory cannot be used. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say what each field is")]
+#[expect(missing_docs, reason = "the messages describe the fields")]
 pub enum DataDirError {
-    /// The operating system refused.
-    #[error("data directory: {path}: {source}: --data-dir needs a directory that this user can write to, on a disk with room")]
+    /// An I/O error.
+    #[error("data directory: {path}: {source}: --data-dir must be writable by this user and have free disk space")]
     Io { path: String, source: io::Error },
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error("data directory {path} is in use by {holder}: stop that process, or choose another --data-dir")]
     InUse { path: String, holder: String },
-    /// Not empty, and not ours.
-    #[error("data directory {path} is not metcd's: it holds {found} and no identity.toml: choose another --data-dir, or empty this one")]
+    /// The directory contains unrelated files.
+    #[error("{path} is not a metcd data directory: it contains {found} and no identity.toml: choose another --data-dir, or empty this one")]
     Foreign { path: String, found: String },
-    /// A tool was given another directory.
-    #[error("{0} is not the data directory of a member: it has no identity.toml. Name the one that `metcd serve --data-dir` was given")]
+    /// An offline command was given a directory without an identity.
+    #[error("{0} is not the data directory of a member: it has no identity.toml. Specify the --data-dir of `metcd serve`")]
     NoMembers(String),
-    /// Its member was removed for good.
+    /// The member was removed from the cluster.
     #[error(
-        "data directory {path} is of member {id}, which was removed from the cluster: to come back, start with an empty directory under a new id and --join"
+        "data directory {path} belongs to member {id}, which was removed from the cluster: to rejoin, start with an empty \
+         directory, a new ID and --join"
     )]
     Departed { path: String, id: u64 },
-    /// Its member has acknowledged what it does not hold.
+    /// The directory lacks acknowledged data.
     #[error(
-        "data directory {path} is an older copy of itself, or its disk lost writes: member {id} found it to lack what it acknowledged. Remove the member (metcd member remove {id}), and add it anew with an empty directory"
+        "data directory {path} is an older copy, or its disk lost writes: it lacks data that member {id} acknowledged. Remove the \
+         member (metcd member remove {id}), then start it with an empty directory, a new ID and --join"
     )]
     Outdated { path: String, id: u64 },
     /// Written by a newer program.
     #[error("{path} has format {format}, this program knows formats up to {FORMAT}: start the newer version of metcd that wrote it")]
     NewerFormat { path: String, format: i64 },
-    /// A checksum does not fit.
-    #[error(
-        "{path} is damaged ({why}): {WAY_OUT}. An older copy of the directory is no way out: it would vote again on what it has voted on"
-    )]
+    /// A file is corrupted or missing.
+    #[error("{path} is corrupted ({why}): {WAY_OUT}. Do not use an older copy of the directory: the member could vote twice")]
     Damaged { path: String, why: String },
-    /// The log was made, and is not there.
-    #[error("the log of this member is gone: {0} holds none, and with it entries that this member acknowledged. Put it back, or {WAY_OUT}")]
+    /// The log was created and is now missing.
+    #[error("the log of this member is missing from {0}, including acknowledged entries. Move it back, or {WAY_OUT}")]
     LogLost(String),
-    /// A restore was cut off.
-    #[error(
-        "{0} was to be filled from a backup, and that did not come to its end: run metcd snapshot restore again, or empty the directory"
-    )]
+    /// A restore was interrupted.
+    #[error("the restore into {0} was interrupted: run metcd snapshot restore again, or empty the directory")]
     HalfRestored(String),
-    /// A part of it is on a disk of its own, and would have to be moved.
-    #[error("{0} is a mount point and cannot be moved aside: copy the whole data directory to one disk (cp -a), and name the copy")]
+    /// A subdirectory that must be moved is a mount point.
+    #[error("{0} is a mount point and cannot be moved: copy the data directory to a single file system (cp -a) and use the copy")]
     PartMounted(String),
-    /// Belongs to something else than what is configured.
-    #[error("data directory {path} belongs to {what} {theirs}, the configuration says {ours}: {way_out}")]
+    /// The directory contradicts the configuration.
+    #[error("data directory {path} belongs to {what} {theirs}, but the configuration has {ours}: {remedy}")]
     Mismatch {
         path: String,
         what: &'static str,
         theirs: String,
         ours: String,
-        way_out: &'static str,
+        remedy: &'static str,
     },
 }
 
@@ -121,7 +122,7 @@ impl DataDirError {
     }
 }
 
-/// An opened directory. The lock is held until this is dropped or the process ends.
+/// An open data directory. The lock is held until it is dropped.
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
@@ -131,16 +132,16 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Makes the directory if need be, locks it, checks that it is this member's, and counts the start.
+    /// Creates the directory if necessary, locks it, checks it against the configuration and increments the boot count.
     ///
     /// # Errors
-    /// See [`DataDirError`]; nothing in the directory was changed then, except that a full disk's reserve may be released.
+    /// See [`DataDirError`]. The directory is unchanged, except that the reserve file may be deleted on a full disk.
     pub fn open(config: &Config) -> Result<Self, DataDirError> {
         Self::open_as(config, false)
     }
 
-    /// As [`open`](Self::open), for a tool that fills a new directory. Until it has called [`set_cluster`](Self::set_cluster), a member that is
-    /// started on it is refused: it would found an empty cluster where another one is expected.
+    /// Opens a directory for a restore. No member can start on it before [`set_cluster`](Self::set_cluster), because it would bootstrap an
+    /// empty cluster.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -160,7 +161,7 @@ impl DataDir {
             check(path, identity, config)?;
             refuse_marked(path, identity)?;
         }
-        make_room(path).map_err(io_error)?;
+        release_reserve_if_full(path).map_err(io_error)?;
         let is_new = found.as_ref().is_none_or(|identity| identity.cluster_id.is_none());
         replace::check_restore(path, is_new, restores)?;
         let identity = match found {
@@ -168,9 +169,9 @@ impl DataDir {
             unfinished => begin(path, config, unfinished)?,
         };
         let boot = start(path, &identity)?;
-        // Without a reserve a member still works; it is only worse off on a full disk.
+        // The reserve file is only needed on a full disk.
         if !reserve::keep(path).unwrap_or(false) {
-            tracing::warn!(data_dir = %path.display(), "no space is held in reserve: the disk is nearly full, or cannot be allocated on");
+            tracing::warn!(data_dir = %path.display(), "cannot create the reserve file: disk space is low or cannot be allocated");
         }
         Ok(Self {
             path: path.clone(),
@@ -180,10 +181,10 @@ impl DataDir {
         })
     }
 
-    /// Opens an existing directory for a tool while no member runs on it. Nothing is checked against a configuration, no start is counted.
+    /// Opens the directory of a stopped member, without checking a configuration or incrementing the boot count.
     ///
     /// # Errors
-    /// As [`open`](Self::open); [`DataDirError::NoMembers`] if it is none, empty or absent.
+    /// As [`open`](Self::open), or [`DataDirError::NoMembers`] if the directory has no identity.
     pub fn open_offline(path: &Path) -> Result<Self, DataDirError> {
         let foreign = || DataDirError::NoMembers(path.display().to_string());
         if !path.join(identity::IDENTITY_NAME).exists() {
@@ -191,7 +192,7 @@ impl DataDir {
         }
         let lock = lock(path)?;
         replace::settle(path)?;
-        make_room(path).map_err(|source| DataDirError::io(path, source))?;
+        release_reserve_if_full(path).map_err(|source| DataDirError::io(path, source))?;
         let identity = Identity::read(path)?.ok_or_else(foreign)?;
         let starts = identity::read_boot(path)?.unwrap_or(0);
         Ok(Self {
@@ -202,63 +203,63 @@ impl DataDir {
         })
     }
 
-    /// The directory.
+    /// Returns the path of the directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where the log's engine keeps its files.
+    /// Returns the directory of the log.
     pub fn wal_dir(&self) -> PathBuf {
         self.path.join(WAL_NAME)
     }
 
-    /// Where the store's engine keeps its files.
+    /// Returns the directory of the store.
     pub fn store_dir(&self) -> PathBuf {
         self.path.join("store")
     }
 
-    /// Where snapshots are.
+    /// Returns the directory of the snapshots.
     pub fn snapshot_dir(&self) -> PathBuf {
         self.path.join("snapshots")
     }
 
-    /// Whose data this is.
+    /// Returns the owner of the directory.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
 
-    /// The member's id: the directory's, or while it is new the configured one; `None` while a joiner waits for its id.
+    /// Returns the stored member ID, or the configured ID for a new directory. `None` while a joining member waits for its ID.
     pub fn node_id(&self) -> Option<u64> {
         self.identity.node_id
     }
 
-    /// The id of this start; greater at every start.
+    /// Returns the boot ID, which increases at each start.
     pub fn boot(&self) -> u64 {
         self.boot
     }
 
-    /// Whether the member has not yet founded or joined a cluster from this directory.
+    /// Returns true until the member has bootstrapped or joined a cluster.
     pub fn is_new(&self) -> bool {
         self.identity.cluster_id.is_none()
     }
 
-    /// Notes durably which cluster and member this directory is from now on. A founder calls this after its peers have been asked
-    /// and its first snapshot is durable; a joiner as soon as it is registered. The same again is no change.
+    /// Binds the directory durably to a cluster and a member. Idempotent. An initial member calls this after checking its peers and writing
+    /// its first snapshot, a joining member after its registration.
     ///
     /// # Errors
-    /// [`DataDirError::Mismatch`] if it is another cluster's or member's already.
+    /// [`DataDirError::Mismatch`] if the directory already has another owner.
     pub fn set_cluster(&mut self, cluster_id: u64, node_id: u64) -> Result<(), DataDirError> {
         if let Some(theirs) = self.identity.cluster_id {
-            let way_out = "a directory never changes its cluster or member: use an empty one";
+            let remedy = "a directory never changes its cluster or member: use an empty one";
             agree(
                 &self.path,
                 "cluster id",
                 format!("{theirs:016x}"),
                 format!("{cluster_id:016x}"),
-                way_out,
+                remedy,
             )?;
             let theirs = self.identity.node_id.unwrap_or_default();
-            return agree(&self.path, "node id", theirs.to_string(), node_id.to_string(), way_out);
+            return agree(&self.path, "node id", theirs.to_string(), node_id.to_string(), remedy);
         }
         let identity = Identity {
             cluster_id: Some(cluster_id),
@@ -270,8 +271,7 @@ impl DataDir {
         replace::check_restore(&self.path, false, false)
     }
 
-    /// Refuses a directory whose log was made once and is not there any more: a fresh one in its place would forget entries that this
-    /// member acknowledged, and with another member that missed them it would be a majority without them.
+    /// Fails if the log was created and is now missing. With an empty log, this member could form a quorum that lacks committed entries.
     pub fn check_log(&self) -> Result<(), DataDirError> {
         let is_gone = self.identity.has_log && !self.wal_dir().join("FORMAT").exists();
         if is_gone {
@@ -281,7 +281,7 @@ impl DataDir {
         }
     }
 
-    /// Notes durably that the log is made.
+    /// Records durably that the log exists.
     pub fn note_log(&mut self) -> Result<(), DataDirError> {
         if self.identity.has_log {
             return Ok(());
@@ -295,8 +295,7 @@ impl DataDir {
         Ok(())
     }
 
-    /// Notes durably that the directory holds what came with this feature level: an older program then refuses it before it opens, and
-    /// thereby changes, anything in it.
+    /// Records the feature level durably, so that an older release rejects the directory before modifying it.
     ///
     /// # Errors
     /// The identity cannot be read or written.
@@ -307,18 +306,15 @@ impl DataDir {
         }
     }
 
-    /// Notes durably that the member was removed and that nobody needs it: from now on [`open`](Self::open) refuses the directory.
+    /// Records durably that the removal of the member is complete. [`open`](Self::open) then rejects the directory.
     pub fn note_departure(&self) -> io::Result<()> {
         disk::write_atomically(&self.path.join(DEPARTED_NAME), b"This member was removed from its cluster.\n")
     }
 
-    /// Notes durably that the directory lacks what its member has acknowledged: from now on [`open`](Self::open) refuses it. A start more
-    /// would look like a later one than the cluster knows of.
+    /// Records durably that the directory lacks acknowledged data. [`open`](Self::open) then rejects it, because further starts would raise
+    /// the boot count and hide the loss.
     pub fn note_outdated(&self) -> io::Result<()> {
-        disk::write_atomically(
-            &self.path.join(OUTDATED_NAME),
-            b"This directory lacks what its member has acknowledged.\n",
-        )
+        disk::write_atomically(&self.path.join(OUTDATED_NAME), b"This directory lacks acknowledged data.\n")
     }
 }
 
@@ -334,7 +330,7 @@ fn refuse_marked(path: &Path, identity: &Identity) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// The id of the cluster these members found: the same on all of them, different for another name, member or address.
+/// Derives the cluster ID from the cluster name and the IDs and peer URLs of the initial members.
 pub fn founding_cluster_id(name: &str, members: &[FoundingMember]) -> u64 {
     let mut members: Vec<&FoundingMember> = members.iter().collect();
     members.sort_by_key(|member| member.id);
@@ -348,11 +344,11 @@ pub fn founding_cluster_id(name: &str, members: &[FoundingMember]) -> u64 {
         add(&member.id.to_le_bytes());
         add(member.peer_url.as_bytes());
     }
-    // 0 is what an absent id looks like on the wire.
+    // 0 encodes a missing ID on the wire.
     hash.digest().max(1)
 }
 
-/// Looks before anything is written: a mistyped path must not get a LOCK file among somebody's photographs.
+/// Runs before any write, so that a mistyped path does not create files in an unrelated directory.
 fn refuse_foreign(path: &Path, config: &Config) -> Result<(), DataDirError> {
     let entries = match fs::read_dir(path) {
         Ok(entries) => entries,
@@ -363,7 +359,7 @@ fn refuse_foreign(path: &Path, config: &Config) -> Result<(), DataDirError> {
     if identity.exists() {
         return Ok(());
     }
-    // Never to be emptied because it looks like somebody else's: this was a member.
+    // This directory has member data, so the error must not suggest emptying it.
     if path.join(identity::BOOT_NAME).exists() && path.join(WAL_NAME).exists() {
         return Err(DataDirError::damaged(&identity, "it is missing"));
     }
@@ -395,7 +391,7 @@ fn refuse_foreign(path: &Path, config: &Config) -> Result<(), DataDirError> {
     })
 }
 
-/// What may be in a directory that has no identity yet: what a crash in the first moments leaves, a mount point's own, and our logs.
+/// Returns whether the entry is allowed without an identity: leftovers of an interrupted first start, `lost+found` and log files.
 fn is_ours(entry: &Path, config: &Config) -> bool {
     let name = entry.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_unfinished = |of: &str| Path::new(name) == disk::temporary_name(Path::new(of));
@@ -411,7 +407,7 @@ fn is_ours(entry: &Path, config: &Config) -> bool {
     is_known || is_log
 }
 
-/// Takes the lock and leaves our pid for whoever is refused.
+/// Takes the lock and writes the PID for the error message of other processes.
 fn lock(path: &Path) -> Result<Locked, DataDirError> {
     let name = path.join(LOCK_NAME);
     let io_error = |source| DataDirError::io(&name, source);
@@ -432,13 +428,13 @@ fn lock(path: &Path) -> Result<Locked, DataDirError> {
         }
         Err(TryLockError::Error(source)) => return Err(io_error(source)),
     }
-    // The pid is a courtesy: on a full disk the lock holds without it.
+    // The lock works without the PID, for example on a full disk.
     let noted = file
         .set_len(0)
         .and_then(|()| file.rewind())
         .and_then(|()| writeln!(file, "{}", std::process::id()));
     if let Err(error) = noted {
-        tracing::warn!(file = %name.display(), %error, "cannot note the pid");
+        tracing::warn!(file = %name.display(), %error, "cannot write the PID to the lock file");
     }
     Ok(Locked(file))
 }
@@ -456,7 +452,7 @@ fn holder(file: &mut File) -> String {
     }
 }
 
-/// Refuses a directory that is another's. While it is new, nothing but the format binds it.
+/// Rejects a directory that contradicts the configuration. A new directory accepts any configuration.
 fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDirError> {
     if identity.cluster_id.is_none() {
         return Ok(());
@@ -475,7 +471,7 @@ fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDi
         agree(path, "node id", theirs.to_string(), ours.to_string(), other_directory)?;
     }
     let engine_stays =
-        "start with the engine it was written by; to change it, add a new member with an empty directory and remove this one";
+        "configure the original engine; to change the engine, add a new member with an empty directory and remove this member";
     agree(
         path,
         "the WAL engine",
@@ -492,7 +488,7 @@ fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDi
     )
 }
 
-fn agree(path: &Path, what: &'static str, theirs: String, ours: String, way_out: &'static str) -> Result<(), DataDirError> {
+fn agree(path: &Path, what: &'static str, theirs: String, ours: String, remedy: &'static str) -> Result<(), DataDirError> {
     if theirs == ours {
         return Ok(());
     }
@@ -501,19 +497,19 @@ fn agree(path: &Path, what: &'static str, theirs: String, ours: String, way_out:
         what,
         theirs,
         ours,
-        way_out,
+        remedy,
     })
 }
 
-/// On a full disk gives the reserve back before the first write of this start needs it.
-fn make_room(path: &Path) -> io::Result<()> {
+/// Deletes the reserve file before the first write if the disk is full.
+fn release_reserve_if_full(path: &Path) -> io::Result<()> {
     if disk::free_bytes(path)? < reserve::BYTES && reserve::release(path)? {
-        tracing::warn!(data_dir = %path.display(), "the disk is full: the reserve was released so that the member can open, compact and stop");
+        tracing::warn!(data_dir = %path.display(), "the disk is full: the reserve was released so that the member can start, compact and shut down");
     }
     Ok(())
 }
 
-/// The identity of a directory that has not founded or joined yet: what is configured now, under the incarnation it was given first.
+/// Builds the identity of a new directory from the configuration. Keeps the incarnation of an earlier attempt.
 fn begin(path: &Path, config: &Config, unfinished: Option<Identity>) -> Result<Identity, DataDirError> {
     let identity = Identity {
         format: identity::FIRST_FORMAT,
@@ -534,12 +530,12 @@ fn begin(path: &Path, config: &Config, unfinished: Option<Identity>) -> Result<I
     Ok(identity)
 }
 
-/// Random, not 0: that is what an absent one looks like on the wire.
+/// Never 0, which encodes a missing incarnation on the wire.
 fn draw_incarnation() -> u64 {
     rand::random::<u64>().max(1)
 }
 
-/// Counts a start durably, and names it. A count that is gone cannot be guessed: a smaller one would be refused by the others.
+/// Increments the boot count durably and returns the boot ID. A missing count is an error, because peers reject a lower one.
 fn start(path: &Path, identity: &Identity) -> Result<u64, DataDirError> {
     let last = match (identity::read_boot(path)?, identity.cluster_id) {
         (Some(last), _) => last,
@@ -547,8 +543,8 @@ fn start(path: &Path, identity: &Identity) -> Result<u64, DataDirError> {
         (None, Some(_)) => return Err(DataDirError::damaged(&path.join(identity::BOOT_NAME), "it is missing")),
     };
     let count = last.saturating_add(1);
-    let boot =
-        boot::boot_id(count, rand::random()).ok_or_else(|| DataDirError::damaged(&path.join(identity::BOOT_NAME), "no number follows"))?;
+    let boot = boot::boot_id(count, rand::random())
+        .ok_or_else(|| DataDirError::damaged(&path.join(identity::BOOT_NAME), "the boot count overflows"))?;
     identity::write_boot(path, count)?;
     Ok(boot)
 }

@@ -1,16 +1,15 @@
-//! Another content for a data directory, built and put into its place within the directory itself: what holds it may be a mount point, which
-//! cannot be renamed, in a directory to which this user may not write.
+//! Replaces the content of a data directory in place. The directory may be a mount point, and its parent may be read-only.
 //!
 //! ```text
 //! metcd-data/
 //! ├─ next/              the new content, while it is built
-//! ├─ replacing          from the moment at which it is complete until it is in place: what is in next/, and where the old content goes
+//! ├─ replacing          lists the entries of next/ and the destination of the old content
 //! ├─ before-recovery-1/ the old content
 //! ```
 //!
 //! *Invariants*
-//! - `replacing` is the commit point. Without it `next` is worthless; with it whoever opens the directory goes on where the last one ended.
-//! - There is an `identity.toml` at any moment, the old one or the new: the directory never looks as if it were nobody's.
+//! - `replacing` is the commit point. If it exists, opening the directory completes the replacement. Otherwise `next` is discarded.
+//! - The old or the new `identity.toml` exists at all times.
 
 use std::fs;
 use std::io;
@@ -24,15 +23,15 @@ use crate::disk;
 
 const NEXT_NAME: &str = "next";
 const MARKER_NAME: &str = "replacing";
-/// There while a new directory is filled from a backup.
+/// Exists while a backup is being restored.
 pub(super) const RESTORING_NAME: &str = "restoring";
 const KEPT_PREFIX: &str = "before-recovery-";
 
 impl DataDir {
-    /// An empty place for a new content of this directory, to be opened as a data directory of its own.
+    /// Returns an unused path for the new content, to be opened as a separate data directory.
     ///
     /// # Errors
-    /// What an earlier attempt left cannot be removed, or a part of this directory is a mount point and could not be moved.
+    /// Leftovers of an earlier attempt cannot be deleted, or a subdirectory is a mount point.
     pub fn begin_next(&self) -> Result<PathBuf, DataDirError> {
         if let Some(mounted) = mount_point_in(self.path()).map_err(|source| DataDirError::io(self.path(), source))? {
             return Err(DataDirError::PartMounted(mounted.display().to_string()));
@@ -42,13 +41,13 @@ impl DataDir {
         Ok(next)
     }
 
-    /// Gives up what was begun in [`begin_next`](Self::begin_next). What cannot be removed now goes when the directory is opened again.
+    /// Discards the content of [`begin_next`](Self::begin_next). Leftovers are deleted when the directory is next opened.
     pub fn give_up_next(&self) {
         let _ = remove_tree(&self.path().join(NEXT_NAME));
     }
 
-    /// Puts the new content, complete and durable and open to nobody, into the place of the old one; where that is now. If it is cut off, the next
-    /// one who opens the directory completes it.
+    /// Installs the new content, which must be complete, durable and closed. Returns the path of the old content. An interrupted
+    /// replacement is completed when the directory is next opened.
     pub fn finish_next(self) -> Result<PathBuf, DataDirError> {
         let io_error = |source| DataDirError::io(self.path(), source);
         let kept = (1..u32::MAX)
@@ -66,7 +65,7 @@ impl DataDir {
     }
 }
 
-/// Notes durably that a new directory is to be filled, or refuses one that was to be and was not. One that is not new needs no such note.
+/// Creates the restore marker, rejects a start after an interrupted restore, or deletes the marker of a completed restore.
 pub(super) fn check_restore(path: &Path, is_new: bool, restores: bool) -> Result<(), DataDirError> {
     let marker = path.join(RESTORING_NAME);
     let io_error = |source| DataDirError::io(&marker, source);
@@ -81,7 +80,7 @@ pub(super) fn check_restore(path: &Path, is_new: bool, restores: bool) -> Result
     }
 }
 
-/// Completes a replacement that was cut off, or removes what is left of one that never became complete. Under the directory's lock.
+/// Completes a committed replacement or discards an uncommitted one. Requires the directory lock.
 pub(super) fn settle(path: &Path) -> Result<(), DataDirError> {
     let io_error = |source| DataDirError::io(path, source);
     let (marker, next) = (path.join(MARKER_NAME), path.join(NEXT_NAME));
@@ -98,19 +97,19 @@ pub(super) fn settle(path: &Path) -> Result<(), DataDirError> {
     fs::remove_file(&marker).and_then(|()| disk::sync_dir(path)).map_err(io_error)
 }
 
-/// Moves the old content to `kept` and the `new` names from `next` to `path`, as far as that is not done yet.
+/// Moves the old content to `kept` and the `new` entries from `next` to `path`. Idempotent.
 fn swap(path: &Path, next: &Path, kept: &Path, new: &[&str]) -> io::Result<()> {
     disk::create_dir_durably(kept)?;
     let is_in_place = |name: &str| new.contains(&name) && !next.join(name).exists();
     for name in names_in(path)?.iter().filter(|name| !stays(name) && !is_in_place(name)) {
         if name == IDENTITY_NAME {
-            // The new one replaces it in one step, at the end.
+            // The new identity replaces this file atomically at the end.
             disk::write_atomically(&kept.join(name), &fs::read(path.join(name))?)?;
         } else {
             fs::rename(path.join(name), kept.join(name))?;
         }
     }
-    // Twice the space in reserve would be held for nobody.
+    // The old content needs no reserve file.
     reserve::release(kept)?;
     disk::sync_dir(kept)?;
     disk::sync_dir(path)?;
@@ -123,7 +122,7 @@ fn swap(path: &Path, next: &Path, kept: &Path, new: &[&str]) -> io::Result<()> {
     disk::sync_dir(path)
 }
 
-/// What belongs to the place and not to its content.
+/// Returns whether the entry is excluded from a replacement.
 fn stays(name: &str) -> bool {
     [LOCK_NAME, NEXT_NAME, MARKER_NAME, "lost+found"].contains(&name) || name.starts_with(KEPT_PREFIX)
 }
@@ -131,12 +130,12 @@ fn stays(name: &str) -> bool {
 fn names_in(dir: &Path) -> io::Result<Vec<String>> {
     let name = |entry: io::Result<fs::DirEntry>| {
         let name = entry?.file_name().into_string();
-        name.map_err(|name| io::Error::new(io::ErrorKind::InvalidData, format!("{} is not a name of metcd's", name.display())))
+        name.map_err(|name| io::Error::new(io::ErrorKind::InvalidData, format!("unexpected file name {}", name.display())))
     };
     fs::read_dir(dir)?.map(name).collect()
 }
 
-/// An entry that would have to be moved and cannot be.
+/// Returns a mount point among the entries that must be moved.
 fn mount_point_in(dir: &Path) -> io::Result<Option<PathBuf>> {
     let above = status(dir)?;
     for name in names_in(dir)?.iter().filter(|name| !stays(name)) {
@@ -152,7 +151,7 @@ fn status(path: &Path) -> io::Result<Statx> {
     Ok(rustix::fs::statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::TYPE)?)
 }
 
-/// Before Linux 5.8 the kernel does not say it: another device tells most of them.
+/// Linux before 5.8 lacks `MOUNT_ROOT`. Comparing devices detects most mount points.
 fn is_mount_point(entry: &Statx, above: &Statx) -> bool {
     if entry.stx_attributes_mask.contains(StatxAttributes::MOUNT_ROOT) {
         return entry.stx_attributes.contains(StatxAttributes::MOUNT_ROOT);
@@ -173,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_point_is_known_also_where_the_kernel_does_not_say_it() {
+    fn detects_mount_points_without_the_statx_attribute() {
         let above = status(Path::new("/")).unwrap();
         for (path, is_mounted) in [("/proc", true), ("/proc/self", false), ("/usr", false)] {
             let mut entry = status(Path::new(path)).unwrap();

@@ -1,4 +1,4 @@
-//! Space held back for a full disk: a member that meets one can still open, compact and stop in order.
+//! The reserve file. Deleting it lets a member start, compact and shut down on a full disk.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -8,13 +8,12 @@ use rustix::fs::FallocateFlags;
 
 use crate::disk::{free_bytes, sync_dir};
 
-/// Size of the file: enough to open the engines, compact and stop in order on a disk that is otherwise full.
+/// The size of the reserve file.
 pub const BYTES: u64 = 16 << 20;
 
-/// Its name in the data directory.
 const NAME: &str = "reserve";
 
-/// Holds [`BYTES`] back for bad times, if the disk can spare them twice; whether the reserve is there now.
+/// Creates the file if twice [`BYTES`] are free. Returns whether the file exists.
 pub fn keep(data_dir: &Path) -> io::Result<bool> {
     if exists(data_dir) {
         return Ok(true);
@@ -30,12 +29,12 @@ pub fn keep(data_dir: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Whether the reserve is there.
+/// Returns whether the file exists with its full size.
 pub fn exists(data_dir: &Path) -> bool {
     fs::metadata(data_dir.join(NAME)).is_ok_and(|meta| meta.len() >= BYTES)
 }
 
-/// Gives the reserve back to the disk; whether there was one.
+/// Deletes the file. Returns whether it existed.
 pub fn release(data_dir: &Path) -> io::Result<bool> {
     match fs::remove_file(data_dir.join(NAME)) {
         Ok(()) => sync_dir(data_dir).map(|()| true),
@@ -44,7 +43,7 @@ pub fn release(data_dir: &Path) -> io::Result<bool> {
     }
 }
 
-/// Blocks, not a hole: file systems that cannot allocate are written to.
+/// Allocates blocks. Writes zeros if the file system does not support `fallocate`.
 fn allocate(mut file: &File) -> io::Result<()> {
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, BYTES) {
         Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
@@ -60,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reserve_takes_real_blocks_and_gives_them_back() {
+    fn reserve_allocates_and_releases_blocks() {
         use std::os::unix::fs::MetadataExt;
         let root = tempfile::tempdir().expect("tempdir");
         assert!(keep(root.path()).expect("keep"));

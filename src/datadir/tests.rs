@@ -12,13 +12,13 @@ fn founded(path: &Path) {
     DataDir::open(&config(path)).expect("open").set_cluster(17, 1).expect("set_cluster");
 }
 
-/// How often it was started.
+/// Returns the boot count.
 fn started(dir: &DataDir) -> u64 {
     dir.boot() >> 16
 }
 
 fn refusal(config: &Config) -> String {
-    DataDir::open(config).expect_err("must be refused").to_string()
+    DataDir::open(config).expect_err("must be rejected").to_string()
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn a_directory_keeps_its_identity_and_counts_its_starts() {
 }
 
 #[test]
-fn the_directory_of_a_removed_member_is_refused_by_name() {
+fn directory_of_a_removed_member_is_rejected() {
     let root = tempfile::tempdir().expect("tempdir");
     founded(root.path());
     let opened = DataDir::open(&config(root.path())).expect("open");
@@ -48,12 +48,12 @@ fn the_directory_of_a_removed_member_is_refused_by_name() {
     drop(opened);
     let refused = refusal(&config(root.path()));
     assert!(refused.contains("member 1, which was removed"), "{refused}");
-    let offline = DataDir::open_offline(root.path()).expect("a tool may still look at it");
+    let offline = DataDir::open_offline(root.path()).expect("offline access is allowed");
     assert_eq!(started(&offline), starts, "no start was counted");
 }
 
 #[test]
-fn a_directory_that_was_found_to_lack_something_is_refused_by_name() {
+fn outdated_directory_is_rejected() {
     let root = tempfile::tempdir().expect("tempdir");
     founded(root.path());
     let opened = DataDir::open(&config(root.path())).expect("open");
@@ -71,7 +71,7 @@ fn two_directories_have_different_incarnations() {
 }
 
 #[test]
-fn one_process_at_a_time_and_the_other_is_named() {
+fn lock_error_reports_the_holder() {
     let root = tempfile::tempdir().expect("tempdir");
     let held = DataDir::open(&config(root.path())).expect("open");
     let refused = refusal(&config(root.path()));
@@ -80,7 +80,7 @@ fn one_process_at_a_time_and_the_other_is_named() {
     assert_eq!(
         started(&DataDir::open(&config(root.path())).expect("open again")),
         2,
-        "a refused start is not counted"
+        "a rejected start is not counted"
     );
 }
 
@@ -110,7 +110,7 @@ fn a_new_directory_follows_the_configuration_until_it_has_a_cluster() {
 }
 
 #[test]
-fn a_member_that_joined_is_not_bound_to_a_name_that_nobody_confirmed() {
+fn joined_member_is_not_bound_to_the_cluster_name() {
     let root = tempfile::tempdir().expect("tempdir");
     let mut joining = config(root.path());
     joining.cluster.name = "mistyped".to_owned();
@@ -122,7 +122,7 @@ fn a_member_that_joined_is_not_bound_to_a_name_that_nobody_confirmed() {
 }
 
 #[test]
-fn what_belongs_to_another_is_refused_with_the_reason() {
+fn configuration_mismatch_is_rejected() {
     let root = tempfile::tempdir().expect("tempdir");
     founded(root.path());
     let refused = |change: fn(&mut Config)| {
@@ -130,17 +130,17 @@ fn what_belongs_to_another_is_refused_with_the_reason() {
         change(&mut changed);
         refusal(&changed)
     };
-    assert!(refused(|c| c.cluster.name = "other".to_owned()).contains("a cluster named \"metcd\", the configuration says \"other\""));
-    assert!(refused(|c| (c.node.id, c.id_is_given) = (Some(2), true)).contains("node id 1, the configuration says 2"));
-    assert!(refused(|c| c.wal.engine = WalEngine::RaftEngine).contains("the WAL engine sled, the configuration says raft-engine"));
-    assert!(refused(|c| c.store.backend = StoreBackend::Sled).contains("the store backend memory, the configuration says sled"));
+    assert!(refused(|c| c.cluster.name = "other".to_owned()).contains("a cluster named \"metcd\", but the configuration has \"other\""));
+    assert!(refused(|c| (c.node.id, c.id_is_given) = (Some(2), true)).contains("node id 1, but the configuration has 2"));
+    assert!(refused(|c| c.wal.engine = WalEngine::RaftEngine).contains("the WAL engine sled, but the configuration has raft-engine"));
+    assert!(refused(|c| c.store.backend = StoreBackend::Sled).contains("the store backend memory, but the configuration has sled"));
     let mut unsaid = config(root.path());
     (unsaid.node.id, unsaid.id_is_given) = (Some(9), false);
-    assert_eq!(DataDir::open(&unsaid).expect("an id nobody gave does not count").node_id(), Some(1));
+    assert_eq!(DataDir::open(&unsaid).expect("the default ID is ignored").node_id(), Some(1));
 }
 
 #[test]
-fn founding_members_are_ignored_where_data_is() {
+fn existing_member_need_not_be_in_the_member_list() {
     let root = tempfile::tempdir().expect("tempdir");
     let load = || {
         let flags = [
@@ -161,19 +161,19 @@ fn founding_members_are_ignored_where_data_is() {
     };
     assert!(load().is_err_and(|error| error.to_string().contains("is not in cluster.members")));
     founded(root.path());
-    let loaded = load().expect("whom the cluster was founded by does not matter any more");
+    let loaded = load().expect("the list is not checked after the first start");
     assert_eq!(DataDir::open(&loaded.config).expect("open").node_id(), Some(1));
 }
 
 #[test]
-fn a_foreign_directory_is_refused_untouched_and_says_what_it_holds() {
+fn unrelated_directory_is_rejected_and_unchanged() {
     let root = tempfile::tempdir().expect("tempdir");
     for name in ["d.jpg", "a.jpg", "c.jpg", "b.jpg"] {
         fs::write(root.path().join(name), "photograph").expect("write");
     }
     let refused = refusal(&config(root.path()));
     assert!(
-        refused.contains("it holds a.jpg, b.jpg, c.jpg and 1 more and no identity.toml"),
+        refused.contains("it contains a.jpg, b.jpg, c.jpg and 1 more and no identity.toml"),
         "{refused}"
     );
     assert_eq!(fs::read_dir(root.path()).expect("read_dir").count(), 4, "nothing was added");
@@ -189,7 +189,7 @@ fn leftovers_of_a_first_start_and_own_logs_are_not_foreign() {
     for name in ["lost+found", "logs"] {
         fs::create_dir(root.path().join(name)).expect("mkdir");
     }
-    assert!(refusal(&config(root.path())).contains("it holds logs and"));
+    assert!(refusal(&config(root.path())).contains("it contains logs and"));
     let mut with_logs = config(root.path());
     with_logs.log.directory = Some(root.path().join("logs"));
     assert!(DataDir::open(&with_logs).is_ok());
@@ -214,7 +214,7 @@ fn every_flipped_bit_of_the_identity_is_noticed() {
 }
 
 #[test]
-fn a_newer_format_and_a_missing_boot_count_are_refused() {
+fn newer_format_and_missing_boot_count_are_rejected() {
     let root = tempfile::tempdir().expect("tempdir");
     founded(root.path());
     let path = root.path().join("identity.toml");
@@ -225,17 +225,17 @@ fn a_newer_format_and_a_missing_boot_count_are_refused() {
     assert!(refused.contains(&both), "{refused}");
     fs::write(&path, good).expect("write");
     fs::remove_file(root.path().join("boot")).expect("remove");
-    assert!(refusal(&config(root.path())).contains("boot is damaged (it is missing)"));
+    assert!(refusal(&config(root.path())).contains("boot is corrupted (it is missing)"));
 }
 
 #[test]
-fn the_next_starts_of_two_copies_of_a_directory_are_told_apart() {
+fn copies_of_a_directory_get_different_boot_ids() {
     let (root, copy) = (tempfile::tempdir().expect("tempdir"), tempfile::tempdir().expect("tempdir"));
     founded(root.path());
     for name in ["identity.toml", "boot"] {
         fs::copy(root.path().join(name), copy.path().join(name)).expect("copy");
     }
-    // One of 65,536 pairs has the same salt; three in a row do not.
+    // Salts collide in 1 of 65,536 pairs, so use three pairs.
     let boots = || [&root, &copy].map(|dir| DataDir::open(&config(dir.path())).expect("open").boot());
     let pairs = [boots(), boots(), boots()];
     assert!(pairs.iter().any(|[a, b]| is_outdated(*a, *b) && is_outdated(*b, *a)), "{pairs:?}");
@@ -243,7 +243,7 @@ fn the_next_starts_of_two_copies_of_a_directory_are_told_apart() {
 }
 
 #[test]
-fn a_tool_opens_what_a_member_left_and_counts_nothing() {
+fn offline_access_keeps_the_boot_count() {
     let root = tempfile::tempdir().expect("tempdir");
     founded(root.path());
     let tool = DataDir::open_offline(root.path()).expect("open_offline");
@@ -254,7 +254,7 @@ fn a_tool_opens_what_a_member_left_and_counts_nothing() {
 }
 
 #[test]
-fn founders_agree_on_the_cluster_id_and_others_differ() {
+fn cluster_id_depends_on_name_and_initial_members() {
     let member = |id: u64, url: &str| FoundingMember {
         id,
         peer_url: url.to_owned(),
@@ -268,14 +268,14 @@ fn founders_agree_on_the_cluster_id_and_others_differ() {
 }
 
 #[test]
-fn a_directory_that_was_half_restored_founds_nothing() {
+fn interrupted_restore_prevents_a_start() {
     let root = tempfile::tempdir().expect("tempdir");
     let config = config(root.path());
     for _ in 0..2 {
-        assert!(DataDir::open_to_restore(&config).expect("as often as it takes").is_new());
+        assert!(DataDir::open_to_restore(&config).expect("a restore can be repeated").is_new());
         assert!(refusal(&config).contains("run metcd snapshot restore again"));
     }
-    // Cut off in its first moment.
+    // Interrupted before the identity was written.
     std::fs::remove_file(root.path().join("identity.toml")).expect("remove");
     std::fs::remove_file(root.path().join("boot")).expect("remove");
     std::fs::remove_file(root.path().join("reserve")).expect("remove");
@@ -288,13 +288,13 @@ fn a_directory_that_was_half_restored_founds_nothing() {
 }
 
 #[test]
-fn a_directory_that_holds_something_newer_is_refused_by_an_older_program_at_once() {
+fn newer_feature_level_is_rejected() {
     let root = tempfile::tempdir().expect("tempdir");
     founded(root.path());
-    DataDir::note_feature_level(root.path(), 1).expect("nothing to note");
+    DataDir::note_feature_level(root.path(), 1).expect("unchanged level");
     assert_eq!(started(&DataDir::open(&config(root.path())).expect("open")), 2);
     DataDir::note_feature_level(root.path(), FORMAT + 1).expect("noted");
     let refused = refusal(&config(root.path()));
     assert!(refused.contains("start the newer version"), "{refused}");
-    DataDir::note_feature_level(root.path(), FORMAT + 1).expect_err("nor does it write there");
+    DataDir::note_feature_level(root.path(), FORMAT + 1).expect_err("a newer directory is not modified");
 }

@@ -1,4 +1,4 @@
-//! Making the log agree with the state at start (rule 7). PURE but for the log it is given: the simulator starts its nodes with it too.
+//! Reconciles the log with the state at startup (rule 7). PURE except for the given log, so that the simulator can use it.
 
 use raft::eraftpb::{Entry, HardState};
 
@@ -6,15 +6,13 @@ use crate::consensus::LogImage;
 use crate::state::Applied;
 use crate::wal::{LogStart, Recovered, Wal, WalError};
 
-/// Bytes read from the log at once while it is looked through.
+/// Size of one read from the log.
 const READ_BYTES: u64 = 8 << 20;
 
-/// What the log holds, as the protocol wants it. `snapshot_index` is the newest complete snapshot, already in the state.
+/// Reads the log for the consensus module. `snapshot_index` is the newest complete snapshot, which the state already contains.
 ///
-/// If that snapshot was installed and the crash came before the log began anew, the log begins anew now.
-///
-/// The log may be longer than what is to be held in memory: once more than `held_bytes` of it are not applied, `apply` gets what is known to be
-/// committed, in order.
+/// Resets the log if a crash interrupted the installation of that snapshot. If more than `held_bytes` are unapplied, committed entries are
+/// passed to `apply` in log order to limit memory use.
 pub fn reconcile<E: From<WalError>>(
     wal: &mut dyn Wal,
     applied: &Applied,
@@ -34,7 +32,7 @@ pub fn reconcile<E: From<WalError>>(
             if image.term_runs.last().is_none_or(|&(_, term)| term != entry.term) {
                 image.term_runs.push((entry.index, entry.term));
             }
-            // The last one is how the log's end is known.
+            // The last entry is always kept, because it marks the end of the log.
             if entry.index > applied_index || (entry.index == last_index && !mutant!(ForgetLogEnd)) {
                 image.tail.push(entry);
             }
@@ -50,15 +48,15 @@ pub fn reconcile<E: From<WalError>>(
     Ok(image)
 }
 
-/// The first half of [`reconcile`], for whoever reads the entries piece by piece: where the log begins and ends.
+/// Determines the bounds of the log without loading its entries. First step of [`reconcile`].
 pub(super) fn settle(wal: &mut dyn Wal, applied: &Applied, snapshot_index: Option<u64>) -> Result<Recovered, WalError> {
     let Recovered {
         mut hard_state,
         mut start,
         mut last_index,
     } = wal.recovered().clone();
-    // A log that begins behind the state was cut too far, or the snapshot it was cut for is gone. To begin anew would be to forget
-    // what this member has acknowledged: the log stays as it is, and the protocol refuses to start on it.
+    // If the log starts after the applied index, it was compacted too far or its snapshot is missing. A reset would drop acknowledged
+    // entries, so the log is kept and the consensus module fails to start.
     let is_installed = snapshot_index == Some(applied.index) && applied.index >= start.index;
     if is_installed && !agrees(wal, start, last_index, applied)? {
         start = LogStart {
@@ -80,7 +78,7 @@ pub(super) fn settle(wal: &mut dyn Wal, applied: &Applied, snapshot_index: Optio
     })
 }
 
-/// Whether the log knows the applied index under the applied term.
+/// Returns whether the log has the applied term at the applied index.
 fn agrees(wal: &dyn Wal, start: LogStart, last_index: u64, applied: &Applied) -> Result<bool, WalError> {
     let index = applied.index;
     if index == start.index {
@@ -122,7 +120,7 @@ mod tests {
         disk
     }
 
-    /// With all of the log in memory.
+    /// Reconciles without a memory limit.
     fn hold(wal: &mut dyn Wal, applied: &Applied, snapshot_index: Option<u64>) -> Result<LogImage, WalError> {
         reconcile(wal, applied, snapshot_index, u64::MAX, &mut |_| Ok(()))
     }
@@ -136,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_is_wholly_applied_still_knows_its_end() {
+    fn fully_applied_log_keeps_its_last_entry() {
         let mut wal = open(&log(5)).unwrap();
         let image = hold(&mut wal, &at(5, 3), Some(5)).unwrap();
         assert_eq!(image.recovered.last_index, 5);
@@ -144,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_log_that_is_too_long_to_be_held_what_is_committed_is_applied() {
+    fn committed_entries_of_a_long_log_are_applied() {
         let disk = log(1);
         let mut wal = open(&disk).unwrap();
         let entries = (2..=20).map(|index| Entry {
@@ -183,13 +181,13 @@ mod tests {
     }
 
     #[test]
-    fn rule_7_a_state_behind_the_log_is_refused_and_the_log_stays() {
+    fn rule_7_gap_between_state_and_log_is_rejected_and_the_log_is_kept() {
         let disk = log(5);
         open(&disk).unwrap().compact(LogStart { index: 4, term: 3 }).unwrap();
         let mut wal = open(&disk).unwrap();
         let image = hold(&mut wal, &at(3, 3), Some(3)).unwrap();
         assert_eq!((image.recovered.start.index, image.recovered.last_index), (4, 5));
-        assert_eq!(open(&disk).unwrap().recovered(), &image.recovered, "nothing was thrown away");
+        assert_eq!(open(&disk).unwrap().recovered(), &image.recovered, "the log is unchanged");
         let options = Options {
             id: 1,
             boot: 1,
@@ -210,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_whose_log_did_not_begin_anew_yet_gets_it_and_keeps_the_vote() {
+    fn interrupted_snapshot_installation_resets_the_log_and_keeps_the_vote() {
         let mut wal = open(&log(5)).unwrap();
         let image = hold(&mut wal, &at(9, 3), Some(9)).unwrap();
         assert_eq!(image.recovered.start, LogStart { index: 9, term: 3 });

@@ -1,12 +1,10 @@
-//! From files to a state and a log that agree (rules 7 and 11).
+//! Recovers a consistent state and log from files (rules 7 and 11).
 //!
-//! | When | What |
-//! |---|---|
-//! | a member starts | [`open`]: log and store as they were left, or the store rebuilt from the newest snapshot |
-//! | a backup is restored | [`restore`]: a snapshot file becomes the directory of a member of a new cluster |
-//! | a quorum is lost for ever | [`force_new_cluster`]: so does what one member has left, with all that is in its log |
+//! - [`open`] opens the log and the store at startup, and rebuilds the store from a snapshot if necessary.
+//! - [`restore`] creates a member of a new cluster from a backup.
+//! - [`force_new_cluster`] creates a new cluster from the state and the log of one member after quorum loss.
 //!
-//! What a start decides about the log is PURE ([`reconcile`]): the simulation starts its members with it, too.
+//! [`reconcile`] is PURE, and the simulation also uses it.
 
 mod log;
 mod new_cluster;
@@ -28,7 +26,7 @@ use crate::state::StateError;
 use crate::store::StoreError;
 use crate::wal::WalError;
 
-/// Why what is on the disk cannot be used, or not as asked. One sentence with the way out.
+/// The reason why stored data cannot be used. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
     /// The data directory.
@@ -46,19 +44,19 @@ pub enum RecoveryError {
     /// A snapshot file.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The snapshot file that the state is in.
+    /// The snapshot file that contains the state is corrupted.
     #[error("{}: {source}: put an intact copy of this file there, or {WAY_OUT}", file.display())]
-    #[expect(missing_docs, reason = "the message says what each field is")]
+    #[expect(missing_docs, reason = "the message describes the fields")]
     StateFile { file: PathBuf, source: SnapshotError },
-    /// The operating system.
+    /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Not as asked.
+    /// The requested operation is not possible.
     #[error("{0}")]
     Refused(String),
 }
 
-/// Damage is found by the engines, which know of no cluster.
+/// Adds the remedy to corruption errors, because the engines have no knowledge of the cluster.
 fn of_the_log(error: &WalError) -> String {
     match error {
         WalError::Corrupt(_) => format!("{error}: {WAY_OUT}"),

@@ -1,14 +1,13 @@
-//! From a backup, or from what one member has left, to the data directory of a member of a new cluster.
+//! Creates the data directory of a new cluster from a backup or from a surviving member.
 //!
 //! Invariants:
-//! - A file is verified to its last byte before anything is written.
-//! - The same file and the same members make the same cluster, whichever member is restored first: its id comes from both.
-//! - The snapshot is durable in the new directory before the identity says whose it is. A crash in between leaves a directory in which
-//!   restore can be run again.
-//! - Revisions jump by [`REVISION_JUMP`], and everything before is compacted: what clients know of the lost cluster cannot be mistaken
-//!   for something of the new one.
-//! - A restore reads the file three times (verify, choose, copy) and holds pieces of it, besides the small tables and some 24 bytes for each
-//!   key. A recovery needs the state itself: a memory store once, as its member did; one on disk is copied on the disk.
+//! - A file is verified completely before any write.
+//! - The cluster ID is derived from the file and the member list, so members can be restored independently.
+//! - The snapshot is durable before the identity is set. After a crash in between, the restore can be repeated.
+//! - The revision jumps by [`REVISION_JUMP`] and all history is compacted, so revisions of the old cluster are invalid.
+//!
+//! A restore reads the file three times (verify, select, copy). It keeps the small tables and about 24 bytes per key in memory. A recovery
+//! loads the complete state: in memory for the memory store, otherwise as a copy on disk.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -25,26 +24,26 @@ use crate::state::command::MemberRecord;
 use crate::state::{LiveVersions, Record, State};
 use crate::store::{KvStore as _, MemoryStore, Table, WriteBatch};
 
-/// More changes than a cluster can have made that its backup does not know of.
+/// Exceeds the number of revisions that a cluster can plausibly create after a backup.
 pub const REVISION_JUMP: u64 = 1_000_000_000;
 
-/// What was made.
+/// The result of a restore or recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
-    /// The new cluster's id.
+    /// The ID of the new cluster.
     pub cluster_id: u64,
-    /// The member this directory is of.
+    /// The member ID.
     pub id: u64,
     /// The new revision.
     pub revision: u64,
-    /// Users are on, and sign in as they did when the snapshot was made.
+    /// Whether authentication is enabled in the restored state.
     pub has_users: bool,
-    /// Where the directory's first content is now; only after a recovery.
+    /// The path of the previous content after a recovery.
     pub kept: Option<PathBuf>,
 }
 
-/// Makes `config.node.data_dir` the directory of one member of a new cluster with the content of `file`. Call it for each member, with
-/// the same file, the same `cluster.members` and the same answer to whether users keep their tokens: some may have been revoked since.
+/// Restores `file` into `config.node.data_dir` as one member of a new cluster. All members must use the same file, `cluster.members` and
+/// `drops_tokens`.
 ///
 /// # Errors
 /// See [`RecoveryError`].
@@ -52,7 +51,7 @@ pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Resto
     let meta = snapshot::verify_file(file)?;
     if config.cluster.members.is_empty() {
         return Err(RecoveryError::Refused(
-            "a restored cluster is founded by --member, not joined by --join".into(),
+            "a restore creates a new cluster: list its members with --member instead of --join".into(),
         ));
     }
     let data_dir = new_directory(config)?;
@@ -67,7 +66,7 @@ pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Resto
     begin(state, Some(more), data_dir, new_cluster_id(&meta, config, drops_tokens), config)
 }
 
-/// The state without its content: the small tables, and the last row, which has the sums; and which versions are kept of the content.
+/// Reads the small tables and the last revision row, which has the totals. Also determines the key versions to keep.
 fn read_small(file: &Path) -> Result<(State, LiveVersions), RecoveryError> {
     let store = Arc::new(MemoryStore::new());
     let mut live = LiveVersions::default();
@@ -96,7 +95,7 @@ fn read_small(file: &Path) -> Result<(State, LiveVersions), RecoveryError> {
     Ok((State::open(store)?, live))
 }
 
-/// What is kept of a file's content, read a second time.
+/// Streams the retained records in a second pass over the file.
 struct Kept {
     reader: SnapshotReader<BufReader<File>>,
     live: LiveVersions,
@@ -111,7 +110,7 @@ impl RecordSource for Kept {
                     kept.push(record);
                 }
             }
-            // No records would be the end.
+            // An empty chunk would end the stream.
             if !kept.is_empty() {
                 return Ok(Some(kept));
             }
@@ -120,13 +119,13 @@ impl RecordSource for Kept {
     }
 }
 
-/// The directory that a member of the new cluster is to begin with; nobody's so far.
+/// Opens a data directory that has no owner yet.
 fn new_directory(config: &Config) -> Result<DataDir, RecoveryError> {
     let data_dir = DataDir::open_to_restore(config)?;
     if !data_dir.is_new() {
         let path = data_dir.path().display();
         return Err(RecoveryError::Refused(format!(
-            "{path} has a member's data already: give an empty --data-dir"
+            "{path} already contains the data of a member: specify an empty --data-dir"
         )));
     }
     Ok(data_dir)
@@ -141,20 +140,20 @@ fn new_cluster_id(meta: &SnapshotMeta, config: &Config, drops_tokens: bool) -> u
         hasher.update(member.peer_url.as_bytes());
     }
     if drops_tokens {
-        // Another content: a member that kept them is not one of these.
+        // The state differs from that of a member restored with tokens.
         hasher.update(b"without tokens");
     }
     let mut id = [0; 8];
     hasher.finalize_xof().fill(&mut id);
-    // 0 is what an absent id looks like on the wire.
+    // 0 encodes a missing ID on the wire.
     u64::from_le_bytes(id).max(1)
 }
 
-/// With `more`, the content is not in the state but there.
+/// `more` supplies the keys if `state` has only the small tables.
 fn begin(mut state: State, more: Option<Kept>, mut data_dir: DataDir, cluster_id: u64, config: &Config) -> Result<Restored, RecoveryError> {
     let id = data_dir
         .node_id()
-        .ok_or_else(|| RecoveryError::Refused("which member is this? Give --id".into()))?;
+        .ok_or_else(|| RecoveryError::Refused("the member ID is missing: specify --id".into()))?;
     let founders = config.cluster.members.iter().map(|member| MemberRecord {
         id: member.id,
         peer_url: member.peer_url.clone(),
@@ -180,8 +179,8 @@ fn begin(mut state: State, more: Option<Kept>, mut data_dir: DataDir, cluster_id
     })
 }
 
-/// Makes the member whose directory is `config.node.data_dir` the only member of a new cluster with everything it has. What the directory
-/// held is kept in it. Its peer URL is `peer_url`, or the one it had. For when a quorum is lost for ever; what only the lost members had is lost.
+/// Makes the member in `config.node.data_dir` the only member of a new cluster after permanent quorum loss. Writes that did not reach this
+/// member are lost. The old content is kept in a subdirectory. `peer_url` defaults to the previous peer URL.
 ///
 /// # Errors
 /// See [`RecoveryError`].
@@ -189,17 +188,17 @@ pub fn force_new_cluster(config: &Config, peer_url: Option<&str>) -> Result<Rest
     let data_dir = DataDir::open_offline(&config.node.data_dir)?;
     let mut begun = config.clone();
     begun.node.data_dir = data_dir.begin_next()?;
-    let restored = begin_anew(config, &data_dir, begun, peer_url).inspect_err(|_| data_dir.give_up_next())?;
+    let restored = recover_into(config, &data_dir, begun, peer_url).inspect_err(|_| data_dir.give_up_next())?;
     Ok(Restored {
         kept: Some(data_dir.finish_next()?),
         ..restored
     })
 }
 
-/// Everything that is in `data_dir` as the beginning of the cluster that `begun` describes.
-fn begin_anew(config: &Config, data_dir: &DataDir, mut begun: Config, peer_url: Option<&str>) -> Result<Restored, RecoveryError> {
+/// Creates the cluster that `begun` describes from the content of `data_dir`.
+fn recover_into(config: &Config, data_dir: &DataDir, mut begun: Config, peer_url: Option<&str>) -> Result<Restored, RecoveryError> {
     let new_dir = new_directory(&begun)?;
-    // On the disk that the content ends up on.
+    // Use the target file system for the temporary copy.
     let state = latest_state(config, data_dir, &new_dir.path().join("scratch"))?;
     let members = state.reader().members();
     for founder in &mut begun.cluster.members {

@@ -1,4 +1,4 @@
-//! A member's data for a tool, while no server runs on it.
+//! Reads the data of a stopped member.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,23 +11,21 @@ use crate::snapshot::CHUNK_BYTES;
 use crate::state::{Record, State};
 use crate::store::{KvStore, Scratch, WriteBatch};
 
-/// Bytes of the log read at once.
+/// Size of one read from the log.
 const READ_BYTES: u64 = 4 << 20;
 
-/// The state after everything that is in the log, whether it is known to be committed or not: what a quorum has acknowledged is among it,
-/// as far as this member has it. Configuration changes count as they do on a member: what came in through one that joined is applied, and
-/// what came through one that was removed is void, or later commands would find another state than they were answered from.
+/// Returns the state after applying the entire log, including entries not known to be committed, because a quorum may have acknowledged
+/// them. Configuration changes are applied too: they determine whose proposals are valid, and thus the results of later commands.
 ///
-/// Nothing of it is written to the member's own files: a memory store is only filled from them, and the content of one on disk is copied
-/// into a store of its own in `scratch`, which goes with the state. The log is read in pieces.
+/// The entries are not applied to the member's files. A disk store is first copied to `scratch`, which is deleted with the state.
 ///
 /// # Errors
-/// What a server would refuse to start with.
+/// The same as at startup.
 pub(super) fn latest_state(config: &Config, data_dir: &DataDir, scratch: &Path) -> Result<State, RecoveryError> {
     let identity = data_dir.identity();
     if identity.cluster_id.is_none() || identity.node_id.is_none() {
         return Err(RecoveryError::Refused(
-            "this member has not founded or joined a cluster: there is nothing to recover".into(),
+            "this member has not created or joined a cluster: there is nothing to recover".into(),
         ));
     }
     let (found, wal, log) = start::open_offline(config, data_dir)?;

@@ -1,4 +1,4 @@
-//! Entries of a log applied without the protocol.
+//! Applies log entries without running Raft.
 
 use raft::RawNode;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry};
@@ -7,10 +7,10 @@ use raft::storage::MemStorage;
 use super::RecoveryError;
 use crate::state::{ConfDecision, State, run_length};
 
-/// Applies entries, configuration changes too. `after` is called after each batch.
+/// Applies entries, including configuration changes, and calls `after` after each batch.
 ///
 /// # Errors
-/// The state cannot go on.
+/// The state machine fails.
 pub fn replay(state: &mut State, entries: &[Entry], after: &mut dyn FnMut(&mut State)) -> Result<(), RecoveryError> {
     let mut rest = entries;
     while let Some(first) = rest.first() {
@@ -42,7 +42,7 @@ fn reconfigure(state: &mut State, entry: &Entry) -> Result<(), RecoveryError> {
     Ok(())
 }
 
-/// What raft makes of a change: asked of a node that does nothing else, because raft-rs gives nobody else the whole of it.
+/// Computes the new configuration with a temporary `RawNode`, because raft-rs has no other complete interface for it.
 fn conf_after(current: ConfState, change: &ConfChangeV2) -> raft::Result<ConfState> {
     let config = raft::Config {
         id: current.voters.first().copied().unwrap_or(1),

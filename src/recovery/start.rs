@@ -1,10 +1,10 @@
-//! What a member begins with, from what it has on the disk.
+//! Opens the log and the store at startup.
 //!
-//! A snapshot file named by its index is the commit point of an installation: it is complete and verified before it has that name. As
-//! long as it is there and newer than the store, it is (re)installed and the log begins after it.
+//! Renaming a verified snapshot file to its index commits its installation. If that file is newer than the store, it is installed again and
+//! the log starts after it.
 //!
-//! Beside a store that does not survive crashes (memory, sled) the newest snapshot file stays: the log is never cut beyond it, so the store
-//! can always be rebuilt. A sled store that was closed in order is newer than that file and is used as it is.
+//! For stores that do not survive crashes (memory, sled), the newest snapshot file is kept and the log is never compacted beyond it, so the
+//! store can be rebuilt. A cleanly closed sled store is used directly.
 
 use std::path::Path;
 use std::sync::{Arc, mpsc};
@@ -25,32 +25,32 @@ use crate::state::{State, StateError};
 use crate::store::{self, KvStore};
 use crate::wal::{self, Recovered, Wal};
 
-/// Bytes of the log that may wait in memory for the state machine when a member begins to serve.
+/// Maximum size of the unapplied entries in memory after startup.
 const HELD_BYTES: u64 = 16 << 20;
-/// Applied index of a cluster that was just founded.
+/// The applied index after bootstrap.
 const FOUNDED_INDEX: u64 = 1;
 
-/// What was found.
+/// The recovered data of a member.
 pub struct Found {
-    /// The store, open.
+    /// The store.
     pub store: Arc<dyn KvStore>,
-    /// The state in it.
+    /// The state machine.
     pub state: State,
-    /// The log, open.
+    /// The log.
     pub wal: Box<dyn Wal>,
-    /// What is in it, as the protocol wants it.
+    /// The log content for the consensus module.
     pub image: LogImage,
-    /// Known to be committed when the member last ran.
+    /// The last known commit index.
     pub committed_index: u64,
-    /// The state outlives a crash without the log up to here.
+    /// The index up to which the state is durable without the log.
     pub durable_index: u64,
 }
 
-/// Looks at every marker of a format before anything is opened: engines write as soon as they are open, and a sled store loses its mark of an
-/// orderly close, so that a program which refuses the log afterwards would have cost the next one the whole store.
+/// Checks all format markers before opening any engine. Engines write when they are opened, and sled loses its clean-shutdown marker, so a
+/// later failure would force a rebuild of the store.
 ///
 /// # Errors
-/// One is of another engine, or of a newer release.
+/// A marker belongs to another engine or a newer release.
 pub fn check_formats(config: &Config, data_dir: &DataDir) -> Result<(), RecoveryError> {
     wal::check(config.wal.engine, &data_dir.wal_dir())?;
     store::check(config.store.backend, &data_dir.store_dir())?;
@@ -64,10 +64,10 @@ pub fn check_formats(config: &Config, data_dir: &DataDir) -> Result<(), Recovery
     Ok(())
 }
 
-/// Opens what a member has, or begins the cluster that it founds, which has the id `founds`.
+/// Opens the data of a member. If `founds` is set, bootstraps a cluster with that ID.
 ///
 /// # Errors
-/// Something is damaged, gone, or not this member's.
+/// Data is corrupted, missing or belongs to another member.
 pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<Found, RecoveryError> {
     let snapshot_dir = data_dir.snapshot_dir();
     create_dir_durably(&snapshot_dir)?;
@@ -82,7 +82,7 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
         && files::newest(&snapshot_dir)?.is_none()
     {
         if state.applied().index == FOUNDED_INDEX {
-            // The first start ended between the store and the snapshot: nothing has happened since.
+            // The first start was interrupted before its snapshot was written.
             store.clear()?;
             state.reload()?;
         }
@@ -119,7 +119,7 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
     })
 }
 
-/// The log, without what is in it beyond [`HELD_BYTES`] that is not applied yet: a thread of its own applies that meanwhile.
+/// Reads the log. A second thread applies the entries that exceed [`HELD_BYTES`].
 fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>) -> Result<LogImage, RecoveryError> {
     let applied = state.applied();
     let (read, pieces) = mpsc::sync_channel::<Vec<Entry>>(1);
@@ -141,7 +141,7 @@ fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>) -
                 .map_err(|_| RecoveryError::Refused("the log could not be applied".into()))
         });
         drop(read);
-        // If that has failed, it is why the other one did.
+        // An apply error is the cause of a send error, so it takes precedence.
         match applying.join() {
             Ok(result) => result.and(image),
             Err(panic) => std::panic::resume_unwind(panic),
@@ -149,9 +149,8 @@ fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>) -
     })
 }
 
-/// What a member has left, for a tool: its state as it was made durable, and the log that goes on after it. An installation of a snapshot
-/// that was cut off is brought to its end, and a sled store that was not closed is rebuilt, as a start would do; otherwise nothing is
-/// changed. The store is closed: the state is for reading, unless the store keeps nothing anyway.
+/// Opens the durable state and the log of a stopped member. The only modifications are those of a start: completing a snapshot installation
+/// and rebuilding an unclean sled store. The store is closed on return, so only a memory store can be written.
 pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State, Box<dyn Wal>, Recovered), RecoveryError> {
     check_formats(config, data_dir)?;
     let snapshot_dir = data_dir.snapshot_dir();
@@ -164,13 +163,12 @@ pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State
     Ok((state, wal, recovered))
 }
 
-/// The state of the store, or of a snapshot that is newer. Beside a store that survives crashes a snapshot file is only while it is being
-/// installed: a crash in the middle leaves half of it in the store, whatever index that half names, so it is installed again from the
-/// beginning. Any other store is empty after such a crash.
+/// Opens the state from the store or a newer snapshot. A crash-safe store has a snapshot file only during an installation. It may then
+/// contain partial data with any index, so the installation is repeated. Other stores are empty after a crash.
 fn open_state(store: &Arc<dyn KvStore>, snapshot_dir: &Path) -> Result<State, RecoveryError> {
     let opened = State::open(store.clone());
     if let Err(error @ StateError::NewerState { .. }) = opened {
-        // Nothing was written: the program that can read it shall find a store that was closed in order.
+        // Close the store cleanly for the newer release.
         store.close()?;
         return Err(error.into());
     }
@@ -185,7 +183,7 @@ fn open_state(store: &Arc<dyn KvStore>, snapshot_dir: &Path) -> Result<State, Re
         Ok(state) if !is_older(&state) => return Ok(state),
         Ok(_) => tracing::info!(index, "loading a snapshot"),
         Err(error) if store.survives_crashes() => {
-            tracing::warn!(index, %error, "the store was left in the middle of a snapshot; loading it again")
+            tracing::warn!(index, %error, "snapshot installation was interrupted; installing it again")
         }
         Err(error) => return Err(error.into()),
     }
@@ -197,8 +195,8 @@ fn open_state(store: &Arc<dyn KvStore>, snapshot_dir: &Path) -> Result<State, Re
     Ok(State::open(store.clone())?)
 }
 
-/// Every founder makes the same first snapshot: index 1, term 1, the founding members as voters. No log begins at 1, so nobody can be
-/// fed a log from nothing.
+/// Writes the first snapshot, which is identical on all initial members: index 1, term 1, all members voters. No log contains index 1, so a
+/// joining member always receives a snapshot.
 fn found_cluster(config: &Config, data_dir: &DataDir, cluster_id: u64, state: &mut State) -> Result<(), RecoveryError> {
     let voter = |id: u64, peer_url: &str| MemberRecord {
         id,

@@ -1,9 +1,11 @@
-//! The addresses under which the cluster knows its members follow the members. What a member advertises replaces its registered address only
-//! when it does not answer there and does here: an old configuration never undoes what was said by `PATCH /members/{id}`. The leader judges
-//! the others, and they judge the leader, which reaches itself at addresses that say nothing to others.
+//! Updates the registered peer URLs of members that have moved.
 //!
-//! Until the cluster knows, messages find the way by themselves: see [`Transport::set_listed`]. So a majority that has moved elects a leader
-//! first, and that one has the new addresses written down.
+//! An advertised URL replaces the registered URL only if the member responds at the former and not at the latter. An old configuration
+//! therefore cannot undo `PATCH /members/{id}`. The leader checks the followers. The followers check the leader, which can reach itself at
+//! addresses that peers cannot use.
+//!
+//! Before the update, the transport tries alternative addresses ([`Transport::set_listed`]), so a majority that has moved can elect a
+//! leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,15 +15,14 @@ use crate::runtime::{Phase, Shared};
 use crate::state::command::{Body, MemberRecord, MemberUpdate};
 use crate::transport::Transport;
 
-/// Between two looks while somebody seems to have moved.
+/// Check interval while a member appears to have moved.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Otherwise every so many intervals: a member may say for years that it is elsewhere than where it is reached.
-const SELDOM: u32 = 5;
-/// For an answer from one address.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
-/// A member that restarts, or is cut off for a moment, is not taken for one that moved: so many looks in a row must say so.
-const LOOKS: u32 = 3;
-/// Members that could not send to this one for so long are named in the log.
+/// Intervals between checks otherwise. The advertised and the registered URL can differ permanently.
+const IDLE_INTERVALS: u32 = 5;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Consecutive checks that must agree, so that a restart or a short partition is not treated as a move.
+const CONFIRMATIONS: u32 = 3;
+/// Peers that cannot send to this member for this long are logged.
 const UNREACHED_FOR: Duration = Duration::from_secs(2);
 
 /// Runs on every member until it stops.
@@ -29,20 +30,20 @@ pub async fn keep_addresses(shared: Arc<Shared>, transport: Transport) {
     let mut phases = shared.phases();
     let mut moved = BTreeMap::new();
     let mut unreached = Unreached::default();
-    for round in (0..SELDOM).cycle() {
+    for round in (0..IDLE_INTERVALS).cycle() {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
         }
-        unreached.look(&shared);
+        unreached.poll(&shared);
         if round == 0 || !moved.is_empty() {
-            moved = look(&shared, &transport, &moved).await;
+            moved = poll(&shared, &transport, &moved).await;
         }
     }
 }
 
-/// Looks at those whom this member judges, and gives how often in a row each was found at another address than the registered one.
-async fn look(shared: &Shared, transport: &Transport, before: &BTreeMap<(u64, String), u32>) -> BTreeMap<(u64, String), u32> {
+/// Returns the number of consecutive checks in which each member responded only at its advertised URL.
+async fn poll(shared: &Shared, transport: &Transport, before: &BTreeMap<(u64, String), u32>) -> BTreeMap<(u64, String), u32> {
     let mut moved = BTreeMap::new();
     let Some(leader) = shared.view().leader else { return moved };
     let members = shared.reader.members();
@@ -59,12 +60,12 @@ async fn look(shared: &Shared, transport: &Transport, before: &BTreeMap<(u64, St
             }
             continue;
         }
-        let is_there = async |url: &str| transport.is_at(member.id, url, ANSWER_WITHIN).await;
+        let is_there = async |url: &str| transport.is_at(member.id, url, PROBE_TIMEOUT).await;
         if is_there(&member.peer_url).await || !is_there(&named).await {
             continue;
         }
         let looks = 1 + before.get(&(member.id, named.clone())).copied().unwrap_or(0);
-        if looks >= LOOKS {
+        if looks >= CONFIRMATIONS {
             register(shared, &members, member, &named);
         }
         moved.insert((member.id, named), looks);
@@ -72,7 +73,7 @@ async fn look(shared: &Shared, transport: &Transport, before: &BTreeMap<(u64, St
     moved
 }
 
-/// Two members that changed places would wait for each other's address for ever, so one of them gets it in another spelling meanwhile.
+/// Peer URLs must be unique. If two members swap addresses, one temporarily gets a trailing slash to avoid a deadlock.
 fn register(shared: &Shared, members: &[MemberRecord], member: &MemberRecord, named: &str) {
     let peer_url = if is_taken(members, member.id, named) {
         format!("{named}/")
@@ -95,12 +96,12 @@ fn is_same(a: &str, b: &str) -> bool {
     a.trim_end_matches('/') == b.trim_end_matches('/')
 }
 
-/// Those who cannot send to this member, as far as that was said.
+/// The peers already logged as unable to send to this member.
 #[derive(Default)]
 struct Unreached(BTreeSet<u64>);
 
 impl Unreached {
-    fn look(&mut self, shared: &Shared) {
+    fn poll(&mut self, shared: &Shared) {
         let by = BTreeSet::from_iter(shared.unreached.lasting(UNREACHED_FOR));
         if !by.is_subset(&self.0) {
             let members = shared.reader.members();
@@ -108,7 +109,8 @@ impl Unreached {
             tracing::warn!(
                 members = ?by,
                 address = own.map_or("", |own| &own.peer_url),
-                "these members do not reach this one, so that what they say is lost: open its peer port to them, or start it again with --listen-peer (where something forwards to it, --advertise-peer-url) and an address at which they reach it; they learn of that by themselves"
+                "peers cannot reach this member and their messages are lost: open the peer port, or restart with a reachable \
+                 --listen-peer address (--advertise-peer-url behind a proxy); peers learn the new address automatically"
             );
         }
         self.0 = by;

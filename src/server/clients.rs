@@ -1,4 +1,4 @@
-//! The listener for clients. It is there before the member is, and outlives a start that fails: see [`http::Starting`].
+//! The client listener. It accepts requests during startup and reports a failed start: see [`http::Starting`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use crate::http;
 use crate::runtime::{Phase, Shared};
 use crate::serve::{self, ServeLimits, ServeStats};
 
-/// How long a process that cannot start waits for its last answers to be taken.
+/// Time for sending the last responses after a failed start.
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Serves clients while the member starts.
@@ -27,7 +27,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Listens for a member of this configuration and, if it is known already, this id.
+    /// Binds the listener. `id` is `None` if the member ID is not assigned yet.
     pub async fn listen(config: &Config, id: Option<u64>) -> Result<Clients, ServerError> {
         let listener = bind("clients", "--listen-client", config.listen.client).await?;
         let member = Arc::new(AtomicU64::new(id.unwrap_or(0)));
@@ -45,7 +45,7 @@ impl Clients {
             },
             stats.clone(),
             async {
-                // An error: the start has failed.
+                // The channel is closed if the start fails.
                 if let Ok(shared) = is_running.await {
                     stopping(shared).await;
                 }
@@ -60,7 +60,7 @@ impl Clients {
         })
     }
 
-    /// A joiner without an id of its own was given one.
+    /// Sets the member ID once it is assigned.
     pub fn set_member(&self, id: u64) {
         self.member.store(id, Ordering::Relaxed);
     }
@@ -69,25 +69,25 @@ impl Clients {
         self.stats.clone()
     }
 
-    /// The member serves, until it is to stop. What comes back ends when the last client is gone then.
+    /// Routes requests to the member. The returned task ends when the last connection closes during shutdown.
     pub fn started(self, api: http::Service, shared: Arc<Shared>) -> JoinHandle<()> {
         tokio::spawn(tell_addresses(self.stats.clone(), shared.clone()));
         self.api.started(api);
-        // The receiver is gone only if the server is.
+        // Fails only if the listener has stopped.
         let _ = self.running.send(shared);
         self.server
     }
 
-    /// There will be no member: whoever waits for it is told so before the process ends.
+    /// Fails the waiting requests after a failed start.
     pub async fn give_up(self) {
         self.api.give_up();
         drop(self.running);
-        // Who does not take the answer by then has lost the connection, as with any process that ends.
+        // Remaining connections are closed at exit.
         let _ = timeout(LAST_ANSWERS_WITHIN, self.server).await;
     }
 }
 
-/// Once there are users, it is of interest where requests come from.
+/// Records client addresses once authentication is enabled.
 async fn tell_addresses(stats: Arc<ServeStats>, shared: Arc<Shared>) {
     tokio::select! {
         () = shared.reader.wait_users() => stats.tell_addresses(),
@@ -95,8 +95,8 @@ async fn tell_addresses(stats: Arc<ServeStats>, shared: Arc<Shared>) {
     }
 }
 
-/// Resolves when no new requests are to be taken in.
+/// Resolves when shutdown begins.
 async fn stopping(shared: Arc<Shared>) {
-    // An error means that the node is gone altogether.
+    // A closed channel also means shutdown.
     let _ = shared.phases().wait_for(|phase| *phase != Phase::Running).await;
 }

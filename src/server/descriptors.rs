@@ -1,20 +1,19 @@
-//! Descriptors: the files that the process may have open are for the log first.
+//! Reserves file descriptors for the log.
 //!
-//! A member whose log cannot open its next file ends. So connections get only what is left: clients less than peers, and both less than there is.
-//! A connection's own descriptor tells how many are open, for the kernel gives out the lowest free number: nothing is counted, and whatever
-//! else opens files is seen, too.
+//! A member exits if the log cannot open a file, so connections have lower limits: clients the lowest, then peers. The kernel assigns the
+//! lowest free number, so the descriptor of a new connection indicates how many files the process has open.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::config::{Config, StoreBackend, WalEngine};
 use crate::serve::OpenFiles;
 
-/// What a member has open by itself and may come to open: journals, snapshots, log files, the runtime.
+/// Descriptors for journals, snapshots, log files and the runtime.
 const OWN_FILES: u64 = 40;
 /// Connections to and from the other members.
 const PEER_CONNECTIONS: u64 = 128;
 
-/// Raises the soft limit of open files to the hard one, which is what the process may have.
+/// Raises the soft limit of open files to the hard limit.
 pub fn raise_limit() {
     let limit = open_files_limit();
     if limit.current == limit.maximum {
@@ -29,7 +28,7 @@ pub fn raise_limit() {
     }
 }
 
-/// Of this process. The kernel may refuse to say it (systemd's `@resources` in a filter of system calls), and proc(5) does not.
+/// Prefers proc(5), because a system call filter (systemd's `@resources`) can block the call.
 fn open_files_limit() -> Rlimit {
     let limits = std::fs::read_to_string("/proc/self/limits");
     limits
@@ -50,7 +49,7 @@ fn parse(limits: &str) -> Option<Rlimit> {
     })
 }
 
-/// How many files may be open when a connection is let in.
+/// Limits of open files for accepting a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Descriptors {
     pub clients: OpenFiles,
@@ -58,12 +57,12 @@ pub(super) struct Descriptors {
 }
 
 impl Descriptors {
-    /// Of this process, with the engines of this configuration.
+    /// Computes the limits for this process and the configured engines.
     pub fn of(config: &Config) -> Descriptors {
         Descriptors::within(open_files_limit().current.unwrap_or(u64::MAX), engine_files(config))
     }
 
-    /// Where there are few, connections get half of them, and three quarters with the peers'.
+    /// With a low limit, clients get half of the descriptors, and clients and peers together three quarters.
     fn within(limit: u64, engine_files: u64) -> Descriptors {
         let peers = limit.saturating_sub(OWN_FILES + engine_files).max(limit / 4 * 3);
         let clients = peers.saturating_sub(PEER_CONNECTIONS).max(limit / 2);
@@ -80,19 +79,19 @@ impl Descriptors {
     }
 }
 
-/// What is to be said at a start where fewer clients can be served than are allowed.
+/// Returns a warning if the open file limit is too low for `limits.max_connections`.
 pub fn warning(config: &Config) -> Option<String> {
     let (max, serving) = (config.limits.max_connections, Descriptors::of(config).clients.serving);
     let connections = serving.saturating_sub(OWN_FILES);
     (connections < max as u64).then(|| {
         format!(
-            "limits.max_connections is {max}, but the process may have so few files open that about {connections} connections are served: raise \
-             its hard limit (ulimit -Hn, systemd's LimitNOFILE, a container's ulimits)"
+            "limits.max_connections is {max}, but the open file limit allows only about {connections} connections: raise the hard \
+             limit (ulimit -Hn, systemd's LimitNOFILE, a container's ulimits)"
         )
     })
 }
 
-/// What the engines may come to have open: RocksDB keeps tables open up to a number that it is given.
+/// Returns the maximum number of files that the engines keep open.
 fn engine_files(config: &Config) -> u64 {
     let wal = match config.wal.engine {
         WalEngine::Sled => 8,
@@ -112,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limits_are_read_as_the_kernel_writes_them() {
+    fn parses_proc_limits() {
         let parsed = |text| parse(text).map(|limit| (limit.current, limit.maximum));
         let line = "Max processes 1 2 processes\nMax open files            1024                 524288               files     \n";
         assert_eq!(parsed(line), Some((Some(1024), Some(524_288))));

@@ -1,15 +1,15 @@
-//! The files that a configuration names, as a start reads them: for those who want to know before it.
+//! Validates the files that a configuration refers to, without starting a member.
 
 use super::{ServerError, certificate, first_admin, join, peer_tls};
 use crate::config::Config;
 
-/// What a start would say of each that it cannot use.
+/// Returns an error for each unusable file.
 pub fn problems(config: &Config) -> Vec<ServerError> {
     let checks = [
         certificate::read(&config.tls_client).map(drop),
         peer_tls::security(config).map(drop),
         first_admin::read_root_token(&config.auth).map(drop).map_err(ServerError::Refused),
-        // Who has joined needs them no more, and may have deleted them.
+        // These files may be deleted after the member has joined.
         if config.is_to_join() {
             join::client(config).map(drop)
         } else {

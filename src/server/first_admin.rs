@@ -1,4 +1,4 @@
-//! Who administrates a cluster before there is anybody: the token in the data directory, and the users that a new cluster begins with.
+//! Initial credentials: the local administrator token and `auth.root_token_file`.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
@@ -23,18 +23,17 @@ use crate::state::level::SECOND;
 use crate::state::outcome::Refusal;
 use crate::text;
 
-/// Between two tries to found the users.
 const RETRY: Duration = Duration::from_millis(100);
 const PROPOSE_WITHIN: Duration = Duration::from_secs(5);
-/// Founders are not all started at once.
-const TELL_AFTER: Duration = Duration::from_secs(10);
+/// Delay of the warning, because initial members start at different times.
+const WARN_AFTER: Duration = Duration::from_secs(10);
 
-/// Writes a new token for whoever can read the data directory; the hash of it. The one of the last start is of no more use.
+/// Replaces the local administrator token and returns its hash.
 pub fn write_local_token(data_dir: &Path) -> io::Result<[u8; 32]> {
     let secret = new_secret(rand::random());
     let path = data_dir.join(ADMIN_TOKEN);
     let temporary = temporary_name(&path);
-    // What a crash left may be readable by others.
+    // A leftover file may have wider permissions.
     match std::fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
@@ -46,10 +45,10 @@ pub fn write_local_token(data_dir: &Path) -> io::Result<[u8; 32]> {
     Ok(hash_of(&secret))
 }
 
-/// The hash of the token that `auth.root_token_file` holds, if it is set.
+/// Returns the hash of the token in `auth.root_token_file`, if the key is set.
 ///
 /// # Errors
-/// It cannot be read, or is no such token; a sentence says so.
+/// The file is unreadable or contains no valid token.
 pub fn read_root_token(config: &AuthConfig) -> Result<Option<[u8; 32]>, String> {
     let Some(path) = &config.root_token_file else { return Ok(None) };
     let named = |why: &dyn std::fmt::Display| format!("auth.root_token_file {}: {why}", path.display());
@@ -57,14 +56,14 @@ pub fn read_root_token(config: &AuthConfig) -> Result<Option<[u8; 32]>, String> 
     hash_of_first_token(text.trim()).map(Some).map_err(|why| named(&why))
 }
 
-/// Proposes the users that a new cluster begins with, until they are there or it is no new one. Until then nobody is served: `awaits_users`.
+/// Enables authentication in a new cluster. `awaits_users` blocks requests until that succeeds or the cluster turns out to have data.
 pub async fn found_users(node: Node, hash: [u8; 32], awaits_users: Arc<AtomicBool>) {
     let mut phases = node.shared().phases();
     let (begun, mut has_told) = (Instant::now(), false);
     while !try_to_found(&node, hash).await {
-        if !has_told && begun.elapsed() > TELL_AFTER {
+        if !has_told && begun.elapsed() > WARN_AFTER {
             has_told = true;
-            tracing::warn!("nobody is served yet: a new cluster has users as soon as every member that founds it has been started");
+            tracing::warn!("requests are rejected until authentication is enabled: start all initial members");
         }
         tokio::select! {
             () = sleep(RETRY) => {}
@@ -74,7 +73,7 @@ pub async fn found_users(node: Node, hash: [u8; 32], awaits_users: Arc<AtomicBoo
     awaits_users.store(false, Ordering::Relaxed);
 }
 
-/// A cluster that a member joins with a token has users. The member knows them once it has the state, and serves nobody before that: `awaits_users`.
+/// Clears `awaits_users` once the state has arrived. A join token implies that the cluster requires authentication.
 pub async fn learn_users(node: Node, awaits_users: Arc<AtomicBool>) {
     let mut phases = node.shared().phases();
     while node.ensure_serving().is_err() {
@@ -86,7 +85,7 @@ pub async fn learn_users(node: Node, awaits_users: Arc<AtomicBool>) {
     awaits_users.store(false, Ordering::Relaxed);
 }
 
-/// Whether there is nothing more to do.
+/// Returns false if the attempt must be repeated.
 async fn try_to_found(node: &Node, hash: [u8; 32]) -> bool {
     let reader = node.reader();
     if reader.has_users() {
@@ -101,14 +100,15 @@ async fn try_to_found(node: &Node, hash: [u8; 32]) -> bool {
     let outcome = node.propose(found, None, Instant::now() + PROPOSE_WITHIN, &Stages::default()).await;
     match outcome.map(|outcome| outcome.result) {
         Ok(Ok(_)) => {
-            tracing::info!("the cluster begins with users: `root` signs in with the token of auth.root_token_file");
+            tracing::info!("authentication is enabled: `root` authenticates with the token in auth.root_token_file");
             true
         }
         Ok(Err(Refusal::Auth(_))) => {
-            // Another member was faster, or it is no new cluster.
+            // Another member was first, or the cluster has data.
             if !reader.has_users() {
                 tracing::warn!(
-                    "auth.root_token_file is for new clusters, and this one has data: everybody may do everything until `metcd auth enable`"
+                    "auth.root_token_file is ignored because this cluster has data: authentication is disabled until `metcd auth \
+                     enable`"
                 );
             }
             true

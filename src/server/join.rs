@@ -1,5 +1,5 @@
-//! Who this member is: settled before anything else starts. A founder asks its peers whether they know its id from another data
-//! directory; a joiner registers with a running cluster.
+//! Determines the member ID and the cluster ID at startup. An initial member checks that its peers do not know its ID with another data
+//! directory. A joining member registers with a running cluster.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,25 +21,23 @@ use crate::runtime::{Phase, Shared};
 use crate::text;
 use crate::transport::{FetchError, Identity, Peer, PeerEvents, SenderIdentity, Transport, TransportLimits};
 
-/// Between two rounds over the URLs to join.
+/// Interval between attempts to join.
 const RETRY: Duration = Duration::from_secs(1);
-/// For one request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
-/// A joiner that has heard no leader for so long asks whether it is reached.
+/// A joining member logs a warning after this time without a leader.
 const SILENCE: Duration = Duration::from_secs(10);
-/// For one founder asked about this member's id.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Who this member is.
+/// The identity of this member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Settled {
     pub id: u64,
     pub cluster_id: u64,
-    /// A founding member's first start.
+    /// Whether this is the first start of an initial member.
     pub founds: bool,
 }
 
-/// Settles id and cluster. A joiner tries until it is registered; the caller ends that by dropping the future.
+/// Determines the identity. A joining member retries until it is registered or the future is dropped.
 pub async fn settle(config: &Config, data_dir: &mut DataDir) -> Result<Settled, ServerError> {
     if let (Some(cluster_id), Some(id)) = (data_dir.identity().cluster_id, data_dir.node_id()) {
         return Ok(Settled {
@@ -52,7 +50,7 @@ pub async fn settle(config: &Config, data_dir: &mut DataDir) -> Result<Settled, 
         return found(config, data_dir).await;
     }
     let client = client(config)?;
-    // Without it there is no start, and what is registered would be missed by the others.
+    // Fail before registering a member that cannot start.
     peer_tls::security(config)?;
     let (id, cluster_id) = register(config, data_dir.node_id(), data_dir.identity().incarnation, &client).await?;
     data_dir.set_cluster(cluster_id, id)?;
@@ -63,7 +61,7 @@ pub async fn settle(config: &Config, data_dir: &mut DataDir) -> Result<Settled, 
     })
 }
 
-/// One that speaks to the cluster to join.
+/// Creates a client for `cluster.join`.
 pub(super) fn client(config: &Config) -> Result<Client, ServerError> {
     let wrong = |error: ClientError| ServerError::Refused(error.to_string());
     let read = |key: &str, file: &Path| {
@@ -80,7 +78,7 @@ pub(super) fn client(config: &Config) -> Result<Client, ServerError> {
     Ok(client)
 }
 
-/// Nobody is to hear anything from a member that only asks.
+/// Discards the events of a transport that is only used for probes.
 struct NoEvents;
 
 impl PeerEvents for NoEvents {
@@ -95,7 +93,7 @@ impl PeerEvents for NoEvents {
 async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerError> {
     let id = data_dir
         .node_id()
-        .ok_or_else(|| ServerError::Refused("a founding member needs an id: give --id".into()))?;
+        .ok_or_else(|| ServerError::Refused("an initial member needs an ID: specify --id".into()))?;
     let cluster_id = founding_cluster_id(&config.cluster.name, &config.cluster.members);
     let identity = Identity {
         cluster_id,
@@ -117,15 +115,15 @@ async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerErr
         match transport.fetch_members(&member.peer_url, PROBE_TIMEOUT).await {
             Ok(table) => check_is_new(&table, id, own_incarnation).map_err(|what| {
                 ServerError::Refused(format!(
-                    "{} is empty, and member {} at {} {what}: a member that lost its disk must not vote again. Remove member {id} from the cluster, then start this one under a new id with --join",
+                    "{} is empty, and member {} at {} {what}: a member that lost its data must not vote again. Run `metcd member \
+                     remove {id}`, then start this member with a new ID and --join",
                     data_dir.path().display(),
                     member.id,
                     member.peer_url,
                 ))
             })?,
-            // Not started yet, like this one.
-            Err(FetchError::Unreachable(error)) => tracing::debug!(member = member.id, error, "a founding member does not answer yet"),
-            // Together with others that are empty it would found a second cluster, and serve it as if it were the first.
+            Err(FetchError::Unreachable(error)) => tracing::debug!(member = member.id, error, "initial member is not reachable yet"),
+            // Empty members could otherwise form a second cluster with the same configuration.
             Err(FetchError::Refused { code, .. }) if code == "cluster_mismatch" => {
                 return Err(ServerError::Refused(format!(
                     "{} is empty, and member {} at {} belongs to a cluster that did not begin with this cluster.name and these cluster.members, or was restored or recovered since. If it is new, name the same on all members; else start this one with --join, under a new id if that cluster knows member {id}",
@@ -138,7 +136,7 @@ async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerErr
                 member = member.id,
                 url = member.peer_url,
                 %error,
-                "a founding member does not say whom it knows"
+                "cannot get the member list from an initial member"
             ),
         }
     }
@@ -149,9 +147,9 @@ async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerErr
     })
 }
 
-/// Whether `id` was never used by another data directory; otherwise the rest of a sentence about the member that knows it.
+/// Checks that no other data directory has used `id`. The error continues a sentence about the peer.
 fn check_is_new(table: &serde_json::Value, id: u64, own_incarnation: u64) -> Result<(), String> {
-    let table = MemberTable::deserialize(table).map_err(|error| format!("answers what this version does not understand ({error})"))?;
+    let table = MemberTable::deserialize(table).map_err(|error| format!("returned an invalid member list ({error})"))?;
     if table.removed.contains(&id) {
         return Err(format!("knows member {id} as removed"));
     }
@@ -183,10 +181,10 @@ async fn register(config: &Config, id: Option<u64>, incarnation: u64, client: &C
         for url in &config.cluster.join {
             match register_at(client, url.trim_end_matches('/'), &request).await? {
                 Ok(registered) => return Ok(registered),
-                // Said once, until it is another one.
+                // Log each reason once.
                 Err(reason) if said.get(url) == Some(&reason) => {}
                 Err(reason) => {
-                    tracing::warn!(url, reason, "cannot join the cluster yet; trying again every second");
+                    tracing::warn!(url, reason, "cannot join the cluster yet; retrying every second");
                     said.insert(url, reason);
                 }
             }
@@ -195,7 +193,7 @@ async fn register(config: &Config, id: Option<u64>, incarnation: u64, client: &C
     }
 }
 
-/// The outer error is final; the inner one is worth another try.
+/// The outer error is permanent. The inner error can be retried.
 async fn register_at(client: &Client, url: &str, request: &serde_json::Value) -> Result<Result<(u64, u64), String>, ServerError> {
     let client = client
         .with_endpoints([url])
@@ -208,7 +206,7 @@ async fn register_at(client: &Client, url: &str, request: &serde_json::Value) ->
         Ok(cluster) => match u64::from_str_radix(&cluster.cluster_id, 16) {
             Ok(cluster_id) => Ok(Ok((id, cluster_id))),
             Err(_) => Err(ServerError::Refused(format!(
-                "{url} names its cluster {:?}, which is no cluster id: is it metcd?",
+                "{url} returned the invalid cluster ID {:?}: check that it is a metcd member",
                 cluster.cluster_id
             ))),
         },
@@ -216,9 +214,9 @@ async fn register_at(client: &Client, url: &str, request: &serde_json::Value) ->
     }
 }
 
-/// What becomes of a member that is not taken in.
+/// Classifies a failed registration as permanent or retryable.
 fn refusal<T>(url: &str, error: ClientError) -> Result<Result<T, String>, ServerError> {
-    // The client's flag for the CA is none of `serve`.
+    // `serve` has no --cacert flag.
     let as_setting = |text: &str| {
         text.replace("--cacert FILE", "--cacert")
             .replace("--cacert", "--set cluster.join_ca=FILE")
@@ -234,31 +232,29 @@ fn refusal<T>(url: &str, error: ClientError) -> Result<Result<T, String>, Server
         return Ok(Err(detail));
     }
     Err(ServerError::Refused(match code.as_str() {
-        NO_PROBLEM => format!(
-            "{url} answers {status} without a reason that metcd would give: is a member of the cluster listening there? --join wants a client URL"
-        ),
-        code => format!("{url} refuses this member ({status} {code}): {detail}"),
+        NO_PROBLEM => format!("{url} returned {status} without a metcd error code: --join requires the client URL of a member"),
+        code => format!("{url} rejected this member ({status} {code}): {detail}"),
     }))
 }
 
-/// A joiner that has no state yet hears the leader and does not know where to answer: it asks the cluster for the members' addresses,
-/// again and again (they may move), until its first snapshot tells it more.
+/// Polls the cluster for peer URLs until the first snapshot arrives. A joining member needs them to respond to the leader.
 pub async fn find_peers(config: Arc<Config>, shared: Arc<Shared>) {
     let mut phases = shared.phases();
     let client = client(&config);
     if config.cluster.join.is_empty() {
-        tracing::warn!("this member has no state yet and cluster.join names nobody: give --join until it has caught up");
+        tracing::warn!("this member has no state yet and cluster.join is empty: specify --join until it has caught up");
     }
     let (begun, mut is_said) = (Instant::now(), false);
     while shared.applied_index() == 0 && *phases.borrow_and_update() == Phase::Running {
         if !is_said && begun.elapsed() > SILENCE && shared.view().leader.is_none() {
             tracing::warn!(
                 address = config.advertise.peer_url,
-                "no leader has reached this member since it was added: open its peer port to the others, or start it again with --listen-peer (where something forwards to it, --advertise-peer-url) and an address at which they reach it"
+                "no leader has reached this member since it was added: open the peer port, or restart with a reachable \
+                 --listen-peer address (--advertise-peer-url behind a proxy)"
             );
             is_said = true;
         }
-        // What is wrong with the list was said when it was read.
+        // Configuration errors were reported at startup.
         if let Ok(client) = &client {
             match client.members().await {
                 Ok(cluster) => {
@@ -269,10 +265,10 @@ pub async fn find_peers(config: Arc<Config>, shared: Arc<Shared>) {
                     });
                     shared.send(Event::PeersFound(peers.collect()));
                 }
-                Err(error) => tracing::debug!(%error, "cannot ask for the members"),
+                Err(error) => tracing::debug!(%error, "cannot get the member list"),
             }
         }
-        // A change of phase ends the wait early; that it is gone altogether ends the loop as well.
+        // Shutdown interrupts the wait.
         let _ = tokio::time::timeout(RETRY, phases.changed()).await;
     }
 }
@@ -282,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_founder_is_new_unless_its_id_was_bound_or_removed() {
+    fn initial_member_is_new_unless_its_id_is_bound_or_removed() {
         let record = |id, incarnation| crate::state::command::MemberRecord {
             id,
             incarnation,

@@ -1,4 +1,4 @@
-//! The cluster's feature level, as this member advertises it and notes it on its disk.
+//! Advertises the feature level of this member and persists the level of the cluster.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use crate::runtime::{Phase, Shared};
 use crate::state::command::FEATURE_LEVEL;
 use crate::state::level;
 
-/// Between two looks at the level: until then an older program that is started finds out later, and stops there.
+/// Until the level is persisted, an older release detects it only later in its startup.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// What this member claims to have: all that the build has, unless `cluster.feature_level` says less.
+/// Returns the feature level of this build, limited by `cluster.feature_level`.
 pub fn advertised(config: &ClusterConfig) -> u32 {
     config.feature_level.map_or(FEATURE_LEVEL, |limit| limit.min(FEATURE_LEVEL))
 }
 
-/// Notes in the data directory what the cluster has come to, so that an older program refuses it before it opens anything. Until the node stops.
+/// Records the cluster's feature level in the data directory, so that an older release rejects the directory before opening it.
 pub async fn follow(shared: Arc<Shared>, data_dir: PathBuf, advertised: u32) {
     let mut phases = shared.phases();
     let mut ticker = tokio::time::interval(INTERVAL);
@@ -34,21 +34,21 @@ pub async fn follow(shared: Arc<Shared>, data_dir: PathBuf, advertised: u32) {
         }
         tracing::info!(
             level = reached,
-            "the cluster's feature level: older releases cannot open this data directory any more"
+            "cluster feature level is active; the data directory requires a release that supports it"
         );
         if advertised < reached {
             tracing::warn!(
                 advertised,
                 level = reached,
-                "cluster.feature_level is below what the cluster has already, and does nothing"
+                "cluster.feature_level is below the level of the cluster and has no effect"
             );
         }
         let path = data_dir.clone();
         let written = tokio::task::spawn_blocking(move || DataDir::note_feature_level(&path, reached)).await;
         match written {
             Ok(Ok(())) => noted = reached,
-            Ok(Err(error)) => tracing::warn!(%error, "cannot note the feature level in the data directory; it is tried again"),
-            // The process is ending.
+            Ok(Err(error)) => tracing::warn!(%error, "cannot record the feature level in the data directory; retrying"),
+            // The process is exiting.
             Err(_) => return,
         }
     }

@@ -1,14 +1,12 @@
-//! The thread on which a member talks to its peers: the replica, the streams to each peer and the peer listener are tasks of
-//! one single-threaded runtime.
+//! The single-threaded runtime for the replica, the peer streams and the peer listener.
 //!
-//! A put passes replica, stream, listener, replica, stream, listener and replica before it is committed. On threads of their own each of these
-//! steps costs a wake-up of another thread, more than the work it does; here they are queue operations. Clients are served elsewhere
-//! (`tokio`'s worker threads), the log and the state machine have their own threads: nothing here may block.
+//! A put passes between these tasks six times before it commits. On separate threads, each wake-up would cost more than the work itself.
+//! Clients, the log and the state machine use other threads. Tasks on this thread must not block.
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
-/// The thread. It ends with [`stop`](Self::stop) or when this is dropped, and with it every task that is still on it.
+/// The thread and its tasks run until [`stop`](Self::stop) or until this value is dropped.
 pub struct PeerThread {
     handle: Handle,
     stop: oneshot::Sender<()>,
@@ -16,31 +14,31 @@ pub struct PeerThread {
 }
 
 impl PeerThread {
-    /// Starts it.
+    /// Starts the thread.
     pub fn start() -> std::io::Result<PeerThread> {
         let runtime = Builder::new_current_thread().enable_all().thread_name("metcd-peer-io").build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name("peers".into()).spawn(move || {
-            // An error means that the other end was dropped: that is a stop, too.
+            // A dropped sender also stops the thread.
             let _ = runtime.block_on(stopped);
-            // A task in the blocking pool (a snapshot being read) is not waited for.
+            // Do not wait for blocking tasks, such as snapshot reads.
             runtime.shutdown_background();
         })?;
         Ok(PeerThread { handle, stop, thread })
     }
 
-    /// Where its tasks are spawned.
+    /// Returns the handle for spawning tasks.
     pub fn handle(&self) -> &Handle {
         &self.handle
     }
 
-    /// Ends its tasks and waits for the thread.
+    /// Cancels the tasks and joins the thread.
     pub async fn stop(self) {
         let _ = self.stop.send(());
         let thread = self.thread;
         if !matches!(tokio::task::spawn_blocking(move || thread.join()).await, Ok(Ok(()))) {
-            tracing::error!("the thread of the peers ended abnormally");
+            tracing::error!("the peer thread exited abnormally");
         }
     }
 }

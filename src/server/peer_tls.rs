@@ -1,4 +1,4 @@
-//! TLS between the members, if `tls.peer` has a secret for it.
+//! Peer TLS, enabled by `tls.peer.secret_file`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,16 +10,15 @@ use crate::config::{Config, PlainHttp};
 use crate::serve::Acceptor;
 use crate::tls::{Gauge, PeerKeyError, PeerKeys, Security};
 
-/// How often the file of the secrets is looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// Between two handshakes of others: they share a thread with raft, which a flood of them must not delay.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// Minimum interval between incoming handshakes, which share a thread with Raft.
 const PAUSE: Duration = Duration::from_millis(10);
 
 fn refused(error: PeerKeyError) -> ServerError {
     ServerError::Refused(format!("tls.peer.secret_file: {error}"))
 }
 
-/// How this member connects to the others.
+/// Returns the TLS settings for connections to peers.
 pub(super) fn security(config: &Config) -> Result<Security, ServerError> {
     let Some(file) = &config.tls_peer.secret_file else {
         return Ok(Security::None);
@@ -32,7 +31,7 @@ pub(super) fn security(config: &Config) -> Result<Security, ServerError> {
     })
 }
 
-/// What it accepts them with, and tells clients who come there. From now on the secrets are kept current.
+/// Creates the acceptor and starts watching the secret file. `client_url` is reported to clients that use the wrong port.
 pub(super) fn acceptor(security: &Security, client_url: &str) -> Result<Option<Arc<Acceptor>>, ServerError> {
     let Security::ByKeys { keys, plain, .. } = security else {
         return Ok(None);
@@ -43,21 +42,21 @@ pub(super) fn acceptor(security: &Security, client_url: &str) -> Result<Option<A
     Ok(Some(acceptor))
 }
 
-/// Takes other secrets as soon as they are in the file. What was connected before is made anew, so that a secret that was taken out opens nothing.
+/// Reloads changed secrets and closes existing connections, so that a removed secret loses access.
 async fn keep_current(keys: Arc<PeerKeys>, acceptor: Arc<Acceptor>) {
     let mut said = String::new();
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(RELOAD_INTERVAL).await;
         match keys.refresh() {
             Ok(false) => said.clear(),
             Ok(true) => {
                 acceptor.end_connections();
-                tracing::info!("new secrets for TLS between the members");
+                tracing::info!("reloaded the peer TLS secrets");
             }
             Err(error) => {
                 let error = error.to_string();
                 if error != said {
-                    tracing::error!(error, "the secrets for TLS between the members stay as they were");
+                    tracing::error!(error, "cannot reload the peer TLS secrets; keeping the previous secrets");
                     said = error;
                 }
             }

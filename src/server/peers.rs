@@ -1,4 +1,4 @@
-//! Between the transport and the node: what the peers' requests may do here, and what the transport reports.
+//! Connects the transport to the member: admits peer requests and forwards transport events.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use crate::snapshot::{self, SnapshotError};
 use crate::state::reader::Admission;
 use crate::transport::{Busy, PeerEvents, PeerService, Refusal, SenderIdentity, Transport};
 
-/// Messages of peers that may wait for the replica; beyond it the sender hears `429` and takes this node for unreachable.
+/// Limit of queued peer messages. Above it, the sender gets `429` and treats this member as unreachable.
 const MAX_QUEUED_MESSAGES: usize = 16_384;
 
-/// Reports of the transport: each becomes an event for the replica.
+/// Converts transport events to replica events.
 pub struct Events {
     shared: Arc<Shared>,
     intake: Arc<Intake>,
@@ -45,7 +45,7 @@ impl PeerEvents for Events {
     }
 
     fn answered(&self, sender: &SenderIdentity<'_>, messages: Vec<Message>) {
-        // Refused or no room: lost, as any message may be; raft sends again what still matters.
+        // Rejected messages are dropped. Raft retransmits them if necessary.
         if self.intake.admit(sender).is_ok() {
             let _ = self.intake.step(messages);
         }
@@ -56,24 +56,24 @@ impl PeerEvents for Events {
     }
 
     fn removed(&self, detail: String) {
-        tracing::debug!(detail, "a peer says that this member was removed");
+        tracing::debug!(detail, "a peer reports that this member was removed");
         self.shared.send(Event::Replica(replica::Event::ToldRemoved));
     }
 
     fn refused(&self, _peer: u64, code: &str, detail: String) {
-        // The transport has logged it. Only one refusal is final: this directory is not the one the cluster knows under this id.
+        // The transport logs rejections. Only an incarnation mismatch is fatal.
         if code == REINCARNATED {
             self.shared.fail(Fatal::new(format!(
-                "{detail}. This data directory is not the one the cluster knows under this id: remove the member, then start with an empty directory, a new id and --join"
+                "{detail}. The cluster knows this ID with another data directory: remove the member, then start with an empty \
+                 directory, a new ID and --join"
             )));
         }
     }
 }
 
-/// Between two questions.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where members that were removed come back to a member that does not lead, it asks the leader whether they may go.
+/// Asks the leader whether removed members that contact this follower can exit.
 pub async fn ask_who_departed(shared: Arc<Shared>, transport: Transport) {
     let mut phases = shared.phases();
     loop {
@@ -92,7 +92,7 @@ pub async fn ask_who_departed(shared: Arc<Shared>, transport: Transport) {
             .and_then(parse_table)
         {
             Ok(table) => shared.admissions.lock().learn_departed(&table),
-            Err(error) => tracing::debug!(url, error, "the leader does not say who departed"),
+            Err(error) => tracing::debug!(url, error, "cannot get the departed members from the leader"),
         }
     }
 }
@@ -103,12 +103,11 @@ fn leader_url(shared: &Shared) -> Option<String> {
     members.into_iter().find(|member| member.id == leader).map(|member| member.peer_url)
 }
 
-/// Between two tables that unknown peers are asked for.
+/// Minimum interval between requests to unknown peers.
 const INTRODUCTION_INTERVAL: Duration = Duration::from_millis(200);
-/// For one such table.
 const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Somebody who is new here, and says where it is reached.
+/// A sender that is not in the local member table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownPeer {
     member: u64,
@@ -116,13 +115,13 @@ pub struct UnknownPeer {
     peer_url: String,
 }
 
-/// Asks unknown peers for their member table, one at a time and not often, whoever makes this member do so.
+/// Fetches the member tables of unknown peers, sequentially and at a limited rate.
 pub async fn ask_unknown_peers(shared: Arc<Shared>, transport: Transport, mut unknown_peers: mpsc::Receiver<UnknownPeer>) {
     while let Some(peer) = unknown_peers.recv().await {
         let answer = transport.fetch_members(&peer.peer_url, INTRODUCTION_TIMEOUT).await;
         match answer.map_err(|error| error.to_string()).and_then(parse_table) {
             Ok(table) => introduce(&shared, &peer, table),
-            Err(error) => tracing::debug!(?peer, error, "an unknown peer does not say who its members are"),
+            Err(error) => tracing::debug!(?peer, error, "cannot get the member table of an unknown peer"),
         }
         tokio::time::sleep(INTRODUCTION_INTERVAL).await;
     }
@@ -138,17 +137,17 @@ fn introduce(shared: &Shared, peer: &UnknownPeer, table: MemberTable) {
     match shared.admissions.lock().introduce(&shared.reader, from, table) {
         Introduction::Accepted => tracing::info!(?peer, applied_index, "learned of newer members"),
         Introduction::Removed => {
-            tracing::info!(?peer, "newer members say that this member was removed");
+            tracing::info!(?peer, "newer members report that this member was removed");
             shared.send(Event::Replica(replica::Event::ToldRemoved));
         }
-        Introduction::Refused(why) => tracing::debug!(?peer, why, "an unknown peer's member table proves nothing"),
+        Introduction::Refused(why) => tracing::debug!(?peer, why, "ignored the member table of an unknown peer"),
     }
 }
 
-/// Where messages of peers come in, in requests and in answers: who may speak, and how much may wait.
+/// Admission control and queue limit for peer messages in requests and responses.
 pub struct Intake {
     shared: Arc<Shared>,
-    /// To [`ask_unknown_peers`]. Full: one waits to be asked already, and who is not asked now speaks again.
+    /// The queue of [`ask_unknown_peers`]. If it is full, the peer is queued with its next message.
     unknown_peers: mpsc::Sender<UnknownPeer>,
     queued: Arc<AtomicUsize>,
 }
@@ -166,7 +165,7 @@ impl Intake {
         self.maybe_meet(sender);
         let shared = &self.shared;
         match shared.reader.admission(sender.member) {
-            // Nearly every request: no lock.
+            // Fast path without a lock.
             Admission::Member { incarnation } if incarnation != 0 && incarnation == sender.incarnation => Ok(()),
             Admission::Member { .. } | Admission::Uninitialized | Admission::Removed | Admission::Unknown => {
                 shared.admissions.lock().admit(&shared.reader, sender, || shared.view())
@@ -188,7 +187,6 @@ impl Intake {
                 incarnation: sender.incarnation,
                 peer_url: peer_url.to_owned(),
             };
-            // Full: see there.
             let _ = self.unknown_peers.try_send(peer);
         }
     }
@@ -200,7 +198,7 @@ impl Intake {
     }
 }
 
-/// What the peer listener asks of this node.
+/// Handles the requests of the peer listener.
 pub struct Service {
     node: Node,
     intake: Arc<Intake>,
@@ -236,7 +234,6 @@ impl PeerService for Service {
     }
 
     fn members(&self) -> serde_json::Value {
-        // A table of plain numbers and strings always has a JSON form.
         let stopping = *self.node.shared().phases().borrow() != Phase::Running;
         let shared = self.node.shared();
         let table = shared.admissions.lock().table(&shared.reader, || shared.view(), stopping);
@@ -250,7 +247,7 @@ impl PeerService for Service {
     fn verify_snapshot(&self, message: &Message, file: &Path) -> Result<(), String> {
         let meta = match snapshot::verify_file(file) {
             Err(error @ SnapshotError::TooNew { .. }) => {
-                // The cluster has moved on, and no other snapshot will come.
+                // The cluster will not send an older format.
                 self.node.shared().fail(Fatal::new(error.to_string()));
                 return Err(error.to_string());
             }
@@ -258,12 +255,12 @@ impl PeerService for Service {
         };
         let own_cluster = self.node.shared().reader.cluster_id();
         if own_cluster != 0 && meta.cluster_id != own_cluster {
-            return Err(format!("the file is of cluster {:016x}", meta.cluster_id));
+            return Err(format!("the file belongs to cluster {:016x}", meta.cluster_id));
         }
         let announced = message.get_snapshot().get_metadata();
         if (meta.applied.index, meta.applied.term) != (announced.index, announced.term) {
             return Err(format!(
-                "the file is of index {}, the message of index {}",
+                "the file has index {}, but the message has index {}",
                 meta.applied.index, announced.index
             ));
         }

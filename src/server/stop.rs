@@ -1,11 +1,9 @@
-//! The way back: intake first, then what was taken in, then the threads. Leadership goes while requests in flight are still answered.
+//! Graceful shutdown: stop accepting connections, finish requests in flight while transferring leadership, then stop the threads.
 //!
-//! A request that comes before its client has heard that the connection ends is carried out like any other: clients of gRPC repeat by themselves
-//! what was left to the next connection, but no change that was refused.
+//! A request that arrives before its client learns of the shutdown is executed normally, because gRPC clients do not retry rejected writes.
 //!
-//! What was taken in is waited for as long as it can still be carried out. When all members stop together, the last ones are left without
-//! a quorum, and waiting would only hold up the end: so a stopping member looks at the others, and as soon as nothing can be committed
-//! any more it answers with what it knows, `unknown` for what was handed to raft and `not_applied` for the rest.
+//! If all members stop together, the last ones lose the quorum. A stopping member therefore polls its peers. Once no commit is possible,
+//! proposed requests fail with `unknown` and all other requests with `not_applied`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,16 +23,15 @@ use crate::replica::reconcile::sound_successor;
 use crate::runtime::{self, Event, Shared};
 use crate::transport::Transport;
 
-/// Time for a leader to hand over.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(3);
-/// Between two looks at the other members.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-/// A member that does not answer a look within this time is taken for gone.
-const LOOK_TIMEOUT: Duration = Duration::from_millis(500);
-/// So many looks in a row must find that nothing can be committed.
-const HOPELESS_LOOKS: u32 = 3;
+/// Time limit of the leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A peer that does not respond within this time counts as down.
+const POLL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Consecutive polls that must show that no commit is possible.
+const QUORUM_LOSS_POLLS: u32 = 3;
 
-/// What a look finds of another member.
+/// The polled state of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Seen {
     Serving,
@@ -42,7 +39,7 @@ enum Seen {
     Gone,
 }
 
-/// The parts of a running member, to be ended.
+/// The components of a running member.
 pub(super) struct Running {
     pub shared: Arc<Shared>,
     pub node: Node,
@@ -52,21 +49,20 @@ pub(super) struct Running {
     pub peer_thread: PeerThread,
 }
 
-/// Everything is served as before while `/readyz` says that this member is about to go, so that load balancers go elsewhere first. Returns
-/// when the stop may begin, with the reason if the member could not go on meanwhile.
+/// Serves normally while `/readyz` fails, so that load balancers remove this member. Returns the reason if the member fails meanwhile.
 pub(super) async fn drain(shared: &Shared, time: Duration) -> Option<Fatal> {
     if time.is_zero() {
         return None;
     }
     tracing::info!(
         ?time,
-        "/readyz says 503 and everything is served (server.drain), then this member stops"
+        "draining before shutdown (server.drain): /readyz returns 503, requests are still served"
     );
     shared.life.begin_drain();
     timeout(time, failed(shared)).await.ok()
 }
 
-/// Ends everything in order.
+/// Shuts the member down gracefully.
 pub(super) async fn shut_down(running: Running, mut client_server: JoinHandle<()>) {
     let Running {
         shared,
@@ -82,17 +78,17 @@ pub(super) async fn shut_down(running: Running, mut client_server: JoinHandle<()
         transport: &transport,
     };
     let drained = async {
-        others.hand_over(&node).await;
+        others.transfer_leadership(&node).await;
         log_join((&mut client_server).await);
-        // Leadership may have come (back) meanwhile.
-        others.hand_over(&node).await;
+        // This member may have become the leader meanwhile.
+        others.transfer_leadership(&node).await;
     };
-    let is_hopeless = tokio::select! {
+    let is_quorum_lost = tokio::select! {
         () = drained => false,
-        () = others.until_hopeless() => true,
+        () = others.until_quorum_loss() => true,
     };
-    if is_hopeless {
-        tracing::info!("the other members are gone: nothing can be committed, and what waits for it is answered so");
+    if is_quorum_lost {
+        tracing::info!("quorum lost during shutdown; failing pending requests");
         shared.give_up();
         if !client_server.is_finished() {
             log_join(client_server.await);
@@ -107,30 +103,30 @@ pub(super) async fn shut_down(running: Running, mut client_server: JoinHandle<()
 
 fn log_join(result: Result<(), JoinError>) {
     if let Err(error) = result {
-        tracing::error!(%error, "a part of the server ended abnormally");
+        tracing::error!(%error, "a server task exited abnormally");
     }
 }
 
-/// The other members, as a stopping one sees them.
+/// The peers of a stopping member.
 struct Others<'a> {
     shared: &'a Shared,
     transport: &'a Transport,
 }
 
 impl Others<'_> {
-    /// Asks all other voters at once.
-    async fn look(&self) -> BTreeMap<u64, Seen> {
+    /// Polls all other voters concurrently.
+    async fn poll(&self) -> BTreeMap<u64, Seen> {
         let voters = self.shared.view().voters;
         let members = self.shared.reader.members().into_iter();
         let others = members.filter(|member| member.id != self.shared.id && voters.contains(&member.id));
-        join_all(others.map(async |member| (member.id, self.look_at(&member.peer_url).await)))
+        join_all(others.map(async |member| (member.id, self.poll_peer(&member.peer_url).await)))
             .await
             .into_iter()
             .collect()
     }
 
-    async fn look_at(&self, url: &str) -> Seen {
-        let answer = self.transport.fetch_members(url, LOOK_TIMEOUT).await.ok();
+    async fn poll_peer(&self, url: &str) -> Seen {
+        let answer = self.transport.fetch_members(url, POLL_TIMEOUT).await.ok();
         match answer.and_then(|answer| MemberTable::deserialize(answer).ok()) {
             Some(table) if table.stopping => Seen::Stopping,
             Some(_) => Seen::Serving,
@@ -138,11 +134,11 @@ impl Others<'_> {
         }
     }
 
-    /// Gives leadership to a member that goes on, if this one leads and there is one.
-    async fn hand_over(&self, node: &Node) {
-        let deadline = Instant::now() + HAND_OVER_WITHIN;
+    /// Transfers leadership to a voter that is not stopping, if this member is the leader.
+    async fn transfer_leadership(&self, node: &Node) {
+        let deadline = Instant::now() + TRANSFER_TIMEOUT;
         while Instant::now() < deadline && self.shared.leader() == Some(self.shared.id) {
-            let seen = self.look().await;
+            let seen = self.poll().await;
             let candidates: Vec<u64> = seen
                 .into_iter()
                 .filter(|(_, seen)| *seen == Seen::Serving)
@@ -153,45 +149,45 @@ impl Others<'_> {
             }
             let (view, peers) = (self.shared.view(), self.shared.peers());
             let Some(to) = sound_successor(self.shared.id, &view, &peers, |id| candidates.contains(&id)) else {
-                tracing::info!("no other voter is reachable to take over leadership; the others elect a leader");
+                tracing::info!("no voter is reachable for a leadership transfer; the remaining members will elect a leader");
                 return;
             };
             tokio::select! {
                 result = node.execute_relayed(LeaderRequest::Transfer { to }, deadline) => return match result {
-                    Ok(_) => tracing::info!("handed leadership over"),
-                    Err(error) => tracing::info!(%error, "could not hand leadership over; the others elect a leader"),
+                    Ok(_) => tracing::info!("transferred leadership"),
+                    Err(error) => tracing::info!(%error, "leadership transfer failed; the remaining members will elect a leader"),
                 },
                 () = self.until_gone(&candidates) => {}
             }
         }
     }
 
-    /// Until one of these is gone.
+    /// Resolves when one of these members is down.
     async fn until_gone(&self, members: &[u64]) {
         loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            let seen = self.look().await;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let seen = self.poll().await;
             if members.iter().any(|id| seen.get(id) == Some(&Seen::Gone)) {
                 return;
             }
         }
     }
 
-    /// Until nothing can be committed any more, however long one waits.
-    async fn until_hopeless(&self) {
-        let mut hopeless_looks = 0;
-        while hopeless_looks < HOPELESS_LOOKS {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            let seen = self.look().await;
+    /// Resolves when no further commit is possible.
+    async fn until_quorum_loss(&self) {
+        let mut failed_polls = 0;
+        while failed_polls < QUORUM_LOSS_POLLS {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let seen = self.poll().await;
             let view = self.shared.view();
             let can_commit = can_commit(self.shared.id, self.shared.leader(), &view.voters, &seen);
-            hopeless_looks = if can_commit { 0 } else { hopeless_looks + 1 };
+            failed_polls = if can_commit { 0 } else { failed_polls + 1 };
         }
     }
 }
 
-/// Whether a majority is there, with a leader or somebody who stays to become one. Two halves of a joint configuration are taken as
-/// one: at worst, what could just have been committed is answered as unknown.
+/// Returns whether a majority is up and has a leader or a possible successor. A joint configuration is treated as one set: at worst, a
+/// request that could commit fails with `unknown`.
 fn can_commit(own: u64, leader: Option<u64>, voters: &[u64], seen: &BTreeMap<u64, Seen>) -> bool {
     let is_there = |id: u64| id == own || seen.get(&id).is_some_and(|seen| *seen != Seen::Gone);
     let there = voters.iter().filter(|&&voter| is_there(voter)).count();
@@ -209,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_hope_while_a_majority_is_there_and_led_or_about_to_be() {
+    fn commit_requires_a_majority_and_a_leader_or_successor() {
         use Seen::{Gone, Serving, Stopping};
         let voters = [1, 2, 3];
         for (leader, second, third, hope) in [
@@ -227,10 +223,10 @@ mod tests {
                 "{leader:?} {second:?} {third:?}"
             );
         }
-        assert!(can_commit(1, Some(1), &[1], &BTreeMap::new()), "a sole voter needs nobody");
+        assert!(can_commit(1, Some(1), &[1], &BTreeMap::new()), "a single voter is a quorum");
         assert!(
             !can_commit(4, Some(2), &voters, &seen(Stopping, Gone)),
-            "a learner is no part of the majority"
+            "a learner does not count for the quorum"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! A member is a data directory: without it, or with a copy, it is not taken for itself.
+//! Members with a lost or copied data directory are rejected.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
 use crate::membership::{remove, voters_are};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_9_a_founder_that_lost_its_disk_does_not_start_again() {
+async fn rule_9_initial_member_without_its_data_does_not_start() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     for id in 1..=3 {
         assert!(cluster.put(id, "k", "v").await.unwrap().is_success());
@@ -19,11 +19,11 @@ async fn rule_9_a_founder_that_lost_its_disk_does_not_start_again() {
     assert_eq!(cluster.node(wiped).ended(SOON).await.code(), Some(1));
     let log = cluster.node(wiped).log_text();
     assert!(log.contains("another data directory") && log.contains("--join"), "{log}");
-    // Nothing was founded: it is refused again.
+    // The failed start did not bootstrap a cluster.
     cluster.node(wiped).start();
     assert_eq!(cluster.node(wiped).ended(SOON).await.code(), Some(1));
 
-    // The way out that the message names.
+    // Apply the remedy from the message.
     let asked = wiped % 3 + 1;
     let (status, answer) = remove(&cluster, asked, wiped).await;
     assert_eq!(status, 200, "{answer}");
@@ -32,9 +32,9 @@ async fn rule_9_a_founder_that_lost_its_disk_does_not_start_again() {
     assert_eq!(cluster.get(4, "k").await, (200, "v".to_owned()));
 }
 
-/// Two of them are a majority of the list that they were founded with.
+/// Two empty members are a majority of the original member list.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_9_founders_without_data_found_no_second_cluster_beside_a_recovered_one() {
+async fn rule_9_empty_members_form_no_second_cluster_after_a_recovery() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
     for id in 1..=3 {
@@ -74,7 +74,7 @@ async fn bound(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_9_a_joiner_that_lost_its_disk_is_refused() {
+async fn rule_9_joined_member_without_its_data_is_rejected() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     cluster.joiner(Some(2)).start();
     cluster.ready(2).await;
@@ -96,7 +96,7 @@ async fn rule_9_a_joiner_that_lost_its_disk_is_refused() {
 async fn a_copied_directory_is_not_a_second_member() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     bound(&cluster).await;
-    // A copy that claims another id is refused by the directory itself.
+    // The identity file rejects another member ID.
     cluster.node(2).terminate();
     cluster.node(2).ended(SOON).await;
     let (from, to) = (cluster.node(2).data_dir.clone(), cluster.dir().join("copy"));
@@ -118,9 +118,9 @@ async fn a_copied_directory_is_not_a_second_member() {
     cluster.ready(2).await;
 }
 
-/// Its log lacks what it acknowledged: a majority that counts on it may be none.
+/// The copy lacks acknowledged entries and must not count for a quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_9_a_member_on_an_older_copy_of_its_directory_stops_and_says_why() {
+async fn rule_9_member_on_an_older_copy_exits_with_the_remedy() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     bound(&cluster).await;
     let leader = cluster.leader().await;
@@ -138,20 +138,19 @@ async fn rule_9_a_member_on_an_older_copy_of_its_directory_stops_and_says_why() 
     cluster.node(member).ended(SOON).await;
     std::fs::remove_dir_all(&own).unwrap();
     std::fs::rename(&copy, &own).unwrap();
-    // Nothing is written meanwhile: the first thing that it hears is a heartbeat.
+    // Without writes, the first message is a heartbeat.
     cluster.node(member).start();
     assert_eq!(cluster.node(member).ended(SOON).await.code(), Some(1));
     let log = cluster.node(member).log_text();
     assert!(log.contains(&format!("metcd member remove {member}")), "{log}");
     assert!(cluster.put(leader, "k", "v").await.unwrap().is_success());
     cluster.node(member).start();
-    assert_eq!(cluster.node(member).ended(SOON).await.code(), Some(1), "nor at the next start");
+    assert_eq!(cluster.node(member).ended(SOON).await.code(), Some(1), "the next start also fails");
 }
 
-/// The leader that it acknowledged to leads no more, so no heartbeat tells it what it lacks: the others know of its later start, although
-/// nothing was written through it.
+/// The heartbeats of a new leader do not reveal the missing entries, but the cluster knows the later boot ID.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_9_a_member_on_an_older_copy_of_its_directory_is_known_by_its_start_when_the_leader_has_changed() {
+async fn rule_9_older_copy_is_detected_by_its_boot_id_after_a_leader_change() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     bound(&cluster).await;
     let leader = cluster.leader().await;
@@ -161,12 +160,12 @@ async fn rule_9_a_member_on_an_older_copy_of_its_directory_is_known_by_its_start
     cluster.node(member).terminate();
     cluster.node(member).ended(SOON).await;
     copy_dir(&own, &copy);
-    // Each leader begins with an entry of its own.
+    // Each term starts with an empty entry.
     let entries_of_members = |status: &Value| Some(status["applied_index"].as_u64()? - status["term"].as_u64()?);
     let before = entries_of_members(&cluster.status(successor).await).unwrap();
     cluster.node(member).start();
     cluster.ready(member).await;
-    eventually("the start is told", SOON, async || {
+    eventually("the boot ID to be published", SOON, async || {
         (entries_of_members(&cluster.status(successor).await)? > before).then_some(())
     })
     .await;
@@ -183,7 +182,7 @@ async fn rule_9_a_member_on_an_older_copy_of_its_directory_is_known_by_its_start
         log.contains("older copy of itself") && log.contains(&format!("metcd member remove {member}")),
         "{log}"
     );
-    // Whoever starts it again, as a supervisor would, gets no further: one start more, and it would seem to be a later one.
+    // Restarts by a supervisor must not raise the boot count past the known one.
     for _ in 0..3 {
         cluster.node(member).start();
         assert_eq!(cluster.node(member).ended(SOON).await.code(), Some(1));

@@ -1,4 +1,4 @@
-//! Members that come back: from their own disk, from the leader's log, from a snapshot.
+//! Restarted members recover from their disk, the leader's log or a snapshot.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::load::{Writers, check};
 const WALS: [&str; 3] = ["sled", "raft-engine", "rocksdb"];
 const STORES: [&str; 3] = ["memory", "sled", "rocksdb"];
 
-/// Engines that this build has.
+/// Returns the engines of this build.
 fn built(engines: &'static [&'static str]) -> impl Iterator<Item = &'static str> {
     engines
         .iter()
@@ -27,7 +27,7 @@ fn rounds() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_13_a_single_node_killed_at_random_moments_keeps_what_it_acknowledged() {
+async fn rule_13_single_member_keeps_acknowledged_writes_after_random_kills() {
     let mut seed = Seed(7);
     for wal in built(&WALS) {
         for store in built(&STORES) {
@@ -56,13 +56,13 @@ async fn rule_13_a_single_node_killed_at_random_moments_keeps_what_it_acknowledg
     }
 }
 
-/// What a member has logged since its log was so long.
+/// Returns the log output after the first `length` bytes.
 fn logged_since(cluster: &mut Cluster, id: u64, length: usize) -> String {
     cluster.node(id).log_text().get(length..).unwrap_or_default().to_owned()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_13_a_sled_store_is_rebuilt_after_a_crash_and_used_as_it_is_after_a_stop() {
+async fn rule_13_sled_store_is_rebuilt_only_after_a_crash() {
     const REBUILT: &str = "rebuilt from the newest snapshot and the log";
     const LOADED: &str = "loading a snapshot";
     let setup = Setup::of(3)
@@ -75,7 +75,7 @@ async fn rule_13_a_sled_store_is_rebuilt_after_a_crash_and_used_as_it_is_after_a
     let mark = cluster.node(member).data_dir.join("store").join("CLEAN");
     let mut records = Vec::new();
 
-    // One member, then all at once: each has only a snapshot file and its log.
+    // Kill one member, then all members. Each recovers from its snapshot and log.
     for (prefix, killed) in [("one-", vec![member]), ("all-", ids.clone())] {
         let writers = Writers::start(&cluster.urls(), 12, prefix);
         writers.progress(400).await;
@@ -111,10 +111,10 @@ async fn rule_13_a_sled_store_is_rebuilt_after_a_crash_and_used_as_it_is_after_a
     let snapshots = cluster.node(member).data_dir.join("snapshots");
     let (newest, _) = metcd::snapshot::files::newest(&snapshots)
         .unwrap()
-        .expect("it stays beside the store");
+        .expect("the snapshot file is kept");
     assert!(first <= newest + 1, "the log begins at {first}, the newest snapshot is {newest}");
 
-    // What it came back with was newer than that file, and is lost again.
+    // A crash discards the store, although it was newer than the snapshot.
     let length = cluster.node(member).log_text().len();
     cluster.node(member).kill();
     cluster.node(member).start();
@@ -157,7 +157,7 @@ async fn rule_28_a_member_that_missed_a_compacted_log_catches_up_by_snapshot_und
         cluster.ready(away).await;
         println!("FIG {store}: caught up by snapshot under load after {:?}", begun.elapsed());
 
-        // Once more, killed in the middle of it.
+        // Repeat with kills during the installation.
         cluster.node(away).kill();
         let last = cluster.status(leader).await["wal"]["last_index"].as_u64().unwrap_or(0);
         compacted_beyond(&cluster, leader, last, &writers).await;
@@ -193,16 +193,16 @@ async fn compacted_beyond(cluster: &Cluster, leader: u64, index: u64, writers: &
     .await;
 }
 
-/// What a member that joins costs the one that sends it a snapshot, and itself.
+/// The cost of a snapshot transfer to a joining member.
 struct CatchUp {
     took: Duration,
-    /// Resident bytes more than before, at most.
+    /// Peak growth of resident bytes.
     sender_grew: u64,
-    /// Resident bytes at most.
+    /// Peak resident bytes.
     receiver_peak: u64,
 }
 
-/// One member with so many keys; another joins, while clients go on to write.
+/// Fills one member with keys, then adds a second member under write load.
 async fn join_a_full_member(setup: Setup, keys: u64, value_bytes: usize) -> CatchUp {
     const WRITERS: u64 = 16;
     const BATCH: u64 = 32;
@@ -223,7 +223,7 @@ async fn join_a_full_member(setup: Setup, keys: u64, value_bytes: usize) -> Catc
     while let Some(done) = tasks.join_next().await {
         done.unwrap();
     }
-    // What was written left its traces in memory, which a start does away with.
+    // Restart to release the memory used for the writes.
     cluster.node(1).terminate();
     assert!(cluster.node(1).ended(SOON).await.success());
     cluster.node(1).start();
@@ -251,7 +251,7 @@ async fn join_a_full_member(setup: Setup, keys: u64, value_bytes: usize) -> Catc
     let metrics = metrics.text().await.unwrap();
     assert!(
         metrics.contains("metcd_snapshot_duration_seconds_count{kind=\"install\"} 1\n"),
-        "by a snapshot, and by one: {metrics}"
+        "expected exactly one snapshot: {metrics}"
     );
     check(&cluster, 2, "w", &record).await;
     cluster.same_content(&[1, 2]).await;
@@ -273,10 +273,10 @@ impl CatchUp {
     }
 }
 
-/// Rule 28: memory is bounded by pieces, not by the size of the store.
+/// Rule 28: memory use depends on the chunk size, not on the store size.
 #[cfg(feature = "rocksdb")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_28_a_store_goes_to_a_new_member_in_pieces() {
+async fn rule_28_snapshot_is_streamed_in_chunks() {
     const KEYS: u64 = 8192;
     const VALUE: usize = 24 << 10;
     let setup = Setup::of(1).engines("raft-engine", "rocksdb");
@@ -289,7 +289,7 @@ async fn rule_28_a_store_goes_to_a_new_member_in_pieces() {
 
 /// `METCD_TEST_KEYS=1000000 METCD_TEST_STORE=rocksdb cargo test --release --features rocksdb --test cluster a_million -- --ignored --nocapture`
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "minutes long: see its comment for the command"]
+#[ignore = "takes minutes: see the comment for the command"]
 async fn a_million_keys_reach_a_new_member() {
     let keys = std::env::var("METCD_TEST_KEYS").ok().and_then(|text| text.parse().ok());
     let keys: u64 = keys.unwrap_or(1_000_000);
@@ -301,7 +301,7 @@ async fn a_million_keys_reach_a_new_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_moved_is_reached_where_the_cluster_is_told() {
+async fn moved_member_is_reached_at_its_updated_url() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let moved = leader % 3 + 1;
@@ -318,7 +318,7 @@ async fn a_member_that_moved_is_reached_where_the_cluster_is_told() {
         .add_args(&["--listen-peer", &peer, "--advertise-peer-url", &peer_url]);
     assert!(cluster.put(leader, "k", "while it was away").await.unwrap().is_success());
     cluster.node(moved).start();
-    // By the member that does not lead: it is the cluster's affair.
+    // A follower also accepts the update.
     let path = format!("/members/{moved}");
     let (status, member) = cluster
         .call(reqwest::Method::PATCH, stays, &path, Some(json!({ "peer_url": peer_url })))
@@ -326,19 +326,19 @@ async fn a_member_that_moved_is_reached_where_the_cluster_is_told() {
     assert_eq!((status, &member["peer_url"]), (200, &json!(peer_url)), "{member}");
     cluster.ready(moved).await;
     assert_eq!(cluster.get(moved, "k").await, (200, "while it was away".to_owned()));
-    // Of two members it is half of the majority.
+    // The moved member is now required for the quorum.
     cluster.node(stays).kill();
     assert!(cluster.put(moved, "k", "with it").await.unwrap().is_success());
 }
 
-/// What the flags say counts from the start on; what was said by PATCH since stays.
+/// Changed flags are published at startup.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_changed_client_url_and_name_are_told_at_the_next_start() {
+async fn changed_client_url_and_name_are_published_at_startup() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let changed = leader % 3 + 1;
     let advertised = cluster.node(changed).data_dir.join("advertised.toml");
-    eventually("what it told to be written down", SOON, async || advertised.exists().then_some(())).await;
+    eventually("advertised.toml to be written", SOON, async || advertised.exists().then_some(())).await;
     cluster.node(changed).terminate();
     assert!(cluster.node(changed).ended(SOON).await.success());
     let port = free_port();
@@ -350,7 +350,7 @@ async fn a_changed_client_url_and_name_are_told_at_the_next_start() {
         .add_args(&["--listen-client", &format!("127.0.0.1:{port}"), "--name", "moved"]);
     cluster.node(changed).start();
     cluster.ready(changed).await;
-    eventually("the others to know", SOON, async || {
+    eventually("the leader to have the new values", SOON, async || {
         let table = cluster.get_json(leader, "/members").await?;
         let member = table["members"].as_array()?.iter().find(|member| member["id"] == changed)?.clone();
         (member["client_url"] == url && member["name"] == "moved").then_some(())
@@ -358,9 +358,9 @@ async fn a_changed_client_url_and_name_are_told_at_the_next_start() {
     .await;
 }
 
-/// Of a log that is too long to be held in memory most is applied before the protocol begins, changes of the membership too.
+/// Most of a long log, including membership changes, is applied before Raft starts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_a_long_log_comes_back_with_all_of_it() {
+async fn long_log_is_replayed_completely() {
     for store in built(&STORES) {
         let mut cluster = Cluster::start(Setup::of(1).engines("sled", store)).await;
         let value = |round: u32| format!("{round}-{}", "v".repeat(1 << 20));
@@ -395,9 +395,9 @@ async fn a_member_with_a_long_log_comes_back_with_all_of_it() {
     }
 }
 
-/// Made anew, the log would forget what this member acknowledged, and with one that missed it be a majority without it.
+/// With an empty log, the member could form a quorum that lacks committed entries.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_whose_log_is_gone_does_not_start() {
+async fn member_without_its_log_does_not_start() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
     cluster.node(1).kill();
@@ -407,17 +407,17 @@ async fn a_member_whose_log_is_gone_does_not_start() {
     std::fs::rename(&wal, &aside).unwrap();
     cluster.node(1).start();
     assert_eq!(cluster.node(1).ended(SOON).await.code(), Some(1));
-    assert!(cluster.node(1).log_text().contains("the log of this member is gone"));
-    assert!(!wal.exists(), "nothing is made in its place");
+    assert!(cluster.node(1).log_text().contains("the log of this member is missing"));
+    assert!(!wal.exists(), "no empty log is created");
     std::fs::rename(&aside, &wal).unwrap();
     cluster.node(1).start();
     cluster.ready(1).await;
     assert_eq!(cluster.get(1, "k").await, (200, "v".to_owned()));
 }
 
-/// A task that is still being dropped may close the store when the process has begun to end: RocksDB aborted it then.
+/// RocksDB aborts if a task closes the store while exit handlers run.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stop_soon_after_a_start_ends_with_exit_code_0() {
+async fn shutdown_directly_after_startup_exits_with_0() {
     for store in built(&STORES) {
         let mut cluster = Cluster::start(Setup::of(1).engines("sled", store)).await;
         for _ in 0..8 {
@@ -431,9 +431,9 @@ async fn a_stop_soon_after_a_start_ends_with_exit_code_0() {
     }
 }
 
-/// Whoever reads the reason must not be led to empty the directory of the only member there is.
+/// The message must not suggest emptying the directory of the only member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_lacks_a_file_names_it_and_the_way_out() {
+async fn missing_file_is_reported_with_the_remedy() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     cluster.node(1).terminate();
     assert!(cluster.node(1).ended(SOON).await.success());
@@ -446,7 +446,7 @@ async fn a_member_that_lacks_a_file_names_it_and_the_way_out() {
         let log = cluster.node(1).log_text();
         let last = log.lines().last().unwrap_or_default();
         assert!(last.contains(name) && last.contains("is missing"), "{last}");
-        assert!(last.contains("under a new id") && last.contains("metcd snapshot restore"), "{last}");
+        assert!(last.contains("under a new ID") && last.contains("metcd snapshot restore"), "{last}");
         std::fs::rename(&aside, &file).unwrap();
     }
     let snapshots = std::fs::read_dir(data_dir.join("snapshots")).unwrap();

@@ -1,4 +1,4 @@
-//! The manifest of docs/proxies.md: it is YAML, its parts fit each other, and its command makes a cluster, here of processes.
+//! Validates packaging/kubernetes.yaml and runs its container command as local processes.
 
 use std::process::{Child, Command, Stdio};
 
@@ -21,7 +21,7 @@ fn stateful_set() -> Value {
 }
 
 #[test]
-fn the_manifest_fits_together() {
+fn manifest_is_consistent() {
     let documents = manifest();
     let kinds: Vec<&str> = documents.iter().map(|document| document["kind"].as_str().unwrap()).collect();
     assert_eq!(kinds, ["Service", "Service", "PodDisruptionBudget", "StatefulSet"]);
@@ -43,9 +43,9 @@ fn the_manifest_fits_together() {
     assert_eq!(&container["volumeMounts"][0]["name"], volumes);
 }
 
-/// One pod after the other, as processes.
+/// Pods simulated by processes.
 struct Pods {
-    /// The command with the addresses of this machine in it.
+    /// The container command with local addresses.
     command: String,
     client_ports: Vec<u16>,
     peer_ports: Vec<u16>,
@@ -64,7 +64,7 @@ impl Drop for Pods {
 
 impl Pods {
     async fn prepare(count: usize) -> Pods {
-        // For its turn and its directory.
+        // Provides the temporary directory and excludes concurrent clusters.
         let cluster = Cluster::prepare(Setup::of(0)).await;
         let container = stateful_set()["spec"]["template"]["spec"]["containers"][0].clone();
         assert_eq!(container["command"], serde_json::json!(["bash", "-c"]));
@@ -102,7 +102,7 @@ impl Pods {
             .env("PATH", path)
             .env("HOSTNAME", format!("metcd-{ordinal}"))
             .env("REJOIN", rejoin)
-            // What Kubernetes adds for a Service of this name.
+            // Kubernetes sets this variable for the Service.
             .env("METCD_CLIENT_PORT", "tcp://10.0.0.1:3379")
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
@@ -117,7 +117,7 @@ impl Pods {
         child.wait().unwrap();
     }
 
-    /// Waits until a pod gets traffic; its member's id.
+    /// Waits until the pod is ready and returns its member ID.
     async fn ready(&mut self, ordinal: usize) -> u64 {
         let url = format!("http://127.0.0.1:{}", self.client_ports[ordinal]);
         let log = self.cluster.dir().join(format!("pod{ordinal}.log"));
@@ -137,7 +137,7 @@ impl Pods {
 }
 
 #[tokio::test]
-async fn the_command_of_the_manifest_makes_a_cluster_that_grows_restarts_and_gets_over_a_lost_volume() {
+async fn cluster_grows_restarts_and_replaces_a_lost_volume() {
     let mut pods = Pods::prepare(4).await;
     for ordinal in 0..3 {
         pods.start(ordinal, "");
@@ -154,9 +154,9 @@ async fn the_command_of_the_manifest_makes_a_cluster_that_grows_restarts_and_get
     pods.kill(1);
     std::fs::remove_dir_all(pods.cluster.dir().join("volume1")).unwrap();
     let members = format!("http://127.0.0.1:{}/members/2?timeout=60s", pods.client_ports[0]);
-    let removed = eventually("an answer to the removal", SOON, async || {
+    let removed = eventually("the removal", SOON, async || {
         let removed = pods.cluster.http.delete(&members).send().await.unwrap().status();
-        // Somebody has not answered for a moment.
+        // 409: a member was briefly unreachable.
         (removed != 409).then_some(removed)
     });
     assert_eq!(removed.await, 200);

@@ -1,4 +1,4 @@
-//! The program as a shell meets it: exit codes, one line on stderr, help.
+//! Exit codes, one-line errors and help of the program.
 
 use std::process::{Command, Output};
 
@@ -85,13 +85,13 @@ fn wrong_usage_is_exit_code_2() {
         (&["members"], "did you mean 'member list'?"),
         (&["restore", "x"], "did you mean 'snapshot restore'?"),
         (&["member", "ls"], "did you mean 'list'?"),
-        (&["member", "remove", "x"], "write a whole number"),
+        (&["member", "remove", "x"], "expected an integer"),
         (&["lease", "delete", "7"], "did you mean 'revoke'?"),
-        (&["serve", "--port", "1"], "(here that is --listen-client 127.0.0.1:PORT)"),
-        (&["serve", "--initial-cluster=a"], "(here that is --member"),
-        (&["lock", "backup", "./backup.sh"], "(a command to run stands after --)"),
+        (&["serve", "--port", "1"], "(the equivalent is --listen-client 127.0.0.1:PORT)"),
+        (&["serve", "--initial-cluster=a"], "(the equivalent is --member"),
+        (&["lock", "backup", "./backup.sh"], "(put the command to run after --)"),
         (&["leader"], "no command given (show, transfer"),
-        (&["put", "-key", "v"], "a key that begins with a dash stands after --)"),
+        (&["put", "-key", "v"], "a key that starts with a dash after --)"),
         (&["get", "a", "-x"], "found (to pass '-x' as a value, use '-- -x')"),
     ] {
         let line = fails_with(2, typed);
@@ -109,7 +109,7 @@ fn wrong_usage_is_exit_code_2() {
 }
 
 #[test]
-fn a_refused_configuration_is_exit_code_1() {
+fn invalid_configuration_is_exit_code_1() {
     assert!(fails_with(1, &["serve", "--config", "/nonexistent/metcd.toml"]).contains("/nonexistent/metcd.toml: cannot be read"));
     let directory = tempfile::tempdir().expect("tempdir");
     let file = directory.path().join("bad.toml");
@@ -130,7 +130,7 @@ fn a_refused_configuration_is_exit_code_1() {
 }
 
 #[test]
-fn a_member_that_cannot_start_says_why_once() {
+fn startup_error_is_printed_once() {
     let directory = tempfile::tempdir().expect("tempdir");
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = taken.local_addr().expect("its address").to_string();
@@ -150,7 +150,7 @@ fn a_member_that_cannot_start_says_why_once() {
 }
 
 #[test]
-fn a_variable_that_is_taken_for_a_setting_is_warned_of() {
+fn misspelled_variable_causes_a_warning() {
     let output = Command::new(env!("CARGO_BIN_EXE_metcd"))
         .args(["config", "show", "--data-dir=~/x"])
         .env_clear()
@@ -169,7 +169,7 @@ fn a_variable_that_is_taken_for_a_setting_is_warned_of() {
 }
 
 #[test]
-fn a_variable_that_is_wrong_is_exit_code_1() {
+fn invalid_variable_is_exit_code_1() {
     let output = Command::new(env!("CARGO_BIN_EXE_metcd"))
         .args(["config", "show"])
         .env("METCD__RAFT__TICK", "5ms")
@@ -223,7 +223,7 @@ fn completions_are_a_script() {
 }
 
 #[test]
-fn what_is_refused_is_exit_code_1_wherever_it_was_said() {
+fn invalid_setting_is_exit_code_1_and_unparsable_flag_is_exit_code_2() {
     for refused in [
         &["serve", "--member", "1=ftp://127.0.0.1:1"][..],
         &["serve", "--join", "ftp://127.0.0.1:1"],
@@ -257,16 +257,19 @@ fn one_problem_of_a_file_is_one_line() {
 }
 
 #[test]
-fn a_log_that_cannot_be_looked_at_is_an_error_on_stderr() {
+fn unreadable_log_is_an_error_on_stderr() {
     for command in ["dump", "verify"] {
         let output = metcd(&["wal", command, "/nonexistent"]);
         assert_eq!((output.status.code(), stdout(&output).as_str()), (Some(1), ""));
         let line = stderr(&output);
-        assert!(line.contains("/nonexistent") && line.contains("name the data directory"), "{line}");
+        assert!(
+            line.contains("/nonexistent") && line.contains("specify the data directory"),
+            "{line}"
+        );
     }
 }
 
-/// The warnings of a start are also said to somebody who asked for errors only.
+/// Startup warnings are printed even at the log level `error`.
 #[test]
 fn warnings_of_a_start_cannot_be_turned_off() {
     let directory = tempfile::tempdir().expect("tempdir");

@@ -27,7 +27,7 @@ fn content(dir: &Path) -> Vec<(String, Vec<u8>)> {
     found
 }
 
-/// The JSON that a server answers with, whatever the status.
+/// Returns the JSON body of a GET response with any status.
 fn get(server: &Server, target: &str) -> serde_json::Value {
     let address = server.url.strip_prefix("http://").unwrap();
     let mut stream = TcpStream::connect(address).unwrap();
@@ -54,11 +54,11 @@ fn saved(dir: &Path) -> (Server, String) {
 }
 
 #[test]
-fn a_backup_begins_a_new_cluster_of_three_with_the_same_content() {
+fn backup_is_restored_as_a_cluster_of_three() {
     let dir = tempfile::tempdir().unwrap();
     let (old, file) = saved(dir.path());
     let status = tool(&["snapshot", "status", &file]);
-    assert!(status.code == 0 && status.text().starts_with("whole\n"), "{}", status.stderr);
+    assert!(status.code == 0 && status.text().starts_with("OK\n"), "{}", status.stderr);
     let hash = old.ok(&["hash"]);
     let hash = hash.split_whitespace().next().unwrap();
     assert!(status.text().contains(&format!("keys      2, hash {hash}\n")), "{}", status.text());
@@ -85,9 +85,9 @@ fn a_backup_begins_a_new_cluster_of_three_with_the_same_content() {
         assert_eq!(
             tool(&[&["snapshot", "restore", &file][..], &args].concat()).code,
             1,
-            "never over a member's data"
+            "existing data must not be overwritten"
         );
-        // Its own flags name it; the members are in its data.
+        // The member list comes from the restored data.
         servers.push(Server::with(*client, *peer, &[own[0].as_str(), own[1].as_str()]));
     }
     assert!(made.iter().all(|cluster| *cluster == made[0]), "one cluster: {made:?}");
@@ -121,7 +121,7 @@ fn a_backup_begins_a_new_cluster_of_three_with_the_same_content() {
 }
 
 #[test]
-fn a_backup_begins_a_new_cluster_of_one_with_the_same_content() {
+fn backup_is_restored_as_a_single_member() {
     let dir = tempfile::tempdir().unwrap();
     let (old, file) = saved(dir.path());
     let (client, peer) = (free_port(), free_port());
@@ -139,11 +139,11 @@ fn a_backup_begins_a_new_cluster_of_one_with_the_same_content() {
     assert_eq!(new.ok(&["put", "a", "4"]), "revision 1000000008\n");
     let members = new.json(&["member", "list"]);
     assert_eq!((members["members"].as_array().unwrap().len(), &members["leader"]), (1, &1.into()));
-    assert_eq!(old.ok(&["get", "a"]), "3", "the old one is another cluster");
+    assert_eq!(old.ok(&["get", "a"]), "3", "the original cluster is unaffected");
 }
 
 #[test]
-fn a_backup_has_users_and_their_tokens_can_be_left_out() {
+fn restore_keeps_users_and_can_drop_tokens() {
     let dir = tempfile::tempdir().unwrap();
     let (old, file) = (Server::start(), dir.path().join("users.snap").display().to_string());
     old.ok(&["put", "a", "1"]);
@@ -161,10 +161,10 @@ fn a_backup_has_users_and_their_tokens_can_be_left_out() {
         new.ready();
         assert!(
             new.fails(1, &["get", "a"]).contains("unauthenticated"),
-            "never served without users"
+            "authentication must stay enabled"
         );
         assert_eq!(as_root(&new, &["get", "a"]).code, code, "{name}");
-        // Whoever has the directory is let in.
+        // The admin token in the data directory still works.
         let config = dir.path().join("metcd.toml");
         let text = format!(
             "[node]\ndata_dir = \"{}\"\n[listen]\nclient = \"127.0.0.1:{client}\"\npeer = \"127.0.0.1:{peer}\"\n",
@@ -178,10 +178,10 @@ fn a_backup_has_users_and_their_tokens_can_be_left_out() {
 }
 
 #[test]
-fn the_status_of_a_backup_is_that_of_the_member_at_its_revision() {
+fn snapshot_status_matches_the_member_at_that_revision() {
     let dir = tempfile::tempdir().unwrap();
     let (server, file) = saved(dir.path());
-    // What comes later is not in it.
+    // This write is not in the backup.
     server.ok(&["put", "a", "later"]);
     let status = tool(&["snapshot", "status", &file, "-o", "json"]);
     assert_eq!((status.code, status.stderr.as_str()), (0, ""));
@@ -195,7 +195,7 @@ fn the_status_of_a_backup_is_that_of_the_member_at_its_revision() {
 }
 
 #[test]
-fn a_page_of_the_old_cluster_does_not_go_on_in_the_restored_one() {
+fn page_token_of_the_old_cluster_is_rejected_after_a_restore() {
     let dir = tempfile::tempdir().unwrap();
     let (old, file) = saved(dir.path());
     let first = get(&old, "/v1/kv?prefix=&limit=1");
@@ -250,7 +250,7 @@ fn a_backup_taken_under_load_is_the_same_content_on_three_fresh_members() {
     let file = dir.path().join("backup.snap").to_str().unwrap().to_owned();
     old[2].ok(&["snapshot", "save", &file]);
     let saved = metcd::snapshot::verify_file(Path::new(&file)).unwrap().revision;
-    until("the load goes on", || revision(&old[0]) > saved);
+    until("writes continue", || revision(&old[0]) > saved);
     drop(load);
 
     let ports: Vec<(u16, u16)> = (0..3).map(|_| (free_port(), free_port())).collect();
@@ -284,7 +284,7 @@ fn a_backup_taken_under_load_is_the_same_content_on_three_fresh_members() {
         server.fails(3, &["get", "gone", "--serializable"]);
     }
     assert!(new[1].json(&["ls", "--count"])["count"].as_u64() > Some(100));
-    // And it goes on from there, alike on all.
+    // New writes are replicated to all members.
     new[0].ok(&["put", "before", "z"]);
     let now = revision(&new[0]);
     let hashes: Vec<_> = new.iter().map(|server| hash(server, now)).collect();
@@ -292,7 +292,7 @@ fn a_backup_taken_under_load_is_the_same_content_on_three_fresh_members() {
 }
 
 #[test]
-fn a_damaged_backup_is_refused_before_anything_is_written() {
+fn corrupted_backup_is_rejected_before_anything_is_written() {
     let dir = tempfile::tempdir().unwrap();
     let (_server, file) = saved(dir.path());
     let whole = fs::read(&file).unwrap();
@@ -334,7 +334,7 @@ fn a_damaged_backup_is_refused_before_anything_is_written() {
 }
 
 #[test]
-fn the_last_member_becomes_a_cluster_of_its_own_and_keeps_what_it_was() {
+fn recover_creates_a_new_cluster_and_keeps_the_old_files() {
     for store in ["memory", "sled"] {
         let (mut servers, dir) = Server::cluster_with(3, &["--store", store]);
         servers[0].ok(&["put", "a", "1"]);
@@ -345,7 +345,7 @@ fn the_last_member_becomes_a_cluster_of_its_own_and_keeps_what_it_was() {
         let last = dir.path().join("d3");
         let last_name = last.to_str().unwrap();
         let unasked = tool(&["recover", "--data-dir", last_name]);
-        assert_eq!((unasked.code, unasked.stderr.lines().count()), (2, 1), "not by accident");
+        assert_eq!((unasked.code, unasked.stderr.lines().count()), (2, 1), "the flag is required");
         for part in ["gives up the old cluster", "--force-new-cluster", "start them again"] {
             assert!(unasked.stderr.contains(part), "{part}: {}", unasked.stderr);
         }
@@ -376,7 +376,7 @@ fn the_last_member_becomes_a_cluster_of_its_own_and_keeps_what_it_was() {
         assert_eq!(alone.ok(&["put", "a", "2"]), "revision 1000000003\n");
         let members = alone.json(&["member", "list"]);
         assert_eq!((members["members"].as_array().unwrap().len(), &members["leader"]), (1, &3.into()));
-        // As a survivor comes back, under the id it had.
+        // A former member can join again with its old ID.
         alone.ok(&["member", "update", "3", "--peer-url", &format!("http://127.0.0.1:{peer}")]);
         let again = dir.path().join("again");
         let _again = Server::with(
@@ -392,9 +392,9 @@ fn the_last_member_becomes_a_cluster_of_its_own_and_keeps_what_it_was() {
     }
 }
 
-/// What is only in the log, and came in through a member that joined, is there as well: a configuration change counts as on a member.
+/// Recovery replays membership changes, so it also applies log entries that were proposed by members that joined later.
 #[test]
-fn a_recovery_has_what_came_through_members_that_joined_and_left_since_the_last_snapshot() {
+fn recover_applies_writes_of_members_that_joined_after_the_last_snapshot() {
     for store in ["memory", "sled"] {
         let dir = tempfile::tempdir().unwrap();
         let path = |id: u64| dir.path().join(format!("d{id}")).to_str().unwrap().to_owned();
@@ -430,9 +430,8 @@ fn a_recovery_has_what_came_through_members_that_joined_and_left_since_the_last_
     }
 }
 
-/// A file that is there whole or not at all takes the place of a file, and of nothing else.
 #[test]
-fn a_backup_and_an_export_go_to_where_a_link_leads_and_replace_no_pipe_or_directory() {
+fn backup_and_export_follow_links_and_reject_pipes_and_directories() {
     let server = Server::start();
     server.ok(&["put", "a", "1"]);
     let dir = tempfile::tempdir().unwrap();
@@ -483,7 +482,7 @@ fn a_link_to_a_pipe_or_to_nothing_is_not_replaced() {
         for place in [path("stdout"), "/proc/self/fd/1".to_owned()] {
             // The harness reads it from a pipe.
             let refused = server.fails(1, &[command, &[&place]].concat());
-            assert!(refused.contains("is a device or a pipe: name a file"), "{refused}");
+            assert!(refused.contains("is a device or a pipe: specify a regular file"), "{refused}");
             assert_eq!(refused.contains("- for standard output"), command[0] == "export", "{refused}");
         }
         std::os::unix::fs::symlink("target", path("dangling")).unwrap();
@@ -502,7 +501,7 @@ fn a_backup_and_an_export_touch_no_other_file_and_keep_the_mode_of_the_one_they_
     let server = Server::start();
     server.ok(&["put", "a", "1"]);
     let dir = tempfile::tempdir().unwrap();
-    // Nothing can be put behind a name of this length.
+    // A name of maximum length cannot take a suffix.
     let long = "f".repeat(255);
     for command in TO_A_FILE {
         let file = dir.path().join(&long);
@@ -512,7 +511,7 @@ fn a_backup_and_an_export_touch_no_other_file_and_keep_the_mode_of_the_one_they_
             server.ok(&[command, &[dir.path().join(name).to_str().unwrap()]].concat());
         }
         let mode = || fs::metadata(&file).unwrap().permissions().mode() & 0o777;
-        assert_eq!(mode(), 0o600, "all that there is is in it");
+        assert_eq!(mode(), 0o600, "a new file must be private");
         for kept in [0o640, 0o600] {
             fs::set_permissions(&file, fs::Permissions::from_mode(kept)).unwrap();
             server.ok(&[command, &[file.to_str().unwrap()]].concat());
@@ -524,7 +523,7 @@ fn a_backup_and_an_export_touch_no_other_file_and_keep_the_mode_of_the_one_they_
     }
 }
 
-/// A server that begins to answer and goes no further.
+/// Starts a mock server that stalls in the response body.
 fn stalled() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -532,7 +531,7 @@ fn stalled() -> String {
         let mut kept = Vec::new();
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
-            // The other side may have given up.
+            // The client may have disconnected.
             let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 100000\r\n\r\nbegun");
             kept.push(stream);
         }
@@ -541,7 +540,7 @@ fn stalled() -> String {
 }
 
 #[test]
-fn what_is_interrupted_leaves_nothing_behind() {
+fn interrupted_backup_and_export_leave_no_files() {
     let url = stalled();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
@@ -560,7 +559,7 @@ fn what_is_interrupted_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_directory_in_use_or_of_nobody_is_not_recovered() {
+fn recover_rejects_a_missing_or_locked_directory() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("d");
     let name = data_dir.to_str().unwrap();
@@ -572,7 +571,7 @@ fn a_directory_in_use_or_of_nobody_is_not_recovered() {
     assert_eq!((used.code, used.stderr.contains("in use")), (1, true), "{}", used.stderr);
 }
 
-/// `own_files` are those of the engine in the log's directory.
+/// `own_files` are the files of the engine in the log directory.
 fn a_log_is_dumped_and_verified_without_being_changed(engine: &str, own_files: &[&str]) {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("d");
@@ -584,9 +583,9 @@ fn a_log_is_dumped_and_verified_without_being_changed(engine: &str, own_files: &
     server.ready();
     server.ok(&["put", "a", "1"]);
     let wal = data_dir.join("wal");
-    // The fence is two blocks, of which the second is blank until it hears of the log: some milliseconds after an append. What is lost before
-    // that is not known to be lost.
-    until("the fence hears of the log", || {
+    // Lost entries are detectable only after the durability record is updated, a few milliseconds after an append. Its second block is zero
+    // until then.
+    until("the durability record is written", || {
         let fence = fs::read(wal.join("fence")).unwrap();
         fence[4096..].iter().any(|byte| *byte != 0)
     });
@@ -600,7 +599,7 @@ fn a_log_is_dumped_and_verified_without_being_changed(engine: &str, own_files: &
     assert_eq!(
         tool(&["wal", "verify", data_dir.to_str().unwrap()]).code,
         0,
-        "the directory above is understood too"
+        "the data directory is accepted too"
     );
     assert!(content(&wal) == before, "nothing was changed");
     assert_eq!(tool(&["wal", "verify", dir.path().to_str().unwrap()]).code, 1);
@@ -639,7 +638,7 @@ fn a_log_of_rocksdb_is_dumped_and_verified_without_being_changed() {
 }
 
 #[test]
-fn every_answer_has_a_table_and_json() {
+fn commands_support_table_and_json_output() {
     let dir = tempfile::tempdir().unwrap();
     let (server, file) = saved(dir.path());
     let table = |args: &[&str]| server.ok(&[args, &["-o", "table"]].concat());

@@ -3,7 +3,7 @@
 use crate::support::{Server, TIMEOUT, metcd, run, until};
 
 #[test]
-fn a_single_node_describes_itself() {
+fn single_member_reports_its_status() {
     let server = Server::start();
     until("it has published its client URL", || {
         server.json(&["member", "list"])["members"][0]["client_url"] == server.url.as_str()
@@ -37,7 +37,7 @@ fn members_are_added_as_learners_and_removed() {
     );
     for address in [&[peer.as_str()][..], &["--peer-url", &peer]] {
         let again = server.ok(&[&["member", "add"], address, &["--id", "4", "--learner"]].concat());
-        assert_eq!(again, "member 4 was there already, with this address\n");
+        assert_eq!(again, "member 4 already exists with this peer URL\n");
     }
     let nowhere = server.fails(2, &["member", "add", "--id", "5"]);
     assert!(nowhere.contains("PEER_URL"), "{nowhere}");
@@ -55,7 +55,7 @@ fn members_are_added_as_learners_and_removed() {
 }
 
 #[test]
-fn any_member_serves_and_a_dead_one_is_passed_over() {
+fn client_fails_over_to_a_running_member() {
     let (mut servers, _dir) = Server::cluster(3);
     let endpoints = servers.iter().map(|server| server.url.clone()).collect::<Vec<_>>().join(",");
     let client = |args: &[&str]| run(metcd().args(["--endpoints", &endpoints]).args(TIMEOUT).args(args), b"");
@@ -85,7 +85,7 @@ fn any_member_serves_and_a_dead_one_is_passed_over() {
         dead.is_some_and(|line| line.split_whitespace().nth(1) == Some(next.to_string().as_str()))
     });
 
-    // Without a quorum: a plain answer within the timeout, and serializable reads still work.
+    // Without a quorum, writes fail within the timeout and serializable reads succeed.
     let second = next % 3 + 1;
     let last = &servers[5 - next - second];
     until("the last member has it", || last.ok(&["get", "a", "--serializable"]) == "2");

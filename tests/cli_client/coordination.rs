@@ -9,7 +9,7 @@ use metcd::client::{Client, Range};
 use crate::program::output_of;
 use crate::support::{Running, SOON, Server, TIMEOUT, metcd, until};
 
-/// A watch whose lines can be read one by one. It is open when this returns.
+/// Starts a watch at the next revision. Returns the process and a function that reads its next line.
 fn watch(server: &Server, args: &[&str]) -> (Running, impl FnMut() -> String + use<>) {
     let from = (server.json(&["ls", "--count"])["revision"].as_u64().unwrap() + 1).to_string();
     let mut child = server
@@ -70,7 +70,7 @@ fn a_watch_runs_a_command_for_each_change() {
     assert!(done.stderr.contains("the command failed for 1 of 2 changes"), "{}", done.stderr);
 }
 
-/// A command that the watch has started does not outlive it, though no Ctrl-C reaches its process group.
+/// The command is in its own process group, so the signal does not reach it directly.
 #[test]
 fn a_watch_that_is_interrupted_stops_its_command() {
     let server = Server::start();
@@ -90,14 +90,14 @@ fn a_watch_that_is_interrupted_stops_its_command() {
         until("the command runs", || dir.path().join("began").exists());
         let pid = watch.0.id().to_string();
         assert!(std::process::Command::new("kill").args([signal, &pid]).status().unwrap().success());
-        assert_eq!(watch.end().code(), Some(128 + number), "as a shell tells it");
-        assert!(dir.path().join("stopped").exists(), "it was told politely");
+        assert_eq!(watch.end().code(), Some(128 + number), "128 plus the signal number");
+        assert!(dir.path().join("stopped").exists(), "the command must get SIGTERM first");
         std::fs::remove_file(dir.path().join("began")).unwrap();
     }
 }
 
 #[test]
-fn a_watch_goes_on_after_the_server_was_away_and_ends_at_compacted_history() {
+fn watch_resumes_after_a_restart_and_fails_at_a_compacted_revision() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
     let (client, peer) = (crate::support::free_port(), crate::support::free_port());
@@ -110,7 +110,7 @@ fn a_watch_goes_on_after_the_server_was_away_and_ends_at_compacted_history() {
     let server = Server::with(client, peer, &["--data-dir", &data_dir]);
     server.ready();
     server.ok(&["put", "a", "2"]);
-    assert_eq!(line(), "3\tput\ta\t2", "nothing lost, nothing twice");
+    assert_eq!(line(), "3\tput\ta\t2", "no gap and no duplicate");
     server.ok(&["compact", "3"]);
     assert!(server.fails(1, &["watch", "a", "--from-revision", "1"]).contains("(compacted)"));
 }
@@ -132,9 +132,9 @@ fn leases_are_granted_shown_kept_and_revoked() {
     server.fails(2, &["lease", "show", "x"]);
 }
 
-/// etcdctl prints ids with 16 hexadecimal digits, and metcd's own are small.
+/// etcdctl prints 16 hexadecimal digits, which look decimal for small IDs.
 #[test]
-fn a_lease_that_etcdctl_named_is_no_other_one() {
+fn hexadecimal_lease_id_is_not_read_as_decimal() {
     let server = Server::start();
     let client = Client::new([&server.url]).unwrap().with_timeout(SOON);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -164,7 +164,7 @@ fn a_lock_runs_one_command_at_a_time_with_growing_tokens_and_passes_exit_codes_o
         .map(|_| Running(server.command().args(["lock", "l", "--", "sh", "-c", &script]).spawn().unwrap()))
         .collect();
     for child in &mut children {
-        assert!(child.end().success(), "two commands at a time would have met in `mkdir held`");
+        assert!(child.end().success(), "concurrent commands fail in `mkdir held`");
     }
     let tokens = std::fs::read_to_string(dir.path().join("tokens")).unwrap();
     let tokens: Vec<u64> = tokens.lines().map(|token| token.parse().unwrap()).collect();
@@ -174,7 +174,6 @@ fn a_lock_runs_one_command_at_a_time_with_growing_tokens_and_passes_exit_codes_o
     assert_eq!(server.ok(&["ls", "lock/", "--count"]), "0\n", "every lease was revoked");
 }
 
-/// The command decides how it ends, and what comes of that.
 #[test]
 fn a_signal_is_passed_on_to_the_command_and_its_exit_code_back() {
     let server = Server::start();
@@ -187,7 +186,7 @@ fn a_signal_is_passed_on_to_the_command_and_its_exit_code_back() {
         ("-TERM", "trap 'exit 0' TERM", 0),
         ("-TERM", "true", 128 + 15),
         ("-HUP", "trap 'exit 9' TERM", 128 + 1),
-        ("-HUP", "trap 'echo read anew' HUP; trap 'exit 8' TERM", 8),
+        ("-HUP", "trap 'echo reload' HUP; trap 'exit 8' TERM", 8),
     ];
     for hold in [&["lock", "l"][..], &["elect", "l", "me"]] {
         for (signal, trap, code) in cases {
@@ -203,26 +202,30 @@ fn a_signal_is_passed_on_to_the_command_and_its_exit_code_back() {
             let stderr = std::io::read_to_string(holder.0.stderr.take().unwrap()).unwrap();
             let said = stderr.lines().filter(|line| line.starts_with("metcd: ")).count();
             assert_eq!(said, usize::from(code != 0), "{stderr}");
-            assert_eq!(server.ok(&["lease", "list"]), "", "it holds nothing any more");
+            assert_eq!(server.ok(&["lease", "list"]), "", "the lease must be revoked");
             std::fs::remove_file(&began).unwrap();
         }
     }
 }
 
 #[test]
-fn a_lock_that_is_held_is_exit_code_3_and_is_free_when_its_holder_is_told_to_stop() {
+fn held_lock_is_exit_code_3_and_a_signal_releases_it() {
     let server = Server::start();
     for signal in ["-TERM", "-HUP"] {
         let mut holder = Running(server.command().args(["lock", "l"]).stdout(Stdio::piped()).spawn().unwrap());
-        // Its key is there before it knows that it holds the lock.
+        // Wait for the output, because the key exists before the holder knows that it has the lock.
         let mut lines = BufReader::new(holder.0.stdout.take().unwrap()).lines();
-        assert!(lines.next().unwrap().unwrap().starts_with("held, "));
+        assert!(lines.next().unwrap().unwrap().starts_with("acquired, "));
         assert!(
             server
                 .fails(3, &["lock", "l", "--wait", "300ms", "--", "true"])
                 .contains("somebody else")
         );
-        assert_eq!(server.ok(&["ls", "lock/", "--count"]), "1\n", "whoever gave up left the queue");
+        assert_eq!(
+            server.ok(&["ls", "lock/", "--count"]),
+            "1\n",
+            "a timed-out candidate must leave the queue"
+        );
         let pid = holder.0.id().to_string();
         assert!(std::process::Command::new("kill").args([signal, &pid]).status().unwrap().success());
         assert!(holder.end().success());
@@ -230,7 +233,7 @@ fn a_lock_that_is_held_is_exit_code_3_and_is_free_when_its_holder_is_told_to_sto
     }
 }
 
-/// Runs a command while something is held, takes that away, and sees the command stopped. The file `began` has the command's environment.
+/// Runs a command under a lock or election, calls `take` with its environment, and asserts that the command is stopped. Returns stderr.
 fn stopped_when_it_is_taken_away(hold: &[&str], take: impl FnOnce(&mut Server, &str)) -> String {
     let mut server = Server::start();
     let dir = tempfile::tempdir().unwrap();
@@ -251,14 +254,14 @@ fn stopped_when_it_is_taken_away(hold: &[&str], take: impl FnOnce(&mut Server, &
     until("the command is stopped", || holder.0.try_wait().unwrap().is_some());
     let stderr = std::io::read_to_string(holder.0.stderr.take().unwrap()).unwrap();
     assert_eq!(holder.end().code(), Some(1), "{stderr}");
-    assert!(dir.path().join("stopped").exists(), "it was told politely");
-    // The shell says "Terminated" of what it ran.
+    assert!(dir.path().join("stopped").exists(), "the command must get SIGTERM first");
+    // The shell also prints "Terminated".
     assert_eq!(stderr.lines().filter(|line| line.starts_with("metcd: ")).count(), 1, "{stderr}");
     stderr
 }
 
 #[test]
-fn what_the_command_started_is_stopped_with_it() {
+fn descendants_of_the_command_are_stopped() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let started = dir.path().join("started");
@@ -274,14 +277,14 @@ fn what_the_command_started_is_stopped_with_it() {
     let lease = server.ok(&["lease", "list"]).trim().to_owned();
     server.ok(&["lease", "revoke", &lease]);
     assert_eq!(output_of(holder).status.code(), Some(1));
-    // A zombie until whoever adopted it looks. The signal was sent; the process may still be ending.
-    until("it runs no more", || {
+    // The process may still be exiting, or may be a zombie.
+    until("the process has exited", || {
         let state = std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
         state.is_empty() || state.contains(") Z ")
     });
 }
 
-/// What an environment, as `env` prints it, says.
+/// Returns a variable from the output of `env`.
 fn variable<'a>(environment: &'a str, name: &str) -> &'a str {
     let of_name = |line: &'a str| line.strip_prefix(name)?.strip_prefix('=');
     environment
@@ -308,10 +311,10 @@ fn a_command_is_stopped_when_its_key_is_deleted_and_not_when_it_is_written() {
         server.ok(&["put", &key, "a note"]);
         server.ok(&["del", &key]);
     });
-    assert!(stderr.contains("deleted the key lock/l/"), "{stderr}");
+    assert!(stderr.contains("or the key lock/l/"), "{stderr}");
 }
 
-/// Nobody says that the lease is lost: whoever holds it has to count its time.
+/// Without a server, the holder must detect the expiry with its own clock.
 #[test]
 fn a_command_is_stopped_when_the_server_is_killed_and_its_lease_cannot_be_kept() {
     let stderr = stopped_when_it_is_taken_away(LOCK, |server, _| server.kill());
@@ -335,21 +338,21 @@ fn a_leaders_command_knows_token_key_and_lease_and_is_stopped_when_the_lease_is_
 }
 
 #[test]
-fn a_leaders_command_passes_its_exit_code_on_and_nobody_leads_after_it() {
+fn elect_passes_on_the_exit_code_and_resigns() {
     let server = Server::start();
     assert!(
         server
             .fails(7, &["elect", "e", "one", "--", "sh", "-c", "exit 7"])
             .contains("exit code 7")
     );
-    assert!(server.fails(3, &["elect", "e"]).contains("nobody leads"));
+    assert!(server.fails(3, &["elect", "e"]).contains("no leader"));
     assert_eq!(server.ok(&["ls", "elect/", "--count"]), "0\n", "its lease was revoked");
 }
 
-/// The key whose change is the last one.
+/// The key that is written last.
 const END: &str = "end";
 
-/// The library's watch: revision and keys of every change, the one of [`END`] the last. It is open when the receiver has heard so.
+/// Collects revisions and keys with the library's watch until [`END`] is written. Notifies `opened` when the watch is open.
 fn watch_in_the_library(endpoints: &str, opened: std::sync::mpsc::SyncSender<()>) -> std::thread::JoinHandle<Vec<(u64, Vec<String>)>> {
     let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
     std::thread::spawn(move || {
@@ -380,13 +383,13 @@ fn watch_in_the_library(endpoints: &str, opened: std::sync::mpsc::SyncSender<()>
 }
 
 #[test]
-fn watches_whose_member_is_killed_go_on_at_another_one_without_gap_or_repetition() {
+fn watches_resume_on_another_member_without_gaps_or_duplicates() {
     let (mut servers, _dir) = Server::cluster(3);
     let endpoints = servers.iter().map(|server| server.url.clone()).collect::<Vec<_>>().join(",");
     let watchers_of = |url: &str| {
         let status = servers[1].json(&["status"]);
         let mut members = status["members"].as_array().unwrap().iter();
-        // A member that has just started tells the others where it is reached a little later.
+        // A member registers its client URL shortly after it starts.
         let member = members.find(|member| member["endpoint"] == url);
         member.and_then(|member| member["status"]["watchers"].as_u64()).unwrap_or(0)
     };
@@ -404,7 +407,7 @@ fn watches_whose_member_is_killed_go_on_at_another_one_without_gap_or_repetition
             "--from-revision",
             &first.to_string(),
         ])
-        // The first member is asked for half of that before the next one is.
+        // The client tries the first member for half of the timeout.
         .args(TIMEOUT)
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
@@ -437,11 +440,11 @@ fn locks_with_a_slash_in_their_names_are_locks_of_their_own() {
     assert!(inner.starts_with("lock/a/b/"), "{inner}");
     let mut holder = Running(server.command().args(["lock", "a/b"]).stdout(Stdio::piped()).spawn().unwrap());
     let mut lines = BufReader::new(holder.0.stdout.take().unwrap()).lines();
-    assert!(lines.next().unwrap().unwrap().starts_with("held, "));
+    assert!(lines.next().unwrap().unwrap().starts_with("acquired, "));
     assert_eq!(server.ok(&["lock", "a", "--wait", "60s", "--", "echo", "got"]), "got\n");
     assert_eq!(server.metcd(&["lock", "a/b", "--wait", "100ms", "--", "true"]).code, 3);
 
-    // Whoever brings back what was there does not bring back who held it.
+    // An import must not restore the lock.
     let before = server.ok(&["export"]);
     assert!(before.contains("lock/a/b/"), "{before}");
     drop(holder);
@@ -456,15 +459,15 @@ fn locks_with_a_slash_in_their_names_are_locks_of_their_own() {
 }
 
 #[test]
-fn an_election_has_one_leader_that_others_can_ask_for() {
+fn election_has_one_observable_leader() {
     let server = Server::start();
-    assert!(server.fails(3, &["elect", "e"]).contains("nobody leads"));
+    assert!(server.fails(3, &["elect", "e"]).contains("no leader"));
     let leader = Running(server.command().args(["elect", "e", "one"]).stdout(Stdio::null()).spawn().unwrap());
     until("one leads", || server.metcd(&["elect", "e"]).stdout == b"one");
     let _second = Running(server.command().args(["elect", "e", "two"]).stdout(Stdio::null()).spawn().unwrap());
     until("two candidates", || server.ok(&["ls", "elect/", "--count"]) == "2\n");
     assert_eq!(server.ok(&["elect", "e"]), "one");
-    // It cannot say goodbye: its lease has to end.
+    // The killed leader cannot resign, so its lease must expire.
     drop(leader);
     until("two leads", || server.metcd(&["elect", "e"]).stdout == b"two");
 }

@@ -1,4 +1,4 @@
-//! Every command that `metcd --help` lists: once as it should go and once as it should not, by a cluster's follower.
+//! Runs a success case and a failure case of every command in `metcd --help` against a follower.
 
 mod users;
 
@@ -11,19 +11,18 @@ use serde_json::Value;
 
 use crate::support::{Done, Running, Server, free_port, metcd, nowhere, run, until};
 
-/// No revision is as high.
+/// A revision that the test never reaches.
 const FUTURE: &str = "999999999";
 
-/// A cluster of three whose follower is asked. What one command leaves behind another one may need: they come in the order of the table.
+/// A cluster of three, shared by all cases. The cases depend on each other and run in table order.
 struct Stage {
-    founders: Vec<Server>,
-    /// Members that came later.
+    initial: Vec<Server>,
     joined: Vec<Server>,
-    /// The URL of one that never comes.
+    /// Peer URL of a member that never starts.
     absent: String,
-    /// The id of the member that is asked.
+    /// ID of the member that receives the requests.
     follower: u64,
-    /// The revision of `stage/a`. History is compacted at the one before, so that it can be watched from here on.
+    /// Latest revision of `stage/a`. The history is compacted at the preceding revision.
     revision: u64,
     dir: tempfile::TempDir,
     _data: tempfile::TempDir,
@@ -31,10 +30,10 @@ struct Stage {
 
 impl Stage {
     fn new() -> Stage {
-        let (founders, data) = Server::cluster(3);
-        let leader: u64 = founders[0].ok(&["leader", "show"]).trim().parse().unwrap();
+        let (initial, data) = Server::cluster(3);
+        let leader: u64 = initial[0].ok(&["leader", "show"]).trim().parse().unwrap();
         let mut stage = Stage {
-            founders,
+            initial,
             joined: Vec::new(),
             absent: nowhere(),
             follower: leader % 3 + 1,
@@ -51,10 +50,10 @@ impl Stage {
     }
 
     fn server(&self) -> &Server {
-        &self.founders[self.follower as usize - 1]
+        &self.initial[self.follower as usize - 1]
     }
 
-    /// Succeeds, an election or not; returns stdout.
+    /// Asserts success and returns stdout.
     fn ok(&self, args: &[&str]) -> String {
         self.server().ok(args)
     }
@@ -63,18 +62,18 @@ impl Stage {
         self.server().json(args)
     }
 
-    /// Fails, with one line on stderr that has this in it.
-    fn fails(&self, code: i32, args: &[&str], told: &str) {
+    /// Asserts the exit code and a one-line error that contains `expected`.
+    fn fails(&self, code: i32, args: &[&str], expected: &str) {
         let line = self.server().fails(code, args);
-        assert!(line.starts_with("metcd: ") && line.contains(told), "{args:?}: {line}");
+        assert!(line.starts_with("metcd: ") && line.contains(expected), "{args:?}: {line}");
     }
 
-    /// What fails only where there is no server.
+    /// Asserts that the command fails without a server.
     fn fails_nowhere(&self, args: &[&str]) {
         self.fails(1, &[&["--endpoints", &nowhere()], args].concat(), "refused");
     }
 
-    /// A path that other cases of this table may know.
+    /// Returns a path in the directory that all cases share.
     fn path(&self, name: &str) -> String {
         self.dir.path().join(name).to_str().unwrap().to_owned()
     }
@@ -83,7 +82,7 @@ impl Stage {
         self.ok(&["leader", "show"]).trim().parse().unwrap()
     }
 
-    /// A voter that is neither asked nor leads.
+    /// Returns a voter other than the leader and the endpoint.
     fn bystander(&self) -> u64 {
         let members = self.json(&["member", "list"]);
         let voters = members["members"]
@@ -95,12 +94,12 @@ impl Stage {
         ids.find(|id| *id != self.follower && members["leader"] != *id).unwrap()
     }
 
-    /// An election on a busy machine may have made a leader of the member that is asked.
+    /// Transfers leadership away from the endpoint, which may have won an election on a busy machine.
     fn asks_a_follower(&self) {
-        until("a follower is asked", || {
+        until("the endpoint is a follower", || {
             let is_one = self.leader() != self.follower;
             if !is_one {
-                // If it does not work it is tried again.
+                // A failure is retried.
                 self.server()
                     .metcd(&["leader", "transfer", &self.bystander().to_string(), "--timeout", "5s"]);
             }
@@ -108,7 +107,7 @@ impl Stage {
         });
     }
 
-    /// Starts a member that joins by the follower; returns where its peers reach it.
+    /// Starts a joining member and returns its peer URL.
     fn join(&mut self, id: &str) -> String {
         let (client, peer) = (free_port(), free_port());
         let data_dir = self.path(&format!("d{id}"));
@@ -125,7 +124,7 @@ impl Stage {
     }
 }
 
-/// The name, how it goes, and how it does not.
+/// Command name, success case, failure case.
 type Case = (&'static str, fn(&mut Stage), fn(&mut Stage));
 
 const CASES: &[Case] = &[
@@ -172,7 +171,7 @@ const CASES: &[Case] = &[
             );
             assert!(stage.ok(&["log", "--prefix", "stage/"]).starts_with(&newest));
         },
-        |stage| stage.fails(3, &["log", "stage/a "], "no change is kept of 'stage/a ', but there is stage/a"),
+        |stage| stage.fails(3, &["log", "stage/a "], "no history for 'stage/a ' (did you mean stage/a?)"),
     ),
     (
         "diff",
@@ -198,7 +197,7 @@ const CASES: &[Case] = &[
             stage.fails(
                 3,
                 &["restore", "/stage/a", "--revision", &stage.revision.to_string()],
-                "but there is stage/a",
+                "did you mean stage/a?",
             )
         },
     ),
@@ -233,7 +232,7 @@ const CASES: &[Case] = &[
             let id = stage.ok(&["lease", "grant", "10m"]).trim().to_owned();
             stage.ok(&["put", "leased", "1", "--lease", &id]);
             let shown = stage.ok(&["lease", "show", &id]);
-            assert!(shown.contains("of 600 s left\nleased\n"), "{shown}");
+            assert!(shown.contains("of 600 s\nleased\n"), "{shown}");
         },
         |stage| stage.fails(3, &["lease", "show", "9"], "no lease"),
     ),
@@ -267,7 +266,7 @@ const CASES: &[Case] = &[
             let key = stage.ok(&["elect", "e", "one", "--", "sh", "-c", "echo $METCD_LOCK_KEY"]);
             assert!(key.starts_with("elect/e/"), "{key}");
         },
-        |stage| stage.fails(3, &["elect", "e"], "nobody leads"),
+        |stage| stage.fails(3, &["elect", "e"], "no leader"),
     ),
     (
         "leader show",
@@ -275,7 +274,7 @@ const CASES: &[Case] = &[
             until("all members name the same leader", || {
                 let leader = stage.ok(&["leader", "show"]);
                 let named = |member: &Server| member.ok(&["leader", "show"]);
-                stage.founders.iter().all(|member| named(member) == leader)
+                stage.initial.iter().all(|member| named(member) == leader)
             });
         },
         |stage| stage.fails_nowhere(&["leader", "show"]),
@@ -291,10 +290,10 @@ const CASES: &[Case] = &[
     (
         "status",
         |stage| {
-            until("every member has told where it is reached", || {
+            until("every member has registered its client URL", || {
                 let status = stage.ok(&["status"]);
                 assert!(status.starts_with("ENDPOINT") && status.lines().count() == 4, "{status}");
-                stage.founders.iter().all(|member| status.contains(&member.url))
+                stage.initial.iter().all(|member| status.contains(&member.url))
             });
         },
         |stage| stage.fails_nowhere(&["status"]),
@@ -319,7 +318,7 @@ const CASES: &[Case] = &[
         |stage| {
             let revision = stage.json(&["hash"])["revision"].to_string();
             let hash = |server: &Server| server.ok(&["hash", "--revision", &revision]);
-            assert!(stage.founders.iter().all(|member| hash(member) == hash(stage.server())));
+            assert!(stage.initial.iter().all(|member| hash(member) == hash(stage.server())));
         },
         |stage| stage.fails(1, &["hash", "--revision", FUTURE], "(future_revision)"),
     ),
@@ -353,7 +352,7 @@ const CASES: &[Case] = &[
     ),
     (
         "snapshot status",
-        |stage| assert!(stage.ok(&["snapshot", "status", &stage.path("backup.snap")]).starts_with("whole\n")),
+        |stage| assert!(stage.ok(&["snapshot", "status", &stage.path("backup.snap")]).starts_with("OK\n")),
         |stage| stage.fails(1, &["snapshot", "status", &stage.path("absent")], "absent"),
     ),
     (
@@ -515,7 +514,7 @@ const CASES: &[Case] = &[
 
 fn lease_keepalive(stage: &mut Stage) {
     let id = stage.ok(&["lease", "grant", "10m"]).trim().to_owned();
-    assert_eq!(stage.ok(&["lease", "keepalive", &id]), format!("lease {id} has 600 s again\n"));
+    assert_eq!(stage.ok(&["lease", "keepalive", &id]), format!("lease {id} renewed, TTL 600 s\n"));
 
     let id = stage.ok(&["lease", "grant", "10s"]).trim().to_owned();
     let begin = |ends: Stdio| {
@@ -525,19 +524,19 @@ fn lease_keepalive(stage: &mut Stage) {
         let lines = BufReader::new(keepalive.0.stdout.take().unwrap()).lines();
         (keepalive, lines.map(Result::unwrap))
     };
-    // Three keepalives are the lease's whole time: it would have ended without them.
+    // Five renewals take longer than the TTL.
     let (mut keepalive, mut lines) = begin(Stdio::null());
     for _ in 0..5 {
-        assert_eq!(lines.next().unwrap(), format!("lease {id} has 10 s again"));
+        assert_eq!(lines.next().unwrap(), format!("lease {id} renewed, TTL 10 s"));
     }
-    assert!(keepalive.0.try_wait().unwrap().is_none(), "it goes on");
+    assert!(keepalive.0.try_wait().unwrap().is_none(), "the process must still run");
     let (other, mut lines) = begin(Stdio::piped());
     assert!(lines.next().is_some());
     drop(other);
-    // Killed or not, the lease is there as long as one keeps it.
-    assert!(keepalive.0.try_wait().unwrap().is_none(), "it goes on");
+    // Killing the second process does not affect the lease.
+    assert!(keepalive.0.try_wait().unwrap().is_none(), "the process must still run");
     stage.ok(&["lease", "revoke", &id]);
-    assert_eq!(keepalive.end().code(), Some(3), "a lease that is gone cannot be kept");
+    assert_eq!(keepalive.end().code(), Some(3), "a revoked lease cannot be renewed");
 }
 
 fn bench(stage: &Stage, what: &str) {
@@ -558,8 +557,8 @@ fn member_promote(stage: &mut Stage) {
     let args = ["--id", "4", "--data-dir", &data_dir, "--join", &stage.server().url];
     stage.joined.push(Server::with(client, peer, &args));
     stage.joined.last().unwrap().ready();
-    assert_eq!(stage.role_of(4), "learner", "it waits to be asked");
-    until("it is caught up, as its leader sees it", || {
+    assert_eq!(stage.role_of(4), "learner", "no automatic promotion");
+    until("the learner is caught up", || {
         let done = stage.server().metcd(&["member", "promote", "4"]);
         assert!(done.code == 0 || done.stderr.contains("(unsafe_change)"), "{}", done.stderr);
         done.code == 0
@@ -572,7 +571,7 @@ fn member_replace(stage: &mut Stage) {
     let peer_url = stage.join("5");
     let replaced = stage.ok(&["member", "replace", &leaves.to_string(), &peer_url, "--id", "5"]);
     assert!(replaced.starts_with("member 5 "), "{replaced}");
-    until("it has taken the other's place", || {
+    until("the member is replaced", || {
         stage.role_of(5) == "voter" && stage.role_of(leaves) == "none"
     });
     let new = stage.joined.last().unwrap();
@@ -600,14 +599,14 @@ fn serve(stage: &mut Stage) {
     assert_eq!(server.end().code(), Some(0));
 }
 
-/// A tool that speaks to no server.
+/// Runs an offline command and asserts success.
 fn succeeds(args: &[&str]) -> String {
     let done: Done = run(metcd().args(args), b"");
     assert_eq!((done.code, done.stderr.as_str()), (0, ""), "{args:?}");
     done.text()
 }
 
-/// The commands, below the words of `path`, that the help lists and that have none below them, each with all its words.
+/// Returns the full names of all leaf commands that the help lists below `path`.
 fn listed(path: &[&str]) -> BTreeSet<String> {
     let help = succeeds(&[path, &["--help"]].concat());
     let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
@@ -623,10 +622,10 @@ fn listed(path: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn every_command_does_what_it_says_by_a_follower_and_fails_with_its_exit_code_and_one_line() {
+fn every_command_succeeds_on_a_follower_and_fails_with_one_line() {
     let cases = || CASES.iter().chain(users::CASES);
     let tried: BTreeSet<String> = cases().map(|(name, _, _)| (*name).to_owned()).collect();
-    assert_eq!(tried, listed(&[]), "what is tried, and what the help lists");
+    assert_eq!(tried, listed(&[]), "every command in the help needs a case");
     let mut stage = Stage::new();
     for (_, goes, fails) in cases() {
         stage.asks_a_follower();

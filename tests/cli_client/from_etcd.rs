@@ -1,4 +1,4 @@
-//! `import --from-etcd`, from a metcd, which speaks etcd's protocol, too. `tests/compat/moving` does it with etcd itself.
+//! `import --from-etcd`, with the etcd API of a second metcd as the source. `tests/compat/moving` uses a real etcd.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::program::program;
 use crate::support::{Done, Running, Server, free_port, run, until};
 
-/// An import that runs.
+/// A running import.
 struct Import {
     process: Running,
     said: Arc<Mutex<String>>,
@@ -45,12 +45,12 @@ impl Import {
         self.said.lock().unwrap().clone()
     }
 
-    /// It has said this.
+    /// Waits until stderr contains `text`.
     fn says(&self, text: &str) {
         until(text, || self.said().contains(text));
     }
 
-    /// The user says that it is time.
+    /// Sends SIGINT and waits for the import to finish.
     fn switch(mut self) -> Done {
         let sent = Command::new("kill")
             .args(["-INT", &self.process.0.id().to_string()])
@@ -73,7 +73,7 @@ fn once(source: &Server, target: &Server, args: &[&str]) -> Done {
     )
 }
 
-/// Everything there, without revisions.
+/// Returns all keys without their revisions and versions.
 fn content(server: &Server) -> Vec<Value> {
     let export = server.ok(&["export"]);
     let objects = export.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -108,7 +108,7 @@ fn an_etcd_in_use_is_copied_and_followed_until_the_switch() {
     source.metcd_with(&["put", "bytes", "-"], b"\xff\0");
     let many: String = (0..1500).map(|n| format!("{{\"key\":\"many/{n}\",\"value\":\"{n}\"}}\n")).collect();
     assert_eq!(source.metcd_with(&["import"], format!("{many}{{\"end\":true}}").as_bytes()).code, 0);
-    // Clients know their leases by these ids, and one is half over.
+    // Leases must keep their IDs and remaining TTLs.
     for lease in ["7587891234567890123", "42"] {
         post(&source, "/v1/leases", &format!("{{\"ttl\":3000,\"id\":\"{lease}\"}}"));
     }
@@ -116,7 +116,7 @@ fn an_etcd_in_use_is_copied_and_followed_until_the_switch() {
     post(&source, "/v1/leases/7587891234567890123/keepalive?remaining=1500s", "");
 
     let import = Import::start(&source, &target, &[]);
-    import.says("all keys are here");
+    import.says("all keys are copied");
     assert_eq!(content(&target), content(&source));
     source.ok(&["put", "a", "2"]);
     source.ok(&["put", "new", "x"]);
@@ -140,14 +140,18 @@ fn an_etcd_in_use_is_copied_and_followed_until_the_switch() {
     let lease = target.json(&["lease", "show", "7587891234567890123"]);
     let remaining = lease["remaining"].as_f64().unwrap();
     assert!(lease["ttl"] == 3000 && (1000.0..=1501.0).contains(&remaining), "{lease}");
-    assert_eq!(target.json(&["lease", "show", "42"])["ttl"], 3000, "without a key, too");
-    // Whoever comes with a revision of the source is told to read anew.
+    assert_eq!(
+        target.json(&["lease", "show", "42"])["ttl"],
+        3000,
+        "leases without keys are copied too"
+    );
+    // Revisions of the source are compacted in the target.
     let refused = target.fails(1, &["get", "a", "--revision", "5"]);
     assert!(refused.contains("compacted"), "{refused}");
 }
 
 #[test]
-fn an_import_that_is_run_again_copies_what_is_missing_and_leaves_other_keys_alone() {
+fn repeated_import_copies_differences_and_keeps_other_keys() {
     let (source, target) = (Server::start(), Server::start());
     target.ok(&["put", "own", "x"]);
     for key in ["a", "b", "c"] {
@@ -155,18 +159,22 @@ fn an_import_that_is_run_again_copies_what_is_missing_and_leaves_other_keys_alon
     }
     let done = once(&source, &target, &[]);
     assert_eq!(done.code, 0, "{}", done.stderr);
-    assert!(done.stderr.contains("1 keys are here that etcd does not have"), "{}", done.stderr);
+    assert!(done.stderr.contains("1 keys exist only in metcd"), "{}", done.stderr);
     let before = target.json(&["get", "a"])["mod_revision"].clone();
-    // Nobody followed this.
+    // Changes between two imports.
     source.ok(&["del", "b"]);
     source.ok(&["put", "c", "2"]);
     let done = once(&source, &target, &[]);
-    assert!(done.code == 0 && done.stderr.contains("2 keys are here"), "{}", done.stderr);
+    assert!(
+        done.code == 0 && done.stderr.contains("2 keys exist only in metcd"),
+        "{}",
+        done.stderr
+    );
     assert_eq!(target.ok(&["ls", "--values"]), "a\t1\nb\t1\nc\t2\nown\tx\n");
     assert_eq!(
         target.json(&["get", "a"])["mod_revision"],
         before,
-        "what is the same is not written"
+        "unchanged keys must not be written"
     );
     let done = once(&source, &target, &["--prefix", "b", "--delete"]);
     assert!(
@@ -179,7 +187,7 @@ fn an_import_that_is_run_again_copies_what_is_missing_and_leaves_other_keys_alon
 }
 
 #[test]
-fn a_source_that_was_away_and_has_compacted_is_compared_again() {
+fn compaction_during_a_source_outage_restarts_the_comparison() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").to_str().unwrap().to_owned();
     let (port, peer, elsewhere) = (free_port(), free_port(), free_port());
@@ -194,10 +202,10 @@ fn a_source_that_was_away_and_has_compacted_is_compared_again() {
     }
     target.ok(&["put", "own", "x"]);
     let import = Import::start(&source, &target, &[]);
-    import.says("all keys are here");
+    import.says("all keys are copied");
     source.kill();
-    import.says("etcd does not answer");
-    // Where the import does not find it.
+    import.says("etcd does not respond");
+    // Restart on a port that the import does not use.
     let mut hidden = start(elsewhere);
     hidden.ok(&["del", "b"]);
     let last = hidden.ok(&["put", "c", "2"]);
@@ -205,16 +213,16 @@ fn a_source_that_was_away_and_has_compacted_is_compared_again() {
     hidden.ok(&["put", "d", "2"]);
     hidden.kill();
     source = start(port);
-    import.says("all keys are compared again");
+    import.says("comparing all keys again");
     source.ok(&["put", "last", "x"]);
     let done = import.switch();
     assert_eq!(done.code, 0, "{}", done.stderr);
-    assert!(done.stderr.contains("etcd answers again"), "{}", done.stderr);
+    assert!(done.stderr.contains("etcd is available again"), "{}", done.stderr);
     assert_eq!(target.ok(&["ls", "--values"]), "a\t1\nc\t2\nd\t2\nlast\tx\nown\tx\n");
 }
 
 #[test]
-fn many_keys_are_copied_however_they_are_spread() {
+fn unevenly_distributed_keys_are_copied() {
     let (source, target) = (Server::start(), Server::start());
     let names = (0..9000).map(|n| match n % 3 {
         0 => format!("{n:05}"),
@@ -227,7 +235,7 @@ fn many_keys_are_copied_however_they_are_spread() {
 }
 
 #[test]
-fn a_target_that_is_away_is_told_of_once_however_much_waits_for_it() {
+fn target_outage_is_reported_once() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").to_str().unwrap().to_owned();
     let (port, peer) = (free_port(), free_port());
@@ -238,21 +246,21 @@ fn a_target_that_is_away_is_told_of_once_however_much_waits_for_it() {
     };
     let (source, mut target) = (Server::start(), start());
     let import = Import::start(&source, &target, &[]);
-    import.says("all keys are here");
+    import.says("all keys are copied");
     target.kill();
     put_all(&source, (0..900).map(|n| n.to_string()));
-    import.says("trying on");
+    import.says(": retrying");
     target = start();
-    import.says("metcd answers again");
+    import.says("metcd is available again");
     let done = import.switch();
     assert_eq!(done.code, 0, "{}", done.stderr);
-    // One more if somebody is refused while another is answered already.
-    assert!(done.stderr.matches("trying on").count() <= 2, "{}", done.stderr);
+    // A second message is possible if one request fails after another has succeeded.
+    assert!(done.stderr.matches(": retrying").count() <= 2, "{}", done.stderr);
     assert_eq!(content(&target), content(&source));
 }
 
 #[test]
-fn a_key_that_is_too_large_is_named_and_the_others_are_copied() {
+fn oversized_key_is_reported_and_skipped() {
     let source = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data").to_str().unwrap().to_owned();
@@ -276,7 +284,7 @@ fn a_key_that_is_too_large_is_named_and_the_others_are_copied() {
 }
 
 #[test]
-fn who_has_a_password_there_copies_what_may_be_read() {
+fn import_authenticates_to_the_source() {
     let (source, target) = (Server::start(), Server::start());
     source.ok(&["put", "app/a", "1"]);
     source.ok(&["put", "b", "2"]);
@@ -311,7 +319,7 @@ fn who_has_a_password_there_copies_what_may_be_read() {
 }
 
 #[test]
-fn what_cannot_be_right_is_refused_before_anything_is_changed() {
+fn invalid_source_is_rejected() {
     let server = Server::start();
     let nobody = format!("http://127.0.0.1:{}", free_port());
     for (args, code, why) in [
@@ -323,7 +331,7 @@ fn what_cannot_be_right_is_refused_before_anything_is_changed() {
         (
             &["--from-etcd", "https://127.0.0.1:1", "--etcd-cert", "/dev/null"],
             2,
-            "go together",
+            "must be used together",
         ),
     ] {
         let line = server.fails(code, &[&["import"], args].concat());

@@ -1,8 +1,8 @@
-//! What `import` takes besides its own lines, and what other commands say to files of other programs.
+//! Input formats of `import`, and errors for the files of other programs.
 
 use crate::support::{Done, Server, metcd, run};
 
-/// `etcdctl get --prefix "" -w json`: `/a` with a lease, `bin` with bytes that are no text, `empty` whose value is left out.
+/// Output of `etcdctl get --prefix "" -w json`: `/a` has a lease, `bin` a binary value, and `empty` no value field.
 const ETCD: &str = concat!(
     r#"{"header":{"cluster_id":14841639068965178418,"member_id":10276657743932975437,"revision":5,"raft_term":2},"#,
     r#""kvs":[{"key":"L2E=","create_revision":2,"mod_revision":2,"version":1,"value":"b25l","lease":7587891234567890123},"#,
@@ -36,7 +36,7 @@ fn refused(server: &Server, args: &[&str], input: impl AsRef<[u8]>, why: &str) {
     );
 }
 
-/// Everything there, without the line that ends it.
+/// Returns all keys and values.
 fn content(server: &Server) -> Vec<(String, String)> {
     let text = server.ok(&["ls", "--values"]);
     let pairs = text.lines().filter_map(|line| line.split_once('\t'));
@@ -44,20 +44,20 @@ fn content(server: &Server) -> Vec<(String, String)> {
 }
 
 fn clear(server: &Server) {
-    // It says how to undo it.
+    // `ok` would fail on the undo hint.
     assert_eq!(server.metcd(&["del", "--prefix", ""]).code, 0);
 }
 
 #[test]
-fn what_etcdctl_writes_is_decoded() {
+fn etcdctl_output_is_decoded() {
     let server = Server::start();
     let stderr = imports(&server, &[], ETCD, 3);
-    assert!(stderr.contains("leases are not imported; keys that had one: 1"), "{stderr}");
+    assert!(stderr.contains("leases are not imported, affected keys: 1"), "{stderr}");
     assert_eq!(server.ok(&["get", "/a"]), "one");
     assert_eq!(server.metcd(&["get", "bin"]).stdout, b"\xff\0");
     assert_eq!(server.ok(&["get", "empty"]), "");
     clear(&server);
-    // What a gateway answers has its numbers as texts; `jq -c .kvs[]` leaves only the keys.
+    // The JSON gateway quotes numbers. `jq -c .kvs[]` prints the keys without the list.
     let gateway = ETCD
         .replace("\"count\":3", "\"count\":\"3\"")
         .replace("_revision\":2", "_revision\":\"2\"");
@@ -65,7 +65,7 @@ fn what_etcdctl_writes_is_decoded() {
     let lines = "{\"key\":\"L2E=\",\"create_revision\":2,\"mod_revision\":2,\"version\":1,\"value\":\"dHdv\"}\n{\"end\":true}\n";
     imports(&server, &[], lines, 1);
     assert_eq!(server.ok(&["get", "/a"]), "two");
-    // Nothing in it is nothing; only names, or a part, is an error.
+    // An empty list is valid. A list without values and a partial list are errors.
     imports(&server, &[], "{\"header\":{\"revision\":5}}\n", 0);
     let names = "{\"header\":{},\"kvs\":[{\"key\":\"L2E=\",\"create_revision\":2,\"mod_revision\":2,\"version\":1}],\"count\":1}";
     refused(&server, &[], names, "--keys-only");
@@ -77,10 +77,10 @@ fn what_etcdctl_writes_is_decoded() {
 }
 
 #[test]
-fn what_consul_exports_is_decoded_and_its_flags_are_counted() {
+fn consul_export_is_decoded_and_flags_are_counted() {
     let server = Server::start();
     let stderr = imports(&server, &[], CONSUL, 2);
-    assert!(stderr.contains("flags are not imported; keys that had one: 1"), "{stderr}");
+    assert!(stderr.contains("flags are not imported, affected keys: 1"), "{stderr}");
     assert_eq!(
         content(&server),
         [("app/".into(), String::new()), ("app/mode".into(), "fast".into())]
@@ -90,7 +90,7 @@ fn what_consul_exports_is_decoded_and_its_flags_are_counted() {
 }
 
 #[test]
-fn lists_arrays_and_printed_objects_are_taken_as_lines_are() {
+fn lines_lists_arrays_and_pretty_printed_objects_are_accepted() {
     let (server, other) = (Server::start(), Server::start());
     server.ok(&["put", "a", "1"]);
     server.ok(&["put", "b", "two\nlines"]);
@@ -129,7 +129,7 @@ fn lists_arrays_and_printed_objects_are_taken_as_lines_are() {
 }
 
 #[test]
-fn a_ttl_is_honoured_and_an_unknown_field_refused() {
+fn ttl_is_applied_and_unknown_field_is_rejected() {
     let server = Server::start();
     let lines = "{\"key\":\"a\",\"value\":\"1\",\"ttl\":\"1h\"}\n{\"key\":\"b\",\"value\":\"2\",\"ttl\":90}\n\
                  {\"key\":\"c\",\"value\":\"3\",\"ttl\":60}\n{\"key\":\"c\",\"value\":\"4\"}\n{\"end\":true,\"count\":4}\n";
@@ -159,7 +159,7 @@ fn a_ttl_is_honoured_and_an_unknown_field_refused() {
 }
 
 #[test]
-fn flat_files_are_taken_by_their_format() {
+fn flat_formats_are_imported() {
     let server = Server::start();
     let wanted = [("HOST".to_owned(), "db 1".to_owned()), ("PORT".to_owned(), "5432".to_owned())];
     for (format, text) in [
@@ -179,7 +179,7 @@ fn flat_files_are_taken_by_their_format() {
     refused(&server, &["--format", "env"], "A=1\nB\n", "line 2: expected NAME=VALUE");
 }
 
-/// The first page of a bolt database, which is what etcd has, and so much more.
+/// Returns the start of a bolt database, the file format of etcd.
 fn bolt() -> Vec<u8> {
     let mut page = vec![0; 8192];
     page[8] = 4;
@@ -189,7 +189,7 @@ fn bolt() -> Vec<u8> {
 }
 
 #[test]
-fn a_file_of_another_program_is_named_with_the_way_over() {
+fn foreign_file_is_identified_with_a_migration_command() {
     let server = Server::start();
     for (input, what, way) in [
         (&bolt()[..], "an etcd database", "metcd import --from-etcd URL"),
@@ -220,7 +220,7 @@ fn a_file_of_another_program_is_named_with_the_way_over() {
 }
 
 #[test]
-fn transactions_and_scripts_are_read_however_they_were_saved() {
+fn transactions_and_scripts_accept_bom_and_utf16() {
     let server = Server::start();
     let utf16 = |text: &str| {
         format!("\u{feff}{text}")
@@ -248,12 +248,12 @@ fn transactions_and_scripts_are_read_however_they_were_saved() {
 }
 
 #[test]
-fn a_variable_that_is_taken_for_the_endpoints_is_warned_of() {
-    // An empty key is refused before anything is sent.
+fn misspelled_endpoints_variable_causes_a_warning() {
+    // An empty key is rejected before a request is sent.
     let get = |name: &str| run(metcd().args(["get", ""]).env(name, "http://127.0.0.1:1"), b"").stderr;
     let warned = get("METCD_ENDPOINT");
     assert!(
-        warned.contains("METCD_ENDPOINT is not read: did you mean METCD_ENDPOINTS?"),
+        warned.contains("METCD_ENDPOINT is ignored: did you mean METCD_ENDPOINTS?"),
         "{warned}"
     );
     for quiet in ["METCD_ENDPOINTS", "METCD_SERVICE_HOST", "METCD_PORT"] {
@@ -261,9 +261,9 @@ fn a_variable_that_is_taken_for_the_endpoints_is_warned_of() {
     }
 }
 
-/// Scripts have programs between an export and its import, which sort fields or write null for what is not there.
+/// Tools that process an export may sort fields and write null for missing fields.
 #[test]
-fn lines_that_a_program_has_written_again_are_the_same_lines() {
+fn reserialized_export_is_imported() {
     let server = Server::start();
     let lines = r#"{"create_revision":2,"key":"app.mode","mod_revision":2,"value":"fast","version":1}
 {"create_revision":3,"key":"dGVzdA==","mod_revision":3,"value":"true","version":1}

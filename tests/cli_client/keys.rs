@@ -20,7 +20,7 @@ fn a_value_comes_back_byte_for_byte_from_arguments_and_from_stdin() {
 }
 
 #[test]
-fn keys_are_bytes_and_none_is_folded() {
+fn keys_are_not_normalized() {
     let server = Server::start();
     let keys: [&[u8]; 9] = [b".", b"..", b"a/../b", b"//", b"a b+c%2F", b"\xff\xfe", b"v1", b"-x", b"?a=b&c#d"];
     for (number, key) in keys.iter().enumerate() {
@@ -42,8 +42,8 @@ fn keys_are_bytes_and_none_is_folded() {
 #[test]
 fn not_found_and_unmet_conditions_are_exit_code_3() {
     let server = Server::start();
-    assert_eq!(server.fails(3, &["get", "a"]), "metcd: there is no such key: a\n");
-    assert_eq!(server.fails(3, &["del", "a"]), "metcd: there is no such key: a\n");
+    assert_eq!(server.fails(3, &["get", "a"]), "metcd: no such key: a\n");
+    assert_eq!(server.fails(3, &["del", "a"]), "metcd: no such key: a\n");
     server.ok(&["put", "a", "1", "--if-absent"]);
     assert!(
         server
@@ -84,7 +84,7 @@ fn wrong_usage_is_exit_code_2_and_nothing_is_sent() {
 }
 
 #[test]
-fn a_server_that_allows_little_time_is_asked_without_naming_any() {
+fn timeout_above_the_server_limit_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
     let times = ["--set", "limits.max_timeout=1s", "--set", "limits.request_timeout=1s"];
@@ -103,11 +103,11 @@ fn a_server_that_allows_little_time_is_asked_without_naming_any() {
 }
 
 #[test]
-fn a_server_that_is_not_there_is_exit_code_1_and_says_what_to_do() {
+fn unreachable_server_is_exit_code_1_with_a_remedy() {
     let began = std::time::Instant::now();
     let output = run(metcd().args(["get", "a", "--endpoints", &nowhere(), "--timeout", "5m"]), b"");
     assert_eq!(output.code, 1);
-    assert!(began.elapsed() < crate::support::SOON, "a refused connection is not waited for");
+    assert!(began.elapsed() < crate::support::SOON, "the command must not wait for the timeout");
     assert!(
         output.stderr.contains("refused") && output.stderr.contains("--endpoints"),
         "{}",
@@ -123,7 +123,7 @@ fn old_revisions_are_read_until_they_are_compacted() {
     server.ok(&["put", "a", "2"]);
     assert_eq!(server.ok(&["get", "a", "--revision", "2"]), "1");
     assert_eq!(server.ok(&["compact", "3"]), "compacted to revision 3\n");
-    // What was to go is gone: that is what was asked.
+    // Compaction is idempotent.
     for again in ["3", "2"] {
         assert_eq!(server.ok(&["compact", again]), "compacted to revision 3 already\n");
         assert_eq!(server.json(&["compact", again])["compacted_revision"], 3);
@@ -131,7 +131,7 @@ fn old_revisions_are_read_until_they_are_compacted() {
     server.fails(1, &["compact", "99"]);
     assert!(server.fails(1, &["get", "a", "--revision", "2"]).contains("(compacted)"));
     assert!(server.fails(1, &["get", "a", "--revision", "99"]).contains("(future_revision)"));
-    // The version that is kept because it still held then can be compared and put back under its own revision.
+    // The version that survives a compaction can be compared and restored by its own revision.
     server.ok(&["put", "a", "3"]);
     server.ok(&["compact", "4"]);
     server.ok(&["put", "b", "x"]);
@@ -144,7 +144,7 @@ fn old_revisions_are_read_until_they_are_compacted() {
     assert!(server.fails(1, &["restore", "a", "--revision", "3"]).contains("(compacted)"));
     let hash = server.json(&["hash"]);
     assert_eq!((&hash["revision"], hash["hash"].as_str().unwrap().len()), (&json!(7), 32));
-    // They look alike.
+    // These values are equal after escaping.
     server.ok(&["put", "b", "\\x01"]);
     let revision = server.ok(&["put", "b", "\x01"]);
     let before = revision.trim().trim_start_matches("revision ").parse::<u64>().unwrap() - 1;
@@ -152,7 +152,7 @@ fn old_revisions_are_read_until_they_are_compacted() {
 }
 
 #[test]
-fn ls_pages_counts_turns_round_and_shows_values() {
+fn ls_paginates_counts_reverses_and_shows_values() {
     let server = Server::start();
     let lines: String = (0..1_500)
         .map(|n| format!("{{\"key\":\"k/{n:04}\",\"value\":\"v{n}\"}}\n"))
@@ -180,13 +180,13 @@ fn ls_pages_counts_turns_round_and_shows_values() {
 }
 
 #[test]
-fn a_ttl_ends_a_key_and_prev_tells_what_was() {
+fn key_expires_after_its_ttl_and_prev_prints_the_old_value() {
     let server = Server::start();
     server.ok(&["put", "session", "alice", "--ttl", "10m"]);
     assert!(server.json(&["get", "session"])["lease"].is_string());
     assert_eq!(server.ok(&["put", "session", "bob", "--ttl", "1s", "--prev"]), "alice");
     let waited = server.fails(3, &["get", "session", "--wait", "60s", "--since", "3"]);
-    assert_eq!(waited, "metcd: there is no such key: session\n");
+    assert_eq!(waited, "metcd: no such key: session\n");
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn json_has_its_fields_in_one_order() {
 }
 
 #[test]
-fn a_table_is_asked_for_and_had() {
+fn put_and_watch_support_table_output() {
     let server = Server::start();
     let table = |args: &[&str]| {
         let text = server.ok(&[args, &["-o", "table"]].concat());
@@ -211,7 +211,7 @@ fn a_table_is_asked_for_and_had() {
             .map(|line| line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()));
         rows.map(|row| row.map(str::to_owned).collect::<Vec<_>>()).collect::<Vec<_>>()
     };
-    let head = ["REVISION", "CREATED", "REVISION BEFORE", "VALUE BEFORE"];
+    let head = ["REVISION", "CREATED", "PREVIOUS REVISION", "PREVIOUS VALUE"];
     assert_eq!(table(&["put", "a", "1", "--prev"]), [head, ["2", "true", "-", "-"]]);
     assert_eq!(table(&["put", "a", "2", "--prev"]), [head, ["3", "false", "2", "1"]]);
     server.ok(&["del", "a"]);
@@ -228,13 +228,13 @@ fn a_table_is_asked_for_and_had() {
     let with_prev = table(&[&watched[..], &["--prev"]].concat());
     assert_eq!(
         (with_prev[0][4].as_str(), with_prev[2][4].as_str()),
-        ("BEFORE", "1"),
+        ("PREVIOUS", "1"),
         "{with_prev:?}"
     );
 }
 
 #[test]
-fn a_transaction_takes_one_branch_and_says_which() {
+fn transaction_reports_the_executed_branch() {
     let server = Server::start();
     let txn = br#"{"compare":[{"key":"a","target":"version","op":"=","value":0}],
                    "then":[{"put":{"key":"a","value":"1"}}],"else":[{"get":{"key":"a"}}]}"#;
@@ -255,7 +255,7 @@ fn a_transaction_takes_one_branch_and_says_which() {
 }
 
 #[test]
-fn flags_may_stand_before_the_command_and_in_the_environment() {
+fn options_are_accepted_before_the_command_and_from_the_environment() {
     let server = Server::start();
     let done = run(
         metcd()
@@ -275,7 +275,7 @@ fn flags_may_stand_before_the_command_and_in_the_environment() {
 }
 
 #[test]
-fn a_watch_ends_in_peace_when_nobody_reads_it_any_more() {
+fn watch_exits_successfully_when_stdout_is_closed() {
     use std::io::BufRead as _;
     let server = Server::start();
     let mut watch = server.command();
@@ -287,15 +287,15 @@ fn a_watch_ends_in_peace_when_nobody_reads_it_any_more() {
         let mut line = String::new();
         reader.read_line(&mut line).unwrap();
         drop(reader);
-        // The other side may have given up.
+        // The receiver may have timed out.
         let _ = line_tx.send(line);
     });
-    // The watch begins when it does: put until it has seen one.
+    // Repeat the put until the watch is open.
     until("the first line is read", || {
         server.ok(&["put", "x/1", "1"]);
         line_rx.try_recv().is_ok()
     });
-    until("the watch has ended", || {
+    until("the watch has exited", || {
         server.ok(&["put", "x/2", "2"]);
         watch.0.try_wait().unwrap().is_some_and(|status| status.success())
     });

@@ -63,10 +63,7 @@ fn a_bench_keeps_its_rate_and_its_number_of_requests() {
             "4",
         ],
     );
-    assert_eq!(
-        rated["requests"], 100,
-        "as many as are due in a second, however long they take: {rated}"
-    );
+    assert_eq!(rated["requests"], 100, "all scheduled requests must be sent: {rated}");
     let counted = report(&server, &["put", "-n", "50", "--connections", "4", "--warm-up", "10ms"]);
     assert_eq!(counted["requests"], 50, "{counted}");
     let text = server.ok(&["bench", "put", "-n", "50", "--warm-up", "10ms"]);
@@ -101,7 +98,7 @@ fn a_bench_without_a_server_fails() {
 }
 
 #[test]
-fn a_zipf_without_inequality_is_uniform() {
+fn zipf_with_theta_zero_is_uniform() {
     let server = Server::start();
     let load = [
         "put",
@@ -125,7 +122,7 @@ fn a_zipf_without_inequality_is_uniform() {
     );
 }
 
-/// A server that accepts and says nothing.
+/// Starts a listener that never responds.
 fn silent() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -133,16 +130,16 @@ fn silent() -> (TcpListener, String) {
 }
 
 #[test]
-fn what_is_tried_for_so_long_is_given_up_then() {
+fn commands_respect_the_timeout() {
     let (_listener, url) = silent();
     for (args, less_than) in [
-        // Twice the time if one question came after the other.
+        // Sequential requests would take twice the timeout.
         (&["status", "--timeout", "6s"][..], 11),
         (&["bench", "put", "-d", "500ms", "-n", "5", "--warm-up", "0s", "--timeout", "1s"], 9),
         (&["bench", "get", "--keys", "20", "--timeout", "1s"], 9),
         (&["bench", "watch", "--timeout", "6s"], 11),
     ] {
-        // A busy machine may hold up one run, but not each of them.
+        // Retry, because a busy machine can delay a single run.
         let mut times = (0..5).map(|_| {
             let start = Instant::now();
             let done = run(metcd().args(args).args(["--endpoints", &url]), b"");
@@ -165,7 +162,7 @@ fn a_dash_is_standard_output() {
 }
 
 #[test]
-fn what_is_exported_can_be_imported() {
+fn export_and_import_round_trip() {
     let (one, two) = (Server::start(), Server::start());
     let every_byte: Vec<u8> = (0..=255).collect();
     one.metcd_with(&["put", "bytes", "-"], &every_byte);
@@ -185,7 +182,7 @@ fn what_is_exported_can_be_imported() {
     }
     let import = two.metcd(&["import", file]);
     assert_eq!((import.code, import.text().as_str()), (0, "imported 2 keys\n"));
-    assert!(import.stderr.contains("keys that had one: 1"), "{}", import.stderr);
+    assert!(import.stderr.contains("affected keys: 1"), "{}", import.stderr);
     assert_eq!(two.ok(&["get", "a"]), "new");
     assert_eq!(two.metcd(&["get", "bytes"]).stdout, every_byte);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "no partial file is left");
@@ -193,10 +190,10 @@ fn what_is_exported_can_be_imported() {
 }
 
 #[test]
-fn a_large_import_takes_a_key_for_a_hundred_lines() {
+fn import_uses_one_idempotency_key_per_hundred_lines() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = format!("--data-dir={}", dir.path().join("d").display());
-    // Every transaction of the import carries an Idempotency-Key: 200 of them for 20,000 lines, and nothing to spare.
+    // 20,000 lines need exactly 200 transactions, each with an Idempotency-Key.
     let settings = [&data_dir, "--set=idempotency.max_entries=200", "--set=wal.sync=false"];
     let server = Server::with(free_port(), free_port(), &settings);
     server.ready();
@@ -206,9 +203,9 @@ fn a_large_import_takes_a_key_for_a_hundred_lines() {
     assert_eq!(server.ok(&["import", file.to_str().unwrap()]), "imported 20000 keys\n");
     let list = server.json(&["ls", "--count"]);
     assert_eq!((&list["count"], &list["revision"]), (&20_000.into(), &201.into()));
-    // The table is full now, which a load without keys does not mind.
-    until("a put is refused for that", || {
-        // The last attempt may end without an answer.
+    // The idempotency table is now full. The benchmark sends no idempotency keys and is unaffected.
+    until("a put is rejected", || {
+        // The last attempt can time out with a different message.
         server.fails(1, &["put", "a", "b", "--timeout", "5s"]).contains("idempotency")
     });
     let load = report(&server, &["put", "-n", "300", "--warm-up", "0s"]);
@@ -216,32 +213,32 @@ fn a_large_import_takes_a_key_for_a_hundred_lines() {
 }
 
 #[test]
-fn a_damaged_import_names_the_line() {
+fn import_errors_include_the_line() {
     let server = Server::start();
     let good = "{\"key\":\"a\",\"value\":\"1\"}\n";
     for (input, why) in [
         (format!("{good}{{\"key\":\n"), "line 2: not JSON"),
         (format!("{good}{{\"key\":\"b\"}}\n"), "line 2: there is no value"),
         (format!("{good}{{\"value\":\"b\"}}\n"), "line 2: missing field `key`"),
-        (format!("{good}{{\"end\":true,\"count\":2}}\n"), "line 2: there should be 2 keys"),
-        (format!("{{\"end\":true,\"count\":0}}\n{good}"), "line 2: something follows"),
+        (format!("{good}{{\"end\":true,\"count\":2}}\n"), "line 2: expected 2 keys"),
+        (format!("{{\"end\":true,\"count\":0}}\n{good}"), "line 2: unexpected input after"),
     ] {
         let done = server.metcd_with(&["import"], input.as_bytes());
         assert_eq!((done.code, done.stderr.contains(why)), (1, true), "{}", done.stderr);
     }
     let cut = server.metcd_with(&["import"], good.as_bytes());
     assert_eq!((cut.code, cut.stdout.as_slice()), (1, &b""[..]));
-    for part in ["cut off", "the 1 keys in it were imported", "{\"end\":true}"] {
+    for part in ["truncated", "Its 1 keys were imported", "{\"end\":true}"] {
         assert!(cut.stderr.contains(part), "{part}: {}", cut.stderr);
     }
-    assert_eq!(server.ok(&["get", "a"]), "1", "what is there is imported");
+    assert_eq!(server.ok(&["get", "a"]), "1", "the keys before the truncation are imported");
     let twice = format!("{good}{}{{\"end\":true}}\n", good.replace('1', "2"));
     assert_eq!(server.metcd_with(&["import"], twice.as_bytes()).code, 0);
     assert_eq!(server.ok(&["get", "a"]), "2", "the later line wins");
     for no_file in ["/nonexistent", "/proc"] {
         let done = server.metcd(&["import", no_file]);
         assert!(
-            done.code == 1 && done.stderr.contains(no_file) && done.stderr.contains("name a file"),
+            done.code == 1 && done.stderr.contains(no_file) && done.stderr.contains("specify a file"),
             "{}",
             done.stderr
         );
@@ -249,7 +246,7 @@ fn a_damaged_import_names_the_line() {
 }
 
 #[test]
-fn what_is_too_large_to_import_is_named_with_its_line() {
+fn oversized_entry_is_reported_with_its_line() {
     let server = Server::start();
     let line = |key: &str, value: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
     for (bytes, code) in [(2_500_000, "value_too_large"), (9_500_000, "request_too_large")] {
@@ -272,15 +269,15 @@ fn what_is_too_large_to_import_is_named_with_its_line() {
     );
 }
 
-/// Starts a load, interrupts it, and returns how it ended.
+/// Interrupts a running benchmark. Returns its exit code, stdout and stderr.
 fn interrupted(server: &Server, args: &[&str]) -> (Option<i32>, String, String) {
     let mut load = server.command();
     load.arg("bench").args(args).args(["--duration", "10m"]);
     let load = load.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let revision = || server.json(&["ls", "--count"])["revision"].as_u64().unwrap();
     let before = revision();
-    // More than can be under way at once: some were answered.
-    until("the load is under way", || revision() > before + 300);
+    // 300 exceeds the number of requests in flight, so some requests have completed.
+    until("the benchmark is running", || revision() > before + 300);
     let sent = Command::new("kill").args(["-INT", &load.id().to_string()]).status().unwrap();
     assert!(sent.success());
     let Output { status, stdout, stderr } = output_of(load);
@@ -289,7 +286,7 @@ fn interrupted(server: &Server, args: &[&str]) -> (Option<i32>, String, String) 
 }
 
 #[test]
-fn an_interrupted_bench_reports_what_it_has_measured() {
+fn interrupted_bench_prints_a_partial_report() {
     let server = Server::start();
     for args in [
         &["put", "--warm-up", "0s", "--threads", "2", "-o", "json"][..],
@@ -319,7 +316,7 @@ fn a_bench_has_a_table() {
             .args(few),
         b"",
     );
-    assert!(nobody.code == 1 && nobody.text().contains("TROUBLE"), "{}", nobody.text());
+    assert!(nobody.code == 1 && nobody.text().contains("PROBLEM"), "{}", nobody.text());
 }
 
 #[test]
@@ -332,7 +329,7 @@ fn completions_know_the_client_commands() {
     }
 }
 
-/// The candidates that bash would offer for the last of these words, by a script that it sources.
+/// Returns the bash completions for the last word.
 fn offered_by_bash(script: &[u8], words: &str) -> Vec<String> {
     let ask = format!(
         "source /dev/stdin && complete -p metcd && COMP_WORDS=({words}) COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)) && \
@@ -350,12 +347,12 @@ fn offered_by_bash(script: &[u8], words: &str) -> Vec<String> {
     lines.collect()
 }
 
-/// Whether this shell is here; said loudly if it is not.
+/// Returns whether the shell is installed, and prints a warning if it is not.
 fn is_installed(shell: &str) -> bool {
     let started = Command::new(shell).args(["-c", "true"]).status();
     let is_there = started.is_ok_and(|status| status.success());
     if !is_there {
-        // Written past the harness, which shows nothing of a test that passes.
+        // Bypass the output capture of the test harness.
         let _ = writeln!(
             std::io::stderr(),
             "!!! NOT TESTED: the completions of {shell}. There is no {shell} here"
@@ -365,7 +362,7 @@ fn is_installed(shell: &str) -> bool {
 }
 
 #[test]
-fn the_shells_take_their_completions() {
+fn completion_scripts_work_in_their_shells() {
     let script = |shell: &str| run(metcd().args(["completions", shell]), b"").stdout;
     if is_installed("bash") {
         let bash = script("bash");
@@ -413,7 +410,7 @@ fn offered_by_fish(script: &Path, line: &str) -> Vec<String> {
     offered
 }
 
-/// What the Tab key makes of these lines in a zsh behind a pseudo-terminal. A key that is bound for it tells what the line is then.
+/// Completes each line in zsh on a pseudo-terminal. A key binding prints the resulting line.
 fn completed_by_zsh(script: &Path, lines: &[&str]) -> Vec<String> {
     const DRIVER: &str = r#"
         zmodload zsh/zpty || exit
@@ -437,10 +434,10 @@ fn completed_by_zsh(script: &Path, lines: &[&str]) -> Vec<String> {
     done.text().lines().map(str::to_owned).collect()
 }
 
-/// A request that a [`slow_server`] got: its first line, and the bytes of its body.
+/// Request line and body size of a request to [`slow_server`].
 type Got = (String, usize);
 
-/// Some server, of another kind: answers every request after `pause`, one after another on each connection.
+/// Starts a mock HTTP server that responds to each request after `pause`.
 fn slow_server(pause: Duration) -> (String, Arc<Mutex<Vec<Got>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -449,7 +446,7 @@ fn slow_server(pause: Duration) -> (String, Arc<Mutex<Vec<Got>>>) {
     std::thread::spawn(move || {
         while let Ok((stream, _)) = listener.accept() {
             let seen = seen.clone();
-            // It ends with the connection.
+            // The thread exits when the connection closes.
             std::thread::spawn(move || answer_slowly(BufReader::new(stream), pause, &seen));
         }
     });
@@ -478,14 +475,14 @@ fn answer_slowly(mut stream: BufReader<TcpStream>, pause: Duration, seen: &Mutex
         stream.read_exact(&mut body).unwrap();
         seen.lock().unwrap().push((first, length));
         std::thread::sleep(pause);
-        // The other side may have given up.
+        // The client may have disconnected.
         let _ = stream.get_mut().write_all(b"HTTP/1.1 204 No Content\r\n\r\n");
     }
 }
 
-/// 100 requests are due within half a second, and one connection to this server takes two for them.
+/// 100 requests are scheduled within 0.5 s, and the server needs 2 s for them.
 #[test]
-fn a_rate_that_the_server_cannot_keep_is_in_the_latencies() {
+fn queueing_delay_is_included_in_latencies() {
     let (url, got) = slow_server(Duration::from_millis(20));
     let bench = [
         "bench",
@@ -507,12 +504,12 @@ fn a_rate_that_the_server_cannot_keep_is_in_the_latencies() {
     assert_eq!((&report["requests"], &report["failed"]), (&100.into(), &0.into()), "{report}");
     assert_eq!(got.lock().unwrap().len(), 100, "late or not, each was sent");
     let put = &report["latency_us"]["put"];
-    // The fiftieth was due after 245 ms, and answered after 1 s at the earliest; the last but one after 490 ms, and 1.98 s.
+    // Request 50 is due at 245 ms and completes after at least 1 s. Request 99 is due at 490 ms and completes after at least 1.98 s.
     assert!(put["p50"].as_u64() >= Some(740_000), "{report}");
     assert!(put["p99"].as_u64() >= Some(1_450_000), "{report}");
     assert!(put["min"].as_u64() >= Some(19_900), "{report}");
 
-    // Without a rate nothing waits: the same server is as slow as it is.
+    // A closed loop has no queueing delay.
     let bench = ["bench", "put", "-o", "json", "-c", "1", "-n", "20", "--warm-up", "0s"];
     let done = run(metcd().args(bench).args(["--endpoints", &url]), b"");
     let report: Value = serde_json::from_str(&done.text()).unwrap();
@@ -520,7 +517,7 @@ fn a_rate_that_the_server_cannot_keep_is_in_the_latencies() {
 }
 
 #[test]
-fn a_bench_asks_any_server_below_a_path_with_keys_and_values_of_the_size_that_was_said() {
+fn bench_uses_the_base_path_and_the_specified_sizes() {
     let (url, got) = slow_server(Duration::ZERO);
     for below in ["/kv", "/kv/"] {
         let base = format!("{url}{below}");

@@ -1,4 +1,4 @@
-//! What a member writes into its logs about requests.
+//! Request logging.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use crate::support::{SOON, Server, free_port, until};
 
 const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
-/// One request, whatever a client library would do; returns the answer.
+/// Sends a raw HTTP request and returns the response.
 fn ask(port: u16, request: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(SOON)).unwrap();
@@ -21,12 +21,12 @@ fn ask(port: u16, request: &str) -> String {
     answer
 }
 
-/// Waits for a JSON line of a log that is wanted, and returns it.
+/// Waits for a matching JSON log line and returns it.
 fn line(file: &Path, wanted: impl Fn(&Value) -> bool) -> Value {
     line_after(|| {}, file, wanted)
 }
 
-/// The same, where something is done before each look.
+/// Like [`line`], but calls `act` before each check.
 fn line_after(act: impl Fn(), file: &Path, wanted: impl Fn(&Value) -> bool) -> Value {
     let mut found = None;
     until("the line is in the log", || {
@@ -40,7 +40,7 @@ fn line_after(act: impl Fn(), file: &Path, wanted: impl Fn(&Value) -> bool) -> V
 }
 
 #[test]
-fn a_request_is_a_span_with_its_trace_once_the_filter_asks_for_it() {
+fn request_span_has_the_trace_id_when_enabled() {
     let dir = tempfile::tempdir().unwrap();
     let (client, peer) = (free_port(), free_port());
     let logs = dir.path().join("logs");
@@ -64,9 +64,9 @@ fn a_request_is_a_span_with_its_trace_once_the_filter_asks_for_it() {
     get("/before");
     let logged = line(&logs.join("access.log"), |line| line["fields"]["target"] == "/before");
     assert_eq!(logged["fields"]["trace_id"], TRACE, "{logged}");
-    let sent = logged["fields"]["sent"].as_u64().expect("bytes of the answer");
+    let sent = logged["fields"]["sent"].as_u64().expect("response size");
     assert!(sent > 0 && logged["fields"]["received"] == 0, "{logged}");
-    let client_addr = logged["fields"]["client"].as_str().expect("who asked");
+    let client_addr = logged["fields"]["client"].as_str().expect("client address");
     assert!(client_addr.starts_with("127.0.0.1:"), "{logged}");
 
     let set = ask(client, "PUT /debug/log HTTP/1.1\r\nContent-Length: 18\r\n\r\nwarn,request=debug");
@@ -81,11 +81,11 @@ fn a_request_is_a_span_with_its_trace_once_the_filter_asks_for_it() {
     );
     assert_eq!(ended["fields"]["status"], 404);
     let text = std::fs::read_to_string(logs.join("metcd.log")).unwrap();
-    assert!(!text.contains("/before"), "the span is off until it is asked for: {text}");
+    assert!(!text.contains("/before"), "spans are disabled by default: {text}");
 }
 
 #[test]
-fn a_slow_request_is_told_with_its_breakdown_but_a_wait_is_not() {
+fn slow_request_is_logged_with_its_breakdown_except_long_polls() {
     let dir = tempfile::tempdir().unwrap();
     let ports: Vec<(u16, u16)> = (0..3).map(|_| (free_port(), free_port())).collect();
     let members: Vec<String> = (1..)
@@ -101,9 +101,9 @@ fn a_slow_request_is_told_with_its_breakdown_but_a_wait_is_not() {
     ];
     let args: Vec<&str> = own.iter().chain(&members).map(String::as_str).collect();
     let (client, peer) = ports[0];
-    // One of three: there is no leader, so what waits for one is slow.
+    // Only one of three members runs, so writes wait for a leader.
     let _server = Server::with(client, peer, &args);
-    until("it answers", || TcpStream::connect(("127.0.0.1", client)).is_ok());
+    until("the server listens", || TcpStream::connect(("127.0.0.1", client)).is_ok());
     let traced = format!("traceparent: 00-{TRACE}-00f067aa0ba902b7-00\r\n");
     let waited = ask(
         client,
@@ -119,19 +119,19 @@ fn a_slow_request_is_told_with_its_breakdown_but_a_wait_is_not() {
         assert!(refused.starts_with("HTTP/1.1 503"), "{refused}");
     };
     let log = logs.join("metcd.log");
-    // On a busy machine one may lose its time elsewhere than in the queue.
-    let told = line_after(put, &log, |line| {
+    // Retry, because on a busy machine a request can spend its time outside the queue.
+    let expected = line_after(put, &log, |line| {
         let fields = &line["fields"];
         fields["message"] == "slow request" && fields["queue_ms"].as_u64() >= fields["took_ms"].as_u64().map(|took| took / 2)
     });
     let text = std::fs::read_to_string(log).unwrap();
     assert!(!text.contains("/waits"), "{text}");
-    let fields = &told["fields"];
+    let fields = &expected["fields"];
     assert_eq!(
         (&fields["trace_id"], &fields["target"], &fields["status"]),
         (&TRACE.into(), &"/a?timeout=400ms".into(), &503.into()),
-        "{told}"
+        "{expected}"
     );
-    assert!(fields["took_ms"].as_u64() >= Some(100), "{told}");
-    assert_eq!((&fields["replicate_ms"], &fields["apply_ms"]), (&0.into(), &0.into()), "{told}");
+    assert!(fields["took_ms"].as_u64() >= Some(100), "{expected}");
+    assert_eq!((&fields["replicate_ms"], &fields["apply_ms"]), (&0.into(), &0.into()), "{expected}");
 }

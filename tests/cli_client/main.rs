@@ -1,4 +1,4 @@
-//! The client commands as a shell meets them, against real servers on loopback ports.
+//! End-to-end tests of the client commands against real servers on loopback ports.
 
 mod backup;
 mod cluster;

@@ -1,4 +1,4 @@
-//! A secure cluster as somebody sets it up: `metcd cert new`, `metcd serve`, curl and the client commands.
+//! Setup of a secure cluster with `metcd cert new`, `metcd serve`, curl and the client commands.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -8,13 +8,13 @@ use crate::ports::free_ports;
 use crate::program::program;
 use crate::support::{Done, Running, Server, TIMEOUT, metcd, nowhere, run, until};
 
-/// The port for peers, with the one before it for clients.
+/// Returns a free peer port. The preceding port is free for clients.
 fn free_pair() -> u16 {
     let [_client, peer] = free_ports();
     peer
 }
 
-/// As the Procfile does it.
+/// Starts a member with the command from `Procfile.secure`.
 fn serve(dir: &Path, id: u64) -> Running {
     let procfile = include_str!("../../Procfile.secure");
     let first = procfile.lines().find_map(|line| line.strip_prefix("node1: exec metcd "));
@@ -30,9 +30,8 @@ fn serve(dir: &Path, id: u64) -> Running {
     Running(child)
 }
 
-/// A start that can only fail is better known before it.
 #[test]
-fn a_configuration_whose_files_are_not_there_is_refused_as_a_start_refuses_it() {
+fn config_check_reports_missing_files_like_serve() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("metcd.toml");
     let [client, peer] = free_ports();
@@ -82,8 +81,8 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     let member = |id: usize| format!("{id}=https://127.0.0.1:{}", ports[id - 1]);
     let url = |id: usize| format!("https://127.0.0.1:{}", ports[id - 1] - 1);
 
-    let founders = [member(1), member(2), member(3)];
-    let flags = founders.iter().flat_map(|member| ["--member", member.as_str()]);
+    let initial = [member(1), member(2), member(3)];
+    let flags = initial.iter().flat_map(|member| ["--member", member.as_str()]);
     let said = ok(here(&["cert", "new", "secure"].into_iter().chain(flags).collect::<Vec<_>>()));
     assert!(said.contains("metcd serve --config member1/metcd.toml"), "{said}");
     let _running: Vec<Running> = (1..=3).map(|id| serve(dir, id)).collect();
@@ -101,9 +100,9 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
             b"",
         )
     };
-    // Health is for everybody; others are served once the first user is agreed on.
-    until("there are users", || {
-        secure(&["auth", "status", "--timeout", "1s"]).text() == "users are on\n"
+    // Health checks pass before the root user is committed, so wait for authentication.
+    until("authentication is enabled", || {
+        secure(&["auth", "status", "--timeout", "1s"]).text() == "authentication is enabled\n"
     });
     let curl = |path: &str, more: &[&str]| {
         let url = format!("{}/{path}", url(1));
@@ -120,14 +119,14 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     assert_eq!(ok(secure(&["get", "hello"])), "world");
     let nobody = here(&["--cacert", "secure/ca.pem", "--endpoints", &url(1), "get", "hello"]);
     assert!(nobody.code == 1 && nobody.stderr.contains("unauthenticated"), "{}", nobody.stderr);
-    // Members found by their URLs are spoken to as securely as the first.
-    until("all three answer", || {
+    // Discovered members are verified with the same CA.
+    until("all three respond", || {
         let status = ok(secure(&["status", "--output", "json"]));
         (1..=3).all(|id| status.contains(&url(id))) && !status.contains("\"error\"")
     });
     ok(secure(&["bench", "put", "-n", "100", "--connections", "2", "--keys", "10"]));
 
-    // As config/prometheus/secure.yml has it.
+    // Use the settings of config/prometheus/secure.yml.
     ok(secure(&["user", "add", "prometheus", "--role", "monitor"]));
     let monitor = ok(secure(&["token", "new", "prometheus"]));
     std::fs::write(dir.join("secure/metcd.token"), monitor).unwrap();
@@ -149,12 +148,12 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
             .unwrap();
         String::from_utf8(done.stdout).unwrap()
     };
-    until("the second member has heard of the token", || {
+    until("the token is replicated to member 2", || {
         scrape("metrics").contains("\nmetcd_raft_leader ")
     });
     assert!(scrape("hello").contains("permission_denied"));
 
-    // T1: each says what would be right.
+    // The error for a wrong scheme, CA or port includes the remedy.
     let plain = url(1).replace("https", "http");
     let refused = here(&["--endpoints", &plain, "put", "hello", "nobody"]);
     assert!(
@@ -179,7 +178,7 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     let shown = ok(here(&["cert", "show", &url(1), "--cacert", "secure/ca.pem"]));
     assert!(shown.contains("127.0.0.1, localhost, ::1"), "{shown}");
     let untrusted = here(&["cert", "show", &url(1)]);
-    assert!(untrusted.code == 1 && untrusted.text().contains("WRONG"), "{}", untrusted.text());
+    assert!(untrusted.code == 1 && untrusted.text().contains("ERROR"), "{}", untrusted.text());
 
     let local = here(&["health", "--live", "--local=secure/member2/metcd.toml"]);
     assert_eq!(ok(local), "live\n", "it needs no CA");
@@ -200,14 +199,14 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
         said.find(|line| line.contains("join_ca") || line.contains("--cacert"))
     };
     for url in [&url(1), &plain] {
-        let said = joins(url).expect("a way out");
+        let said = joins(url).expect("a remedy");
         assert!(said.contains("--set cluster.join_ca=FILE") && !said.contains("--cacert"), "{said}");
     }
 
-    // One more member, and new certificates for the others, which they take by themselves.
+    // Add a member, then renew the certificates. Running members reload them automatically.
     ok(here(&["cert", "new", "secure", "--member", &member(4)]));
     let again = here(&["cert", "new", "secure", "--member", &member(4)]);
-    assert!(again.code == 2 && again.stderr.contains("is there already"), "{}", again.stderr);
+    assert!(again.code == 2 && again.stderr.contains("already exists"), "{}", again.stderr);
     ok(secure(&["user", "add", "joiner", "--role", "join"]));
     let joins = ok(secure(&["token", "new", "joiner"]));
     std::fs::write(dir.join("secure/member4/join.token"), joins).unwrap();
@@ -222,18 +221,18 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
             .contains("kv.example")
     });
     assert!(curl("metrics", &[]).contains("\nmetcd_tls_expiry_seconds 6"), "730 days");
-    // T6: what cannot be used is counted, and the last good one stays.
+    // An invalid certificate file is counted as an error, and the last valid certificate stays in use.
     let errors = || {
         let metrics = curl("metrics", &[]);
         let counted = metrics.lines().find_map(|line| line.strip_prefix("metcd_tls_reload_errors_total "));
         counted.unwrap().parse::<u64>().unwrap()
     };
-    // The new certificates may have been looked at while they were written.
+    // A reload during the renewal may already have caused an error.
     let before = errors();
     let file = dir.join("secure/member1/cert.pem");
     let whole = std::fs::read(&file).unwrap();
     std::fs::write(&file, &whole[..whole.len() / 2]).unwrap();
-    until("half a file is noticed", || errors() > before);
+    until("the truncated file is detected", || errors() > before);
     std::fs::write(&file, whole).unwrap();
     assert_eq!(ok(secure(&["get", "hello"])), "world");
 }

@@ -7,7 +7,7 @@ use crate::support::{Running, Server, until};
 use crate::terminal::Terminal;
 
 #[test]
-fn a_script_from_a_pipe_is_carried_out_line_by_line() {
+fn piped_script_is_executed_line_by_line() {
     let server = Server::start();
     let script = "set a hello-world\n\n# a comment\nget a\nset 'b c' \"x\\ny\"\nls\nmembers\nstatus\ntxn {\"then\":[{\"put\":{\"key\":\"t\",\"value\":\"a b\"}}]}\nget t\ndel a\nhelp\nexit\nset never 1\n";
     let done = server.metcd_with(&["shell"], script.as_bytes());
@@ -23,7 +23,7 @@ fn a_script_from_a_pipe_is_carried_out_line_by_line() {
 }
 
 #[test]
-fn a_line_that_is_no_text_fails_alone_and_members_are_asked_for_as_on_the_command_line() {
+fn invalid_utf8_skips_one_line_and_member_commands_work() {
     let server = Server::start();
     let done = server.metcd_with(
         &["shell"],
@@ -46,7 +46,7 @@ fn a_failed_line_does_not_stop_a_script_and_is_its_exit_code() {
 }
 
 #[test]
-fn a_line_says_how_it_is_printed_and_mistakes_are_told_for_the_shell() {
+fn options_apply_per_line_and_errors_use_shell_syntax() {
     let server = Server::start();
     server.ok(&["put", "a", "1"]);
     let ok = server.metcd_with(&["shell"], b"get a -o json\nget a\nget a --timeout 3s --serializable\nset --help\n");
@@ -55,19 +55,19 @@ fn a_line_says_how_it_is_printed_and_mistakes_are_told_for_the_shell() {
     assert!(text.starts_with("{\"key\":\"a\",\"value\":\"1\""), "{text}");
     assert!(text.contains("}\n1\n1\n"), "for that line only: {text}");
     assert!(text.contains("  set greeting hello\n") && !text.contains("metcd put"), "{text}");
-    for (line, told) in [
+    for (line, expected) in [
         ("get a --endpoints http://x:1", "start it with --endpoints"),
         ("rm a", "'del'"),
         ("zzzzz", ": see help\n"),
     ] {
         let done = server.metcd_with(&["shell"], line.as_bytes());
-        assert!(done.code == 2 && done.stderr.contains(told), "{}", done.stderr);
+        assert!(done.code == 2 && done.stderr.contains(expected), "{}", done.stderr);
     }
 }
 
-/// At a terminal Ctrl-C ends a line; the signal of a script is for all of it.
+/// At a terminal, a signal interrupts only the current command.
 #[test]
-fn a_script_that_is_interrupted_ends_as_a_whole_also_while_it_waits_for_a_line() {
+fn signal_stops_a_script_during_a_command_or_while_reading() {
     let server = Server::start();
     server.ok(&["put", "a", "1"]);
     let dir = tempfile::tempdir().unwrap();
@@ -83,7 +83,7 @@ fn a_script_that_is_interrupted_ends_as_a_whole_also_while_it_waits_for_a_line()
         let mut shell = Running(shell.spawn().unwrap());
         let mut keyboard = shell.0.stdin.take().unwrap();
         keyboard.write_all(line.as_bytes()).unwrap();
-        until("the line is carried out", || dir.path().join("began").exists());
+        until("the line is executed", || dir.path().join("began").exists());
         let pid = shell.0.id().to_string();
         assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
         assert_eq!(shell.end().code(), Some(143));
@@ -111,7 +111,7 @@ fn at_a_terminal_there_is_a_prompt_completion_and_history() {
     terminal.types("\r");
     terminal.shows("another");
     terminal.shows("metcd> ");
-    // An open quote is gone on with.
+    // Completion works inside an open quote.
     terminal.completes("get 'with s", "\"with some blanks\"");
     terminal.types("\r");
     terminal.shows("another");
@@ -124,7 +124,7 @@ fn at_a_terminal_there_is_a_prompt_completion_and_history() {
     terminal.types("\x03");
     terminal.shows("metcd> ");
     terminal.types("get nothing\r");
-    terminal.shows("there is no such key");
+    terminal.shows("no such key");
     terminal.shows("metcd> ");
     // The line before the last.
     terminal.types("\x1b[A\x1b[A\r");
@@ -137,7 +137,7 @@ fn at_a_terminal_there_is_a_prompt_completion_and_history() {
 }
 
 #[test]
-fn a_line_can_be_edited_before_it_is_carried_out() {
+fn line_editing_keys_work() {
     const LEFT: &str = "\x1b[D";
     const RIGHT: &str = "\x1b[C";
     const HOME: &str = "\x1b[H";
@@ -157,7 +157,7 @@ fn a_line_can_be_edited_before_it_is_carried_out() {
         ("delete", format!("set delete 12x34{LEFT}{LEFT}{LEFT}{DELETE}\r")),
         ("home", format!("et home 123{HOME}s{END}4\r")),
         ("ctrl", "et ctrl 123\x01s\x054\r".to_owned()),
-        // Ctrl-U takes all that is before the cursor.
+        // Ctrl-U deletes the text before the cursor.
         ("kill", "del everything\x15set kill 1234\r".to_owned()),
     ] {
         terminal.types(&typed);
@@ -168,7 +168,7 @@ fn a_line_can_be_edited_before_it_is_carried_out() {
 }
 
 #[test]
-fn a_list_that_a_limit_cut_short_says_so_at_a_terminal_only() {
+fn truncated_list_hint_appears_only_at_a_terminal() {
     let server = Server::start();
     server.ok(&["put", "a", "1"]);
     server.ok(&["put", "b", "1"]);

@@ -1,4 +1,4 @@
-//! Servers and commands. Whatever is started here is stopped here.
+//! Helpers for running servers and commands. Processes are killed when their handles are dropped.
 
 use std::io::Write as _;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
@@ -7,19 +7,19 @@ use std::time::{Duration, Instant};
 use crate::ports::free_ports;
 use crate::program::{end_of, output_of, program};
 
-/// For whatever should happen soon; generous, because the machine may be busy.
+/// Deadline for conditions. Generous, because the machine may be busy.
 pub const SOON: Duration = Duration::from_secs(120);
-/// What a command may take that is to succeed: the 5 s that it has by itself are few on such a machine. A second `--timeout` replaces it.
+/// Replaces the default of 5 s, which is too short on a busy machine. A later `--timeout` overrides it.
 pub const TIMEOUT: [&str; 2] = ["--timeout", "60s"];
-/// Commands that ask no server, and so take no timeout.
-const ALONE: [&str; 7] = ["cert", "completions", "config", "recover", "serve", "version", "wal"];
+/// Offline commands, which reject `--timeout`.
+const OFFLINE: [&str; 7] = ["cert", "completions", "config", "recover", "serve", "version", "wal"];
 
 pub fn free_port() -> u16 {
     let [port] = free_ports();
     port
 }
 
-/// A server that is not there.
+/// Returns a URL without a listener.
 pub fn nowhere() -> String {
     format!("http://127.0.0.1:{}", free_port())
 }
@@ -40,19 +40,19 @@ pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-/// A process that is killed with its handle.
+/// A process that is killed on drop.
 pub struct Running(pub Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // It may have ended.
+        // The process may have exited.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
 impl Running {
-    /// How it ended. That must be soon.
+    /// Waits for the exit status, with a deadline.
     pub fn end(&mut self) -> ExitStatus {
         end_of(&mut self.0)
     }
@@ -66,7 +66,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// A single node, ready.
+    /// Starts a single member and waits until it is ready.
     pub fn start() -> Server {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
@@ -87,7 +87,7 @@ impl Server {
             ])
             .args(["--set", "log.level=warn"])
             .args(args)
-            // For those who ask without a timeout.
+            // Applies to requests without a timeout.
             .env("METCD__LIMITS__REQUEST_TIMEOUT", "60s")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -100,7 +100,7 @@ impl Server {
         }
     }
 
-    /// The founding members of a cluster, ready.
+    /// Starts a cluster and waits until all members are ready.
     pub fn cluster(count: u16) -> (Vec<Server>, tempfile::TempDir) {
         Server::cluster_with(count, &[])
     }
@@ -136,7 +136,7 @@ impl Server {
         self.process = None;
     }
 
-    /// Of those that ask a server.
+    /// Returns a client command for this server.
     pub fn command(&self) -> Command {
         let mut command = metcd();
         command.env("METCD_ENDPOINTS", &self.url).args(TIMEOUT);
@@ -148,25 +148,25 @@ impl Server {
     }
 
     pub fn metcd_with(&self, args: &[&str], input: &[u8]) -> Done {
-        let asks_nobody = args.first().is_some_and(|name| ALONE.contains(name));
-        let mut command = if asks_nobody { metcd() } else { self.command() };
+        let is_offline = args.first().is_some_and(|name| OFFLINE.contains(name));
+        let mut command = if is_offline { metcd() } else { self.command() };
         run(command.args(args), input)
     }
 
-    /// Succeeds; returns stdout.
+    /// Asserts success with an empty stderr, and returns stdout.
     pub fn ok(&self, args: &[&str]) -> String {
         let done = self.metcd(args);
         assert_eq!((done.code, done.stderr.as_str()), (0, ""), "{args:?}");
         done.text()
     }
 
-    /// Succeeds with JSON.
+    /// Like `ok`, with JSON output.
     pub fn json(&self, args: &[&str]) -> serde_json::Value {
         let text = self.ok(&[args, &["--output", "json"]].concat());
         serde_json::from_str(&text).unwrap_or_else(|error| panic!("{args:?}: {error}: {text}"))
     }
 
-    /// Fails with one line on stderr; returns that line.
+    /// Asserts the exit code and a one-line error, and returns the line.
     pub fn fails(&self, code: i32, args: &[&str]) -> String {
         let done = self.metcd(args);
         assert_eq!(done.code, code, "{args:?}: {}", done.stderr);
@@ -175,7 +175,7 @@ impl Server {
     }
 }
 
-/// A command that has ended.
+/// The result of a command.
 pub struct Done {
     pub code: i32,
     pub stdout: Vec<u8>,

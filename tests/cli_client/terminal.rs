@@ -1,4 +1,4 @@
-//! What is shown at a terminal, and only there.
+//! Output that appears only on a terminal.
 
 use std::io::{Read as _, Write as _};
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::program::program;
 use crate::support::{Running, Server, TIMEOUT, until};
 
-/// A command behind a pseudo-terminal.
+/// A command on a pseudo-terminal.
 pub struct Terminal {
     _process: Running,
     keyboard: ChildStdin,
@@ -19,7 +19,7 @@ pub struct Terminal {
 }
 
 impl Terminal {
-    /// None, said loudly, where nothing gives a command a terminal.
+    /// Prints a warning and returns `None` if `script` is not installed.
     pub fn open(server: &Server, args: &str, state: &Path) -> Option<Terminal> {
         Terminal::open_with(server, args, state, &[])
     }
@@ -37,7 +37,7 @@ impl Terminal {
             .env_remove("NO_COLOR")
             .envs(environment.iter().copied());
         if !is_here {
-            // Written past the harness, which shows nothing of a test that passes.
+            // Bypass the output capture of the test harness.
             let _ = writeln!(
                 std::io::stderr(),
                 "!!! NOT TESTED: `metcd {args}` at a terminal. There is no `script` here (package bsdutils)"
@@ -74,7 +74,7 @@ impl Terminal {
         self.keyboard.flush().unwrap();
     }
 
-    /// Types this and the Tab key, until it is completed: the shell gives a server half a second to name its keys.
+    /// Types `text`, then presses Tab until it is completed. One attempt can exceed the completion timeout of 500 ms.
     pub fn completes(&mut self, text: &str, completed: &str) {
         self.types(text);
         let mut next = Instant::now();
@@ -92,9 +92,9 @@ impl Terminal {
         until(text, || self.screen().contains(text));
     }
 
-    /// Everything that was shown when the command has ended.
+    /// Waits for the command to exit and returns its output.
     pub fn end(self) -> String {
-        until("the command ends", || self.watched.is_finished());
+        until("the command exits", || self.watched.is_finished());
         self.screen()
     }
 
@@ -104,7 +104,7 @@ impl Terminal {
 }
 
 #[test]
-fn a_table_has_a_bold_head_at_a_terminal_unless_no_color_is_set() {
+fn table_header_is_bold_unless_no_color_is_set() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let Some(bold) = Terminal::open(&server, "status", dir.path()) else {
@@ -121,13 +121,13 @@ fn a_table_has_a_bold_head_at_a_terminal_unless_no_color_is_set() {
 }
 
 #[test]
-fn a_bench_at_a_terminal_shows_how_far_it_is_before_it_reports() {
+fn bench_shows_progress() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let Some(mut bench) = Terminal::open(&server, "bench put --duration 10m --warm-up 0s", dir.path()) else {
         return;
     };
-    until("it shows what was answered", || {
+    until("progress is shown", || {
         let shown = bench.screen();
         let mut answered = shown.split("/s, ").skip(1);
         answered.any(|text| text.starts_with(|c| ('1'..='9').contains(&c)) && text.contains(" requests, 0 failed"))
@@ -136,13 +136,13 @@ fn a_bench_at_a_terminal_shows_how_far_it_is_before_it_reports() {
     bench.types("\x03");
     let shown = bench.end();
     assert!(shown.contains("p99.99"), "{shown:?}");
-    // `ok` sees to it that nothing is on stderr.
+    // `ok` asserts that stderr is empty.
     let piped = server.ok(&["bench", "put", "-n", "100", "--warm-up", "0s"]);
     assert!(!piped.contains("requests, 0 failed"), "{piped}");
 }
 
 #[test]
-fn a_backup_at_a_terminal_shows_how_much_of_about_how_much_has_arrived() {
+fn backup_shows_progress_with_an_estimated_total() {
     let server = Server::start();
     let line = |n: u32| format!("{{\"key\":\"k{n}\",\"value\":\"{}\"}}\n", "v".repeat(10_000));
     let lines: String = (0..300).map(line).collect();
@@ -156,15 +156,15 @@ fn a_backup_at_a_terminal_shows_how_much_of_about_how_much_has_arrived() {
     };
     let shown = save.end();
     let progress = shown.split("saved revision").next().unwrap_or_default();
-    // 300 values of 10,000 bytes, with what belongs to each.
+    // 300 values of 10,000 bytes plus metadata.
     assert!(progress.contains("save ") && progress.contains(" of about 2.88 MiB, "), "{shown:?}");
     assert!(shown.contains("saved revision"), "{shown:?}");
-    // `ok` sees to it that nothing is on stderr.
+    // `ok` asserts that stderr is empty.
     server.ok(&["snapshot", "save", file]);
 }
 
 #[test]
-fn an_export_and_an_import_at_a_terminal_show_how_much_of_how_much_is_done() {
+fn export_and_import_show_progress() {
     let server = Server::start();
     let line = |n: u32| format!("{{\"key\":\"k{n}\",\"value\":\"{}\"}}\n", "v".repeat(10_000));
     let lines: String = (0..300).map(line).collect();
@@ -176,7 +176,7 @@ fn an_export_and_an_import_at_a_terminal_show_how_much_of_how_much_is_done() {
     };
     let shown = import.end();
     let progress = shown.split("imported 300 keys").next().unwrap_or_default();
-    // Ten thousand bytes of value and what is around it, three hundred times.
+    // 300 values of 10,000 bytes plus JSON syntax.
     assert!(progress.contains("import ") && progress.contains(" of 2.87 MiB, "), "{shown:?}");
     assert!(shown.contains("imported 300 keys"), "{shown:?}");
 
@@ -186,14 +186,14 @@ fn an_export_and_an_import_at_a_terminal_show_how_much_of_how_much_is_done() {
     assert!(progress.contains("export ") && progress.contains(" of 300 keys, "), "{shown:?}");
     assert!(shown.contains("exported 300 keys"), "{shown:?}");
 
-    // `ok` sees to it that nothing is on stderr.
+    // `ok` asserts that stderr is empty.
     server.ok(&["import", given.to_str().unwrap()]);
     server.ok(&["export", "--file", taken.to_str().unwrap()]);
 }
 
-/// A second one would tell many programs to drop everything.
+/// Many programs skip their cleanup on a second SIGINT.
 #[test]
-fn ctrl_c_comes_once_to_the_command_of_a_lock_which_ends_as_it_will() {
+fn ctrl_c_reaches_the_command_of_a_lock_once() {
     let server = Server::start();
     let dir = tempfile::tempdir().unwrap();
     let script = dir.path().join("script");
@@ -212,9 +212,9 @@ fn ctrl_c_comes_once_to_the_command_of_a_lock_which_ends_as_it_will() {
     lock.types("\x03");
     let shown = lock.end();
     assert_eq!(shown.matches("got it").count(), 1, "{shown:?}");
-    // SIGTERM is for a command that takes long, as this one may on a busy machine.
+    // On a busy machine, the command can run long enough to get SIGTERM.
     let took_long = typed.elapsed() > Duration::from_secs(2);
     assert!(took_long || !shown.contains("told to end"), "{shown:?}");
-    assert!(shown.contains("finished") && shown.contains("ended with exit code 4"), "{shown:?}");
+    assert!(shown.contains("finished") && shown.contains("failed with exit code 4"), "{shown:?}");
     assert_eq!(server.ok(&["lease", "list"]), "");
 }

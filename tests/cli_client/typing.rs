@@ -1,4 +1,4 @@
-//! What people type: values that begin with a dash, forms that other tools have, endpoints as they were copied, and secrets.
+//! Argument handling: leading dashes, the syntax of other tools, pasted endpoints and secrets.
 
 use crate::program::program;
 use crate::support::{Server, TIMEOUT, metcd, nowhere, run};
@@ -23,7 +23,7 @@ fn a_value_may_begin_with_a_dash() {
             assert_eq!(server.ok(&["get", "b"]), value);
         }
     }
-    // Flags are flags before it and after it.
+    // Flags are recognized before and after the value.
     server.ok(&["put", "--ttl", "10m", "c", "-5", "--if-absent", "-ojson"]);
     server.ok(&["put", "d", "-ojson", "5", "--ttl", "10m"]);
     assert_eq!(
@@ -32,7 +32,7 @@ fn a_value_may_begin_with_a_dash() {
     );
     let led = server.ok(&["elect", "e", "-7", "--", "sh", "-c", "echo $METCD_LOCK_KEY"]);
     assert!(led.starts_with("elect/e/"), "{led}");
-    // A flag with a slip of the finger is not taken for a value.
+    // A misspelled flag is not a value.
     assert!(server.fails(2, &["put", "e", "--if-absnt"]).contains("'--if-absent'"));
     assert!(server.fails(2, &["put", "e", "5", "--tll", "10m"]).contains("'--ttl'"));
     server.fails(3, &["get", "e"]);
@@ -88,7 +88,7 @@ fn no_secret_is_in_an_error() {
 }
 
 #[test]
-fn endpoints_are_taken_as_they_were_copied() {
+fn pasted_endpoints_are_accepted() {
     let server = Server::start();
     server.ok(&["put", "a", "1"]);
     let address = server.url.trim_start_matches("http://");
@@ -113,7 +113,7 @@ fn endpoints_are_taken_as_they_were_copied() {
 }
 
 #[test]
-fn a_prefix_stands_where_it_is_typed() {
+fn prefix_is_accepted_before_and_after_the_flag() {
     let server = Server::start();
     for (key, value) in [("p/a", "1"), ("p/b", "2"), ("q", "3")] {
         server.ok(&["put", key, value]);
@@ -144,12 +144,12 @@ fn a_prefix_stands_where_it_is_typed() {
     assert_eq!((&several["revision"], &several["count"]), (&4.into(), &2.into()));
     assert_eq!((&several["kvs"][0]["key"], &several["kvs"][1]["value"]), (&"q".into(), &"1".into()));
     assert_eq!(server.ok(&["get", "p/a", "q", "--revision", "4"]), "p/a\t1\nq\t3\n");
-    // What is there is printed, and what is not is named.
+    // Existing keys are printed, and missing keys are reported.
     let done = server.metcd(&["get", "q", "r"]);
     assert_eq!((done.code, done.text().as_str()), (3, "q\t3\n"));
-    assert_eq!(done.stderr, "metcd: there is no such key: r\n");
-    assert!(server.fails(3, &["get", "--prefix", "r"]).contains("no key begins with r"));
-    // Neither is guessed.
+    assert_eq!(done.stderr, "metcd: no such key: r\n");
+    assert!(server.fails(3, &["get", "--prefix", "r"]).contains("no keys with the prefix r"));
+    // Ambiguous arguments are rejected.
     for args in [
         &["get", "p/a", "--prefix", "p/"][..],
         &["watch", "p/a", "--prefix", "p/"],
@@ -167,10 +167,10 @@ fn a_prefix_stands_where_it_is_typed() {
 }
 
 #[test]
-fn what_other_tools_call_it_is_answered_and_not_done() {
+fn commands_of_other_tools_get_a_hint_and_are_not_executed() {
     let server = Server::start();
     server.ok(&["put", "a", "1"]);
-    for (typed, told) in [
+    for (typed, expected) in [
         (&["endpoint", "health"][..], "metcd health"),
         (&["endpoint", "status", "-w", "table"], "metcd status"),
         (&["kv", "get", "a"], "metcd get KEY"),
@@ -197,50 +197,50 @@ fn what_other_tools_call_it_is_answered_and_not_done() {
         (&["lease", "-o", "json"], "'metcd lease' requires a subcommand"),
     ] {
         let line = server.fails(2, typed);
-        assert!(line.contains(told) && !line.contains("Hunter2"), "{typed:?}: {line}");
+        assert!(line.contains(expected) && !line.contains("Hunter2"), "{typed:?}: {line}");
     }
-    // A guess may be wrong: it names nothing that would change what is stored.
+    // Spelling suggestions exclude commands that change data.
     for typed in ["dle", "dell", "ptu", "txm", "comapct", "imprt", "recovr"] {
         let line = server.fails(2, &[typed, "a"]);
         assert!(!line.contains("mean") && !line.contains("similar"), "{line}");
     }
     assert!(!server.fails(2, &["member", "remov", "1"]).contains("remove'"));
-    for (line, told) in [
+    for (line, expected) in [
         ("ping", "(did you mean 'health'? health)"),
         ("backup", "metcd snapshot save FILE"),
         ("keys *", "ls"),
         ("ttl a", "which names the lease, then lease show ID)"),
     ] {
         let done = server.metcd_with(&["shell"], line.as_bytes());
-        assert!(done.code == 2 && done.stderr.contains(told), "{line}: {}", done.stderr);
+        assert!(done.code == 2 && done.stderr.contains(expected), "{line}: {}", done.stderr);
     }
     assert_eq!(server.ok(&["ls", "--values"]), "a\t1\n");
 }
 
 #[test]
-fn a_key_that_looks_like_another_is_told_from_it() {
+fn missing_key_error_suggests_a_similar_key() {
     let server = Server::start();
     server.ok(&["put", "dos\r", "1"]);
     server.ok(&["put", "/config/a", "1"]);
     server.ok(&["put", "b", "1"]);
-    let told = |args: &[&str]| server.fails(3, args);
-    assert_eq!(told(&["get", "b\r"]), "metcd: there is no such key: $'b\\r', but there is b\n");
-    assert_eq!(told(&["get", "dos"]), "metcd: there is no such key: dos, but there is $'dos\\r'\n");
-    assert_eq!(told(&["del", "b "]), "metcd: there is no such key: 'b ', but there is b\n");
+    let expected = |args: &[&str]| server.fails(3, args);
+    assert_eq!(expected(&["get", "b\r"]), "metcd: no such key: $'b\\r' (did you mean b?)\n");
+    assert_eq!(expected(&["get", "dos"]), "metcd: no such key: dos (did you mean $'dos\\r'?)\n");
+    assert_eq!(expected(&["del", "b "]), "metcd: no such key: 'b ' (did you mean b?)\n");
     assert_eq!(
-        told(&["get", "config/a"]),
-        "metcd: there is no such key: config/a, but there is /config/a\n"
+        expected(&["get", "config/a"]),
+        "metcd: no such key: config/a (did you mean /config/a?)\n"
     );
-    assert_eq!(told(&["get", "/b"]), "metcd: there is no such key: /b, but there is b\n");
-    assert_eq!(told(&["get", "c\u{200b}"]), "metcd: there is no such key: $'c\\xe2\\x80\\x8b'\n");
-    // As it is shown it can be typed.
+    assert_eq!(expected(&["get", "/b"]), "metcd: no such key: /b (did you mean b?)\n");
+    assert_eq!(expected(&["get", "c\u{200b}"]), "metcd: no such key: $'c\\xe2\\x80\\x8b'\n");
+    // The quoted form is valid input.
     let done = server.metcd_with(&["shell"], b"get \"dos\\r\"\nget \"b\\u{200b}\"\n");
     assert_eq!((done.code, done.text().as_str()), (3, "1\n"), "{}", done.stderr);
     assert!(done.stderr.contains("key: \"b\\u{200b}\""), "{}", done.stderr);
 }
 
 #[test]
-fn the_shell_stores_what_is_typed() {
+fn shell_stores_json_and_backslashes_verbatim() {
     let server = Server::start();
     for (typed, stored) in [
         (r#"{"a":1}"#, r#"{"a":1}"#),
@@ -268,7 +268,7 @@ fn the_shell_stores_what_is_typed() {
 }
 
 #[test]
-fn a_delete_of_everything_says_how_to_undo_it() {
+fn deleting_all_keys_prints_an_undo_command() {
     let server = Server::start();
     for key in ["a", "b/1", "b/2"] {
         server.ok(&["put", key, "1"]);
@@ -277,26 +277,26 @@ fn a_delete_of_everything_says_how_to_undo_it() {
     assert_eq!((done.code, done.text().as_str()), (0, "deleted 3, revision 5\n"));
     let undo = "metcd export --revision 4 | metcd import";
     assert!(done.stderr.lines().count() == 1 && done.stderr.contains(undo), "{}", done.stderr);
-    // It does.
+    // The suggested command works.
     let path = std::path::Path::new(env!("CARGO_BIN_EXE_metcd")).parent().unwrap();
     let mut shell = program("/bin/sh");
     shell.args(["-c", undo]).env("PATH", path).env("METCD_ENDPOINTS", &server.url);
     let undone = run(&mut shell, b"");
     assert_eq!((undone.code, undone.text().as_str()), (0, "imported 3 keys\n"), "{}", undone.stderr);
     assert_eq!(server.ok(&["ls"]), "a\nb/1\nb/2\n");
-    // In the same cluster, if that was named by a flag.
+    // The hint repeats `--endpoints`.
     let done = run(metcd().args(TIMEOUT).args(["--endpoints", &server.url, "del", "", "--prefix"]), b"");
     let flag = format!(
         "metcd export --revision 6 --endpoints {0} | metcd import --endpoints {0}",
         server.url
     );
     assert!(done.stderr.contains(&flag), "{}", done.stderr);
-    // Nothing is there to be brought back.
+    // No hint if nothing was deleted.
     assert_eq!(server.ok(&["del", "--prefix", ""]), "deleted 0, revision 7\n");
 }
 
 #[test]
-fn a_delete_of_everything_asks_at_a_terminal() {
+fn deleting_all_keys_requires_confirmation_at_a_terminal() {
     let server = Server::start();
     let state = tempfile::tempdir().unwrap();
     let left = || server.ok(&["ls", "--count"]);
@@ -310,12 +310,12 @@ fn a_delete_of_everything_asks_at_a_terminal() {
         terminal.types(answer);
         let shown = terminal.end();
         assert_eq!(left(), keys, "{answer:?}: {shown}");
-        let told = if keys == "0\n" {
+        let expected = if keys == "0\n" {
             "metcd export --revision"
         } else {
             "nothing was deleted"
         };
-        assert!(shown.contains(told), "{answer:?}: {shown}");
+        assert!(shown.contains(expected), "{answer:?}: {shown}");
     }
     server.ok(&["put", "a", "1"]);
     let mut shell = Terminal::open(&server, "shell", state.path()).unwrap();

@@ -3,7 +3,7 @@
 use super::{Case, Stage};
 use crate::support::{Done, run};
 
-/// Runs a command as whoever has the token.
+/// Runs a command with a token.
 fn as_root(stage: &Stage, token: &str, args: &[&str]) -> String {
     let done = run(stage.server().command().env("METCD_TOKEN", token).args(args), b"");
     assert_eq!((done.code, done.stderr.as_str()), (0, ""), "{args:?}");
@@ -15,23 +15,23 @@ fn enable_and_disable(stage: &mut Stage) {
     assert!(token.starts_with("mct_"), "{token}");
     stage.fails(1, &["get", "stage/a"], "METCD_TOKEN");
     assert_eq!(as_root(stage, &token, &["get", "stage/a"]), "3");
-    assert_eq!(as_root(stage, &token, &["auth", "status"]), "users are on\n");
-    // The others are named; they are not sent the token, which is meant for the one that was asked.
+    assert_eq!(as_root(stage, &token, &["auth", "status"]), "authentication is enabled\n");
+    // The other members are listed, but the token is sent only to the endpoint.
     let status = as_root(stage, &token, &["status"]);
     assert!(status.lines().count() == 5 && status.contains("unauthenticated"), "{status}");
     let off = as_root(stage, &token, &["auth", "disable"]);
-    assert_eq!(off, "users are off: everybody may do everything\n");
+    assert_eq!(off, "authentication is disabled: all clients have full access\n");
 }
 
-/// With this on standard input.
+/// Runs a command with `input` on standard input.
 fn types(stage: &Stage, args: &[&str], input: &str) -> Done {
     stage.server().metcd_with(args, input.as_bytes())
 }
 
-fn fails_with(stage: &Stage, args: &[&str], input: &str, code: i32, told: &str) {
+fn fails_with(stage: &Stage, args: &[&str], input: &str, code: i32, expected: &str) {
     let done = types(stage, args, input);
     assert!(
-        done.code == code && done.stderr.contains(told),
+        done.code == code && done.stderr.contains(expected),
         "{args:?}: {} {}",
         done.code,
         done.stderr
@@ -51,7 +51,7 @@ pub(super) const CASES: &[Case] = &[
     }),
     (
         "auth status",
-        |stage| assert_eq!(stage.ok(&["auth", "status"]), "users are off\n"),
+        |stage| assert_eq!(stage.ok(&["auth", "status"]), "authentication is disabled\n"),
         |stage| stage.fails_nowhere(&["auth", "status"]),
     ),
     (
@@ -114,7 +114,7 @@ pub(super) const CASES: &[Case] = &[
     ),
     (
         "logout",
-        |stage| assert!(as_root(stage, &log_in(stage), &["logout"]).ends_with(" ended\n")),
+        |stage| assert!(as_root(stage, &log_in(stage), &["logout"]).ends_with(" revoked\n")),
         |stage| stage.fails(2, &["logout"], "METCD_TOKEN"),
     ),
     (
@@ -153,7 +153,7 @@ pub(super) const CASES: &[Case] = &[
         |stage| {
             let token = stage.ok(&["token", "new", "alice"]);
             let id = token.split('_').nth(1).unwrap();
-            assert_eq!(stage.ok(&["token", "remove", id]), format!("token {id} ended\n"));
+            assert_eq!(stage.ok(&["token", "remove", id]), format!("token {id} revoked\n"));
         },
         |stage| stage.fails(3, &["token", "remove", "99"], "no token"),
     ),

@@ -1,5 +1,5 @@
-//! The directory of snapshot files. A file has its name `<index>.snap` only when it is complete, verified and durable: the name is the
-//! commit point.
+//! The snapshot directory. A file is renamed to `<index>.snap` only when it is complete, verified and durable, so the rename is the commit
+//! point.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -8,7 +8,7 @@ use crate::disk::sync_dir;
 
 const SUFFIX: &str = "snap";
 
-/// Where the snapshot of an applied index is, or will be.
+/// Returns the path of the snapshot at an applied index.
 pub fn path_of(dir: &Path, index: u64) -> PathBuf {
     dir.join(format!("{index:020}.{SUFFIX}"))
 }
@@ -20,12 +20,12 @@ fn index_of(path: &Path) -> Option<u64> {
     path.file_stem()?.to_str()?.parse().ok()
 }
 
-/// The newest complete snapshot.
+/// Returns the index and path of the newest complete snapshot.
 pub fn newest(dir: &Path) -> io::Result<Option<(u64, PathBuf)>> {
     Ok(list(dir)?.into_iter().filter_map(|path| Some((index_of(&path)?, path))).max())
 }
 
-/// Gives a received, verified and synced file its name.
+/// Renames a received, verified and synced file to its final name.
 pub fn adopt(received: &Path, dir: &Path, index: u64) -> io::Result<PathBuf> {
     let path = path_of(dir, index);
     fs::rename(received, &path)?;
@@ -43,7 +43,7 @@ pub fn remove_older(dir: &Path, index: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes what a crash left half written or half received.
+/// Removes partial files left by a crash.
 pub fn remove_incomplete(dir: &Path) -> io::Result<()> {
     for path in list(dir)? {
         if index_of(&path).is_none() && path.is_file() {

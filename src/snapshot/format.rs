@@ -1,4 +1,4 @@
-//! The bytes of a snapshot: frames, and what is in them.
+//! Encoding of snapshot frames and records.
 
 use bytes::Bytes;
 use prost::encoding::{decode_varint, encode_varint};
@@ -9,14 +9,14 @@ use crate::store::{TABLES, Table};
 
 /// The first bytes of every snapshot.
 pub const MAGIC: &[u8; 8] = b"metcdsnp";
-/// About the bytes of records in a chunk. A single larger record makes a larger chunk.
+/// Target size of a chunk. A single large record can exceed it.
 pub const CHUNK_BYTES: usize = 256 << 10;
 
 pub(super) const HEADER: u8 = 1;
 pub(super) const CHUNK: u8 = 2;
 pub(super) const TRAILER: u8 = 3;
 pub(super) const FRAME_HEAD: usize = 9;
-/// Larger frames are refused: no record comes near.
+/// Maximum frame size, far above the size of any record.
 pub(super) const MAX_FRAME: usize = 1 << 30;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -56,22 +56,22 @@ pub(super) struct TrailerRecord {
     pub(super) blake3: Bytes,
 }
 
-/// What a snapshot says of itself. The last three are known only when it was read to its end.
+/// Snapshot metadata. `records`, `bytes` and `digest` are valid only after the entire snapshot has been read.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SnapshotMeta {
-    /// The cluster it belongs to.
+    /// Cluster ID.
     pub cluster_id: u64,
     /// Index, term and configuration.
     pub applied: crate::state::Applied,
     /// The current revision.
     pub revision: u64,
-    /// History below this revision is not in it.
+    /// The snapshot contains no history below this revision.
     pub compacted_revision: u64,
     /// Number of records.
     pub records: u64,
-    /// Bytes of the whole stream.
+    /// Total size of the stream.
     pub bytes: u64,
-    /// blake3 of everything before the trailer: its identity.
+    /// BLAKE3 hash of all bytes before the trailer. Identifies the snapshot.
     pub digest: [u8; 32],
 }
 

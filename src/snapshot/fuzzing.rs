@@ -11,7 +11,7 @@ use super::{SnapshotReader, SnapshotWriter, load, verify};
 use crate::state::State;
 use crate::store::MemoryStore;
 
-/// A stream as it comes; then one with checksums that fit, whose header and records are the input.
+/// Uses the input as a raw stream, then as the header and records of a stream with valid checksums.
 pub(crate) fn snapshot_stream(data: &[u8]) {
     install(data);
     if let Some(stream) = sealed(data) {
@@ -19,14 +19,14 @@ pub(crate) fn snapshot_stream(data: &[u8]) {
     }
 }
 
-/// Verifies it, loads it, opens the state on it and writes it again.
+/// Verifies and loads a snapshot, opens the state and writes a new snapshot.
 fn install(stream: &[u8]) {
     let Ok(meta) = SnapshotReader::new(stream).and_then(verify) else {
         return;
     };
     let store = Arc::new(MemoryStore::new());
     let loaded = SnapshotReader::new(stream).and_then(|reader| load(reader, store.as_ref()));
-    assert!(loaded.is_ok(), "what verifies can be loaded");
+    assert!(loaded.is_ok(), "a verified snapshot must load");
     let Ok(state) = State::open(store) else { return };
     let mut writer = SnapshotWriter::new(state.snapshot_view());
     let mut again = Vec::new();
@@ -36,14 +36,14 @@ fn install(stream: &[u8]) {
     drop((meta, SnapshotReader::new(&again[..]).map(verify)));
 }
 
-/// Length of the header (u16), header, records: framed as a writer does.
+/// Builds a valid stream from input of the form: header length (u16), header, records.
 fn sealed(data: &[u8]) -> Option<Vec<u8>> {
     let (length, rest) = data.split_first_chunk::<2>()?;
     let (header, records) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)))?;
     let mut stream = MAGIC.to_vec();
     push_frame(&mut stream, HEADER, header).ok()?;
     push_frame(&mut stream, CHUNK, records).ok()?;
-    // As many as the reader will count.
+    // Count the records as the reader does.
     let mut rest = records;
     let count = std::iter::from_fn(|| read_record(&mut rest)).count();
     let trailer = TrailerRecord {
@@ -52,6 +52,6 @@ fn sealed(data: &[u8]) -> Option<Vec<u8>> {
         blake3: blake3::hash(&stream).as_bytes().to_vec().into(),
     };
     push_frame(&mut stream, TRAILER, &trailer.encode_to_vec()).ok()?;
-    // A header that cannot be decoded is refused before anything else is looked at.
+    // Skip undecodable headers, which the reader rejects immediately.
     HeaderRecord::decode(header).ok().map(|_| stream)
 }

@@ -1,17 +1,18 @@
-//! Snapshots as a stream of bytes: for a peer that is too far behind, for the restart of a node whose store is memory, for backups.
+//! Snapshot streams, used for lagging followers, for restarts with the memory store, and for backups.
 //!
 //! ```text
 //! "metcdsnp" | header frame | chunk frame … | trailer frame
 //! frame   = kind: u8 | payload length: u32 | crc32c of kind, length and payload: u32 | payload        (big endian)
-//! header  = what it is a snapshot of (protobuf)      chunk = records: table, key length, key, value length, value
+//! header  = snapshot metadata (protobuf)
+//! chunk   = records: table, key length, key, value length, value
 //! trailer = number of chunks and records, blake3 of all bytes before the trailer frame (protobuf)
 //! ```
 //!
 //! *Invariants*
-//! - Its version is the feature level of the state in it, so that a member of an older release can take it as long as nothing newer is used.
-//! - Every frame is checked when it is read, the whole by the trailer; nothing may follow it (rule 8).
-//! - [`install`] verifies the whole file before it changes anything: a truncated or altered one is refused, and the store is as before.
-//! - Neither side ever holds more than a few chunks, each of about [`CHUNK_BYTES`], or one record if that is larger.
+//! - The format version is the feature level of the state, so an older release can read the snapshot until the level is raised.
+//! - Each frame is verified when read, and the trailer verifies the entire stream. No data may follow the trailer (rule 8).
+//! - [`install`] verifies the entire file first. A truncated or altered file leaves the store unchanged.
+//! - Readers and writers buffer only a few chunks. A chunk holds about [`CHUNK_BYTES`], or one larger record.
 
 pub mod files;
 mod format;
@@ -31,35 +32,35 @@ pub use write::{RecordSource, SnapshotWriter, write_file, write_file_with};
 use crate::state::{Record, StateError};
 use crate::store::{KvStore, StoreError, WriteBatch};
 
-/// What a thread reads ahead of the store that it is for.
+/// Read-ahead of the reader thread in [`fill`].
 const BATCHES_AHEAD: usize = 2;
 
-/// Why a snapshot could not be written, read or installed.
+/// Error writing, reading or installing a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("snapshot: {what}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation.
         what: String,
-        /// Its answer.
+        /// The I/O error.
         source: io::Error,
     },
-    /// It is no snapshot, or a truncated or altered one. Nothing was changed.
-    #[error("snapshot: damaged: {0}")]
+    /// The input is not a snapshot, or is truncated or altered. Nothing was changed.
+    #[error("snapshot is corrupted: {0}")]
     Corrupt(String),
-    /// Its content is of a later feature level than this build knows.
-    #[error("snapshot: it has feature level {found}, this build reads up to {own}: use the release that wrote it, or a newer one")]
+    /// The snapshot has a higher feature level than this build supports.
+    #[error("snapshot has feature level {found}, but this build supports up to {own}: use the release that wrote it, or a newer one")]
     TooNew {
-        /// Its level.
+        /// Level of the snapshot.
         found: u32,
-        /// This build's.
+        /// Level of this build.
         own: u32,
     },
-    /// The state it was to be made of could not be read.
+    /// The source state could not be read.
     #[error(transparent)]
     State(#[from] StateError),
-    /// The store it was to be installed into failed.
+    /// The target store failed.
     #[error(transparent)]
     Store(#[from] StoreError),
 }
@@ -73,17 +74,17 @@ fn io_error(what: &str, path: &Path) -> impl FnOnce(io::Error) -> SnapshotError 
     move |source| SnapshotError::Io { what, source }
 }
 
-/// Verifies the file, then replaces everything in the store by it, durably. Read the state anew afterwards
-/// ([`State::open`](crate::state::State::open) or [`State::reload`](crate::state::State::reload)).
+/// Verifies the file and durably replaces the contents of the store. Call [`State::open`](crate::state::State::open) or
+/// [`State::reload`](crate::state::State::reload) afterwards.
 ///
-/// A crash in between leaves a store that is neither the old nor the new one: the caller marks the installation as begun
-/// before (by the file's name) and installs again when it finds the mark.
+/// A crash leaves the store inconsistent. The caller must first record the pending installation (through the file name) and repeat it after
+/// a crash.
 pub fn install(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotError> {
     verify_file(path)?;
     fill(path, store)
 }
 
-/// The second half of [`install`], from any source: what is read must have been verified before.
+/// Replaces the contents of the store with a stream that has already been verified.
 pub fn load(mut reader: SnapshotReader<impl Read>, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotError> {
     store.clear()?;
     while let Some(batch) = next_batch(&mut reader)? {
@@ -93,8 +94,8 @@ pub fn load(mut reader: SnapshotReader<impl Read>, store: &dyn KvStore) -> Resul
     Ok(reader.meta().clone())
 }
 
-/// The second half of [`install`], for a file that was verified before, or a store that is in memory alone and has nothing to lose: a thread of its own
-/// reads, and verifies what it reads. After an error the store holds a part of it, and must not be used.
+/// Replaces the contents of the store in one pass, while a separate thread reads and verifies the file. Use it only with a verified file or
+/// a disposable in-memory store. After an error, the store is incomplete and must not be used.
 pub fn fill(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotError> {
     let mut reader = open_reader(path)?;
     store.clear()?;
@@ -103,7 +104,7 @@ pub fn fill(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotEr
         let reading = scope.spawn(move || {
             while let Some(batch) = next_batch(&mut reader)? {
                 if read.send(batch).is_err() {
-                    // The store failed, and says why.
+                    // The store failed. The receiver reports the error.
                     break;
                 }
             }
@@ -112,7 +113,7 @@ pub fn fill(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotEr
         for batch in batches {
             store.write(batch)?;
         }
-        let meta = reading.join().unwrap_or_else(|_| Err(corrupt("it could not be read to its end")))?;
+        let meta = reading.join().unwrap_or_else(|_| Err(corrupt("the reader thread failed")))?;
         store.sync()?;
         Ok(meta)
     })

@@ -1,4 +1,4 @@
-//! A stream or a file, read and checked.
+//! Reads and verifies snapshots.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -15,10 +15,10 @@ use crate::state::command::FEATURE_LEVEL;
 use crate::state::{ContentTally, Record};
 use crate::store::Table;
 
-/// Takes table, key and value of a record.
+/// Callback for the table, key and value of a record.
 type Visit<'a> = dyn FnMut(Table, &[u8], &[u8]) + 'a;
 
-/// Reads a stream and checks it on the way. The records are to be believed only when [`next_records`](Self::next_records) has returned `None`.
+/// Streaming snapshot reader. The records are fully verified only after [`next_records`](Self::next_records) has returned `None`.
 pub struct SnapshotReader<R> {
     input: R,
     hasher: blake3::Hasher,
@@ -28,17 +28,17 @@ pub struct SnapshotReader<R> {
 }
 
 impl<R: Read> SnapshotReader<R> {
-    /// Begins to read: magic and header.
+    /// Reads the magic bytes and the header.
     pub fn new(input: R) -> Result<SnapshotReader<R>, SnapshotError> {
         SnapshotReader::new_as(input, FEATURE_LEVEL)
     }
 
-    /// The same as a build that understands feature levels up to `own`: tests have members of several releases.
+    /// Like [`new`](Self::new), for a build with feature level `own`. Tests use it to emulate other releases.
     pub fn new_as(mut input: R, own: u32) -> Result<SnapshotReader<R>, SnapshotError> {
         let mut magic = [0; MAGIC.len()];
         input.read_exact(&mut magic).map_err(read_error)?;
         if magic != *MAGIC {
-            return Err(corrupt("this is no metcd snapshot"));
+            return Err(corrupt("not a metcd snapshot"));
         }
         let mut hasher = blake3::Hasher::new();
         hasher.update(&magic);
@@ -56,7 +56,7 @@ impl<R: Read> SnapshotReader<R> {
         let (kind, head, payload) = reader.read_frame()?;
         let header = HeaderRecord::decode(&payload[..]).map_err(|error| corrupt(format!("header: {error}")))?;
         if kind != HEADER {
-            return Err(corrupt("it does not begin with a header"));
+            return Err(corrupt("the header is missing"));
         }
         if header.version > own {
             let found = header.version;
@@ -70,12 +70,12 @@ impl<R: Read> SnapshotReader<R> {
         Ok(reader)
     }
 
-    /// What the snapshot says of itself.
+    /// Returns the snapshot metadata.
     pub fn meta(&self) -> &SnapshotMeta {
         &self.meta
     }
 
-    /// The records of the next chunk; `None` when the end was reached and everything is as it was written.
+    /// Returns the records of the next chunk, or `None` after the trailer has been verified.
     pub fn next_records(&mut self) -> Result<Option<Vec<Record>>, SnapshotError> {
         let mut records = Vec::new();
         let has_more = self.next_chunk(&mut |table, key, value| {
@@ -88,7 +88,7 @@ impl<R: Read> SnapshotReader<R> {
         Ok(has_more.then_some(records))
     }
 
-    /// Calls `visit` with each record of the next chunk. `false`: there is none.
+    /// Calls `visit` for each record of the next chunk. Returns `false` at the end.
     fn next_chunk(&mut self, visit: &mut Visit<'_>) -> Result<bool, SnapshotError> {
         if self.is_finished {
             return Ok(false);
@@ -107,7 +107,7 @@ impl<R: Read> SnapshotReader<R> {
                 Ok(true)
             }
             TRAILER => self.finish(&payload).map(|()| false),
-            other => Err(corrupt(format!("a frame of unknown kind {other}"))),
+            other => Err(corrupt(format!("unknown frame type {other}"))),
         }
     }
 
@@ -115,12 +115,12 @@ impl<R: Read> SnapshotReader<R> {
         let trailer = TrailerRecord::decode(payload).map_err(|error| corrupt(format!("trailer: {error}")))?;
         let digest = self.hasher.finalize();
         if trailer.chunks != self.chunks || trailer.records != self.meta.records || trailer.blake3[..] != digest.as_bytes()[..] {
-            return Err(corrupt("the trailer does not fit the content"));
+            return Err(corrupt("the trailer does not match the content"));
         }
         let mut one = [0];
         match self.input.read(&mut one) {
             Ok(0) => {}
-            Ok(_) => return Err(corrupt("something follows the end")),
+            Ok(_) => return Err(corrupt("unexpected data after the trailer")),
             Err(error) => return Err(read_error(error)),
         }
         self.meta.digest = *digest.as_bytes();
@@ -133,7 +133,7 @@ impl<R: Read> SnapshotReader<R> {
         self.hasher.update(payload);
     }
 
-    /// One frame: kind, its head as read, payload.
+    /// Returns the kind, raw header and payload of the next frame.
     fn read_frame(&mut self) -> Result<(u8, [u8; FRAME_HEAD], Vec<u8>), SnapshotError> {
         let mut head = [0; FRAME_HEAD];
         self.input.read_exact(&mut head).map_err(read_error)?;
@@ -141,16 +141,16 @@ impl<R: Read> SnapshotReader<R> {
         let length = u32::from_be_bytes([a, b, c, d]) as usize;
         let crc = u32::from_be_bytes([e, f, g, h]);
         if length > MAX_FRAME {
-            return Err(corrupt("a frame claims to be impossibly large"));
+            return Err(corrupt("a frame exceeds the maximum size"));
         }
-        // Grows as bytes arrive: a wrong length costs no memory.
+        // Grow the buffer as data arrives, so that a corrupted length cannot cause a large allocation.
         let mut payload = Vec::with_capacity(length.min(CHUNK_BYTES * 2));
         let got = (&mut self.input)
             .take(length as u64)
             .read_to_end(&mut payload)
             .map_err(read_error)?;
         if got != length {
-            return Err(corrupt("it is cut off"));
+            return Err(corrupt("the data is truncated"));
         }
         if crc32c::crc32c_append(crc32c::crc32c(&head[..5]), &payload) != crc {
             return Err(corrupt("a frame fails its checksum"));
@@ -162,7 +162,7 @@ impl<R: Read> SnapshotReader<R> {
 
 fn read_error(source: io::Error) -> SnapshotError {
     if source.kind() == io::ErrorKind::UnexpectedEof {
-        return corrupt("it is cut off");
+        return corrupt("the data is truncated");
     }
     SnapshotError::Io {
         what: "reading".into(),
@@ -170,24 +170,24 @@ fn read_error(source: io::Error) -> SnapshotError {
     }
 }
 
-/// A reader of a file's records, whose end says whether they are to be believed.
+/// Opens a snapshot file for reading. Verification completes at the end of the file.
 pub fn open_reader(path: &Path) -> Result<SnapshotReader<BufReader<File>>, SnapshotError> {
     let file = File::open(path).map_err(io_error("opening", path))?;
     SnapshotReader::new(BufReader::with_capacity(1 << 20, file))
 }
 
-/// Reads a whole snapshot file and checks everything.
+/// Verifies an entire snapshot file.
 pub fn verify_file(path: &Path) -> Result<SnapshotMeta, SnapshotError> {
     verify(open_reader(path)?)
 }
 
-/// Reads a whole stream and checks everything.
+/// Verifies an entire snapshot stream.
 pub fn verify(mut reader: SnapshotReader<impl Read>) -> Result<SnapshotMeta, SnapshotError> {
     while reader.next_chunk(&mut |_, _, _| {})? {}
     Ok(reader.meta)
 }
 
-/// Reads a whole snapshot file, checks everything, and counts the keys that live in it.
+/// Verifies an entire snapshot file and counts its live keys.
 pub fn tally_file(path: &Path) -> Result<(SnapshotMeta, ContentTally), SnapshotError> {
     let mut reader = open_reader(path)?;
     let mut tally = ContentTally::default();

@@ -1,4 +1,4 @@
-//! A state, as a stream or a file.
+//! Writes snapshots to a stream or file.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -13,9 +13,9 @@ use super::{SnapshotError, io_error};
 use crate::disk::{Headroom, NewFile, parent_of};
 use crate::state::{Record, SnapshotView};
 
-/// Where the records of a snapshot come from.
+/// Source of snapshot records.
 pub trait RecordSource: Send {
-    /// The next records, about `max_bytes` of them; `None` when there are no more.
+    /// Returns about `max_bytes` of records, or `None` at the end.
     fn next_records(&mut self, max_bytes: usize) -> Result<Option<Vec<Record>>, SnapshotError>;
 }
 
@@ -25,7 +25,7 @@ impl RecordSource for SnapshotView {
     }
 }
 
-/// Makes the stream, piece by piece. Reads the store: call it from a blocking thread.
+/// Produces a snapshot stream in chunks. It reads the store, so use it on a blocking thread.
 pub struct SnapshotWriter {
     header: HeaderRecord,
     source: Box<dyn RecordSource>,
@@ -43,7 +43,7 @@ enum Step {
 }
 
 impl SnapshotWriter {
-    /// A stream of what `view` sees.
+    /// Creates a writer for `view`.
     pub fn new(view: SnapshotView) -> SnapshotWriter {
         SnapshotWriter::of(HeaderRecord::from(&view), Box::new(view))
     }
@@ -59,7 +59,7 @@ impl SnapshotWriter {
         }
     }
 
-    /// The next piece of the stream; `None` after the last one.
+    /// Returns the next chunk, or `None` at the end.
     pub fn next_chunk(&mut self) -> Result<Option<Bytes>, SnapshotError> {
         match self.step {
             Step::End => Ok(None),
@@ -98,12 +98,12 @@ impl SnapshotWriter {
     }
 }
 
-/// Writes a snapshot to `path`, so that after a crash there is either nothing or all of it under that name.
+/// Writes a snapshot file atomically and durably.
 pub fn write_file(view: SnapshotView, path: &Path) -> Result<SnapshotMeta, SnapshotError> {
     write_to(SnapshotWriter::new(view), path)
 }
 
-/// The same with the records of `more` after those of `view`, which have what else there is to say.
+/// Like [`write_file`], but appends the records of `more`. The header comes from `view`.
 pub fn write_file_with(view: SnapshotView, more: impl RecordSource + 'static, path: &Path) -> Result<SnapshotMeta, SnapshotError> {
     let header = HeaderRecord::from(&view);
     write_to(SnapshotWriter::of(header, Box::new(Chained { view, more })), path)

@@ -1,45 +1,44 @@
-//! The keys in blocks of neighbours, each of which knows how many live ones it has: a count sums whole blocks up instead of walking through
-//! them, and a walk passes by blocks in which nothing lives.
+//! Partitions the key space into blocks with live key counts. Counts sum entire blocks, and scans skip blocks without live keys.
 //!
 //! *Invariants*
-//! - Blocks have no gaps between them: each reaches up to the next one's start, and the first one starts with the empty key.
-//! - They lie in groups, each of which knows its sum: ten million keys are some 200 groups.
-//! - Deleted keys are in the store as long as the history. A block is cut for their number, too, so that what lies at an edge of a
-//!   range never takes long to walk through.
+//! - Blocks are contiguous. The first starts at the empty key, and each extends to the start of the next.
+//! - Blocks form groups that cache their sum. Ten million keys need about 200 groups.
+//! - Deleted keys remain in the store until compaction. They count towards the split threshold, which bounds the scan at the edges of a
+//!   range.
 
 use std::cmp::Reverse;
 
 use super::command::KeySpan;
 
-/// Keys in a block, deleted ones too: with more it is cut.
+/// Split threshold of a block, including deleted keys.
 pub(super) const MAX_KEYS: u64 = 256;
-/// Keys of each piece that it is cut into.
+/// Keys per block after a split.
 pub(super) const PIECE_KEYS: u64 = 128;
-/// Blocks of a group, at most: with more it is cut, too.
+/// Split threshold of a group, in blocks.
 const MAX_GROUP: usize = 512;
-/// Blocks of each group that is made.
+/// Blocks per group after a split.
 const NEW_GROUP: usize = 256;
 
-/// Neighbouring keys.
+/// A contiguous key range with its counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Block {
-    /// No key in it is below this one.
+    /// Inclusive lower bound.
     pub(super) start: Box<[u8]>,
-    /// How many live.
+    /// Number of live keys.
     pub(super) keys: u64,
-    /// No more than so many are in the store, deleted ones too.
+    /// Upper bound on the number of stored keys, including deleted keys.
     pub(super) stored: u64,
-    /// None was deleted after this revision.
+    /// Upper bound on the revision of the last deletion.
     pub(super) emptied: u64,
 }
 
 impl Block {
-    /// Whether no key in it lived at a revision.
+    /// Whether the block is known to have had no live keys at `revision`.
     fn is_empty_at(&self, revision: u64) -> bool {
         self.keys == 0 && self.emptied <= revision
     }
 
-    /// How many keys may be left of it when all that was deleted up to a revision is removed.
+    /// Upper bound on the stored keys after garbage collection up to revision `collected`.
     fn stored_after(&self, collected: u64) -> u64 {
         if self.emptied <= collected { self.keys } else { self.stored }
     }
@@ -51,11 +50,11 @@ struct Group {
     blocks: Vec<Block>,
 }
 
-/// Position of a block: its group, and its place there. One behind the last is (number of groups, 0).
+/// Group index and block index. The end position is (number of groups, 0).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place(usize, usize);
 
-/// What lives come to in a block.
+/// Numbers of keys created and deleted in a block.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Change {
     pub(super) place: Place,
@@ -63,49 +62,48 @@ pub(super) struct Change {
     pub(super) gone: u64,
 }
 
-/// The whole blocks in a range.
+/// The blocks that are fully contained in a range.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Inner {
-    /// From the first one's start to the end of the last one.
+    /// Key range that the blocks cover.
     pub(super) span: KeySpan,
-    /// Keys in them.
+    /// Number of live keys.
     pub(super) keys: u64,
 }
 
-/// Where a walk goes on.
+/// Position at which a scan continues.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Way {
-    /// Where it is.
+    /// Continue at the current key.
     Here,
-    /// At this border of a block: what is before it is dead.
+    /// Skip empty blocks up to this block boundary.
     From(Box<[u8]>),
-    /// Nowhere: all the rest is dead.
+    /// Stop, because all remaining blocks are empty.
     Over,
 }
 
-/// See the module.
+/// All blocks, in key order.
 #[derive(Debug)]
 pub(super) struct Blocks {
     groups: Vec<Group>,
 }
 
 impl Blocks {
-    /// Of blocks in order, the first of which starts with the empty key.
+    /// `blocks` must be sorted, and the first block must start at the empty key.
     pub(super) fn new(blocks: Vec<Block>) -> Blocks {
         Blocks { groups: grouped(blocks) }
     }
 
-    /// All of them, in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Block> {
         self.groups.iter().flat_map(|group| &group.blocks)
     }
 
-    /// How many keys there are.
+    /// Returns the number of live keys.
     pub(super) fn keys(&self) -> u64 {
         self.groups.iter().map(|group| group.keys).sum()
     }
 
-    /// The block that a key belongs to.
+    /// Returns the position of the block that contains `key`.
     pub(super) fn place_of(&self, key: &[u8]) -> Place {
         let starts_before = |group: &Group| group.blocks.first().is_some_and(|block| &block.start[..] <= key);
         let group = self.groups.partition_point(starts_before).saturating_sub(1);
@@ -138,12 +136,12 @@ impl Blocks {
         }
     }
 
-    /// The keys that belong to a block.
+    /// Returns the key range of a block.
     pub(super) fn span_of(&self, place: Place) -> KeySpan {
         self.span(place, self.next(place))
     }
 
-    /// From the start of one block to that of another.
+    /// Returns the key range of the blocks `from..to`.
     fn span(&self, from: Place, to: Place) -> KeySpan {
         let start = |place| self.get(place).map(|block| block.start.to_vec().into());
         KeySpan {
@@ -152,7 +150,7 @@ impl Blocks {
         }
     }
 
-    /// The blocks that lie in a range with all that belongs to them, if there are any.
+    /// Returns the blocks that are fully contained in `span`, if any.
     pub(super) fn inside(&self, span: &KeySpan) -> Option<Inner> {
         let mut from = self.place_of(&span.start);
         if self.get(from).is_some_and(|block| block.start[..] < span.start[..]) {
@@ -168,7 +166,7 @@ impl Blocks {
         })
     }
 
-    /// Keys from one block up to another, without that.
+    /// Sums the live keys of the blocks `from..to`.
     fn sum(&self, from: Place, to: Place) -> u64 {
         let within = |group: usize, from: usize, to: usize| {
             let blocks = self.groups.get(group).and_then(|group| group.blocks.get(from..to));
@@ -182,7 +180,7 @@ impl Blocks {
         rest_of_first + between.map(|group| group.keys).sum::<u64>() + within(to.0, 0, to.1)
     }
 
-    /// Where a walk that is at this key finds the next one that lived at a revision.
+    /// Returns where a scan at `key` must continue to find the next key that was live at `revision`.
     pub(super) fn way_on(&self, key: &[u8], revision: u64, is_descending: bool) -> Way {
         let here = self.place_of(key);
         let is_dead = |place| self.get(place).is_some_and(|block| block.is_empty_at(revision));
@@ -203,7 +201,7 @@ impl Blocks {
         self.get(border).map_or(Way::Over, |block| Way::From(block.start.clone()))
     }
 
-    /// Counts what came and went at a revision. Returns how many keys the block has in the store now, at most.
+    /// Applies creations and deletions. Returns the new upper bound on the block's stored keys.
     pub(super) fn take(&mut self, change: Change, revision: u64) -> u64 {
         let Place(group, at) = change.place;
         let Some(group) = self.groups.get_mut(group) else { return 0 };
@@ -217,9 +215,9 @@ impl Blocks {
         block.stored
     }
 
-    /// Puts pieces in the place of blocks; the first piece starts where the block does.
+    /// Replaces blocks with the results of their splits. The first part must have the start of the original block.
     pub(super) fn replace(&mut self, mut cuts: Vec<(Place, Vec<Block>)>) {
-        // From the last one: those before it keep their places.
+        // Work backwards, so that the remaining positions stay valid.
         cuts.sort_unstable_by_key(|(place, _)| Reverse(*place));
         for (Place(group, at), pieces) in cuts {
             if let Some(group) = self.groups.get_mut(group) {
@@ -238,7 +236,7 @@ impl Blocks {
         self.groups = groups;
     }
 
-    /// The same keys in at most half as many blocks, if that can be. What was deleted up to a revision has left nothing in the store.
+    /// Merges small blocks after garbage collection up to `collected`. Returns `None` unless this at least halves their number.
     pub(super) fn joined(&self, collected: u64) -> Option<Blocks> {
         let (mut blocks, mut joined, mut stored) = (0, 0, u64::MAX);
         for block in self.iter() {
@@ -291,7 +289,7 @@ mod tests {
         n.to_be_bytes().to_vec()
     }
 
-    /// From one number on, which is the first of all if it is 0.
+    /// Creates a block. A `start` of 0 means the empty key.
     fn block(start: u16, keys: u64) -> Block {
         Block {
             start: if start == 0 { Box::default() } else { key(start).into() },
@@ -307,16 +305,16 @@ mod tests {
     }
 
     #[test]
-    fn blocks_are_joined_when_little_is_left_in_them() {
+    fn sparse_blocks_are_merged() {
         let blocks = every_tenth(|_| 1);
         let counted = |collected| blocks.joined(collected).map(|joined| (joined.keys(), joined.iter().count()));
-        assert_eq!(counted(6), Some((1000, 1000 / 12 + 1)), "what was deleted is still there");
+        assert_eq!(counted(6), Some((1000, 1000 / 12 + 1)), "deleted keys are still stored");
         assert_eq!(counted(7), Some((1000, 8)));
         assert!(blocks.joined(7).unwrap().joined(7).is_none());
     }
 
     #[test]
-    fn a_walk_goes_on_where_something_lived() {
+    fn scans_skip_empty_blocks() {
         let blocks = every_tenth(|n| u64::from(n == 5 || n == 900));
         let border = |n| Way::From(key(n).into());
         for (at, up, down) in [
@@ -333,14 +331,14 @@ mod tests {
             assert_eq!(
                 blocks.way_on(&key(at), 6, false),
                 Way::Here,
-                "something may have lived there before revision 7"
+                "the block may have had keys before revision 7"
             );
         }
     }
 
     proptest! {
         #[test]
-        fn the_sum_of_whole_blocks_is_that_of_their_keys(
+        fn block_sums_match_the_key_counts(
             ends in prop::array::uniform2(0u16..12_000), is_open: bool, births in prop::collection::vec((0u16..10_000, 1u64..9), 0..20),
             cut in prop::collection::vec(0u16..2000, 0..60),
         ) {
@@ -353,7 +351,7 @@ mod tests {
             let places: BTreeSet<Place> = cut.into_iter().map(|at| blocks.place_of(&key(at))).collect();
             let cuts = places.into_iter().map(|place| {
                 let span = blocks.span_of(place);
-                // Each number by itself: so many that groups are cut, too.
+                // One block per key, which also forces group splits.
                 let numbers = (0..10_000).filter(|n| span.contains(&key(*n)));
                 (place, numbers.map(|n| block(n, keys[usize::from(n)])).collect())
             });

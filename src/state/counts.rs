@@ -1,12 +1,10 @@
-//! How many live keys a range has, in time that does not grow with them: whole [blocks](super::blocks) are summed up, and the keys at the
-//! two edges are counted one by one.
+//! Counts the live keys of a range without scanning it. Contained [blocks](super::blocks) are summed, and only the two edges are scanned.
 //!
 //! *Invariants*
-//! - The sums are this store's own business: derived from what is in it, in no snapshot and no hash. They are of the newest revision in the
-//!   store, and change before that is published: a reader finds them at its own revision or a later one, and then takes back what the
-//!   rows in between say.
-//! - [`KEY`] has a copy as of some revision, so that a start has only the rows since to look at. Whoever finds none, or one from before the
-//!   history that is left (an older release was at work meanwhile), walks the index once.
+//! - The sums are local, derived data and are not part of snapshots or hashes. They reflect the newest stored revision and are updated
+//!   before it is published. A reader at an older revision subtracts the later changes.
+//! - A checkpoint is stored under [`KEY`], so that startup only replays later rows. If it is missing or older than the retained history (an
+//!   older release ran in between), startup scans the index once.
 
 use std::ops::ControlFlow;
 
@@ -24,42 +22,42 @@ use super::meta::MetaRecord;
 use super::rows;
 use crate::store::{KvStore, Table, WriteBatch};
 
-/// Key of the copy in [`Table::Meta`].
+/// Key of the checkpoint in [`Table::Meta`].
 const KEY: &[u8] = b"counts";
-/// A copy is made when so many logical bytes were written since the last one: what a start reads again is at most about this.
+/// Logical bytes written between checkpoints. This bounds the replay at startup.
 const COPY_AFTER_BYTES: u64 = 8 << 20;
-/// Copies are this small a part of what is written.
+/// Minimum ratio of written bytes to checkpoint size.
 const COPY_SHARE: u64 = 32;
-/// Where the last copy would soon be of no use.
+/// The ratio that applies if compaction is about to invalidate the checkpoint.
 const URGENT_COPY_SHARE: u64 = 4;
 
-/// Rows that are looked at even if few keys are to be counted.
+/// Minimum row budget for adjusting a count to an older revision.
 const FEW: u64 = 1000;
 
-/// A key that came to life or went.
+/// Creation or deletion of a key.
 #[derive(Debug)]
 pub(super) struct Life {
     pub(super) key: Bytes,
     pub(super) begins: bool,
 }
 
-/// See the module. Only the writer changes it.
+/// Live key counts. Only the apply thread modifies them.
 pub(super) struct Counts(RwLock<Sums>);
 
 struct Sums {
     blocks: Blocks,
-    /// The newest revision in them.
+    /// The newest revision included.
     revision: u64,
     copied: Copied,
-    /// Nothing deleted up to this revision was in the store when blocks were joined the last time.
+    /// Revision up to which garbage had been collected at the last merge.
     joined: u64,
 }
 
-/// The copy in the store.
+/// Metadata of the stored checkpoint.
 #[derive(Clone, Copy, Default)]
 struct Copied {
     revision: u64,
-    /// [`MetaRecord::written_bytes`] when it was made.
+    /// [`MetaRecord::written_bytes`] at the time of the checkpoint.
     written_bytes: u64,
     len: u64,
 }
@@ -109,11 +107,11 @@ impl From<&Block> for BlockRecord {
 }
 
 impl Counts {
-    /// Of the state that the store has.
+    /// Loads the counts from the checkpoint, or rebuilds them.
     pub(super) fn load(store: &dyn KvStore, meta: &MetaRecord) -> Result<Counts, StateError> {
         let record = store.get(Table::Meta, KEY)?;
         let copy = record.and_then(|record| Some((record.len() as u64, decode_whole::<CountsRecord>(&record)?)));
-        // All changes since must be there.
+        // The checkpoint is usable only if all later changes are retained.
         let usable = copy.filter(|(_, copy)| (meta.oldest_changes()..=meta.revision + 1).contains(&(copy.revision + 1)));
         if let Some((len, copy)) = usable
             && copy.blocks.first().is_some_and(|first| first.start.is_empty())
@@ -132,10 +130,7 @@ impl Counts {
         let keys = blocks.keys();
         let counts = Counts::of(blocks, meta.revision, Copied::default());
         if keys > 0 && store.keeps_records() {
-            tracing::info!(
-                keys,
-                "the keys of the store were counted one by one; from now on their number is kept with them"
-            );
+            tracing::info!(keys, "rebuilt the key counts with a full scan and saved them for later starts");
             counts.copy(store, meta)?;
         }
         Ok(counts)
@@ -150,14 +145,14 @@ impl Counts {
         }))
     }
 
-    /// Takes the place of this one, when the store has another content.
+    /// Replaces the counts after a snapshot was installed.
     pub(super) fn replace(&self, new: Counts) {
         *self.0.write() = new.0.into_inner();
     }
 
-    // ---- asking
+    // ---- queries
 
-    /// How many live keys a range has as of revision `at`. If they must be walked, they are counted no further than just beyond `max`.
+    /// Counts the live keys of a range at revision `at`. A scan stops once the count exceeds `max`.
     pub(super) fn count_within(&self, store: &dyn KvStore, span: &KeySpan, at: u64, max: u64) -> Result<u64, StateError> {
         let (inner, newest) = {
             let sums = self.0.read();
@@ -195,19 +190,19 @@ impl Counts {
         Ok(count)
     }
 
-    /// How many live keys there are.
+    /// Returns the total number of live keys.
     pub(super) fn keys(&self) -> u64 {
         self.0.read().blocks.keys()
     }
 
-    /// Where a walk that is at a key finds the next one that lived at a revision.
+    /// Returns where a scan at `key` must continue to find the next key that was live at revision `at`.
     pub(super) fn way_on(&self, key: &[u8], at: u64, is_descending: bool) -> Way {
         self.0.read().blocks.way_on(key, at, is_descending)
     }
 
-    // ---- keeping them right
+    // ---- maintenance
 
-    /// Takes in what a batch changed that is in the store, and up to which revision.
+    /// Applies the creations and deletions of a stored batch that ends at `revision`.
     pub(super) fn advance(&self, store: &dyn KvStore, revision: u64, lives: &[Life]) -> Result<(), StateError> {
         let changes = self.changes(lives);
         let mut full: Vec<Place> = Vec::new();
@@ -230,7 +225,7 @@ impl Counts {
         Ok(())
     }
 
-    /// What the lives come to, found while readers may look, too. Neighbours come one after the other when a range is deleted.
+    /// Sums creations and deletions per block under the read lock. Consecutive keys of a range delete share one lookup.
     fn changes(&self, lives: &[Life]) -> Vec<Change> {
         let mut changes: Vec<Change> = Vec::new();
         let blocks = &self.0.read().blocks;
@@ -256,11 +251,11 @@ impl Counts {
         let Some(Block { emptied, .. }) = block else {
             return Ok(Vec::new());
         };
-        // What the store has counts, also where it is damaged: the comparison of the members finds that.
+        // Trust the stored keys even if they are corrupted. The hash comparison between members detects corruption.
         cut(store, &span, emptied)
     }
 
-    /// Joins blocks that have little left, when what was deleted up to a revision is removed from the store.
+    /// Merges sparse blocks after garbage collection up to revision `collected`.
     pub(super) fn join(&self, collected: u64) {
         let joined = {
             let sums = self.0.read();
@@ -276,7 +271,7 @@ impl Counts {
         }
     }
 
-    /// Makes a copy if the last one is old, or a start would miss history after it: what was before revision `removed` is about to go.
+    /// Writes a checkpoint if the last checkpoint is old, or depends on history before revision `removed`, which is about to be deleted.
     pub(super) fn copy_if_due(&self, store: &dyn KvStore, meta: &MetaRecord, removed: u64) -> Result<(), StateError> {
         let copied = self.0.read().copied;
         let written = meta.written_bytes.saturating_sub(copied.written_bytes);
@@ -287,7 +282,7 @@ impl Counts {
         Ok(())
     }
 
-    /// Makes a copy. Not while a batch is half done: the state is as `meta` says.
+    /// Writes a checkpoint. Must be called between batches, when the store matches `meta`.
     pub(super) fn copy(&self, store: &dyn KvStore, meta: &MetaRecord) -> Result<(), StateError> {
         if !store.keeps_records() {
             return Ok(());
@@ -311,7 +306,7 @@ impl Counts {
     }
 }
 
-/// The keys of a range in blocks of equal size, the first of which starts where the range does. None was deleted after revision `emptied`.
+/// Splits a range into blocks of equal size, starting at the start of the range. No key was deleted after revision `emptied`.
 fn cut(store: &dyn KvStore, span: &KeySpan, emptied: u64) -> Result<Vec<Block>, StateError> {
     let block = |start: &[u8]| Block {
         start: start.into(),
@@ -343,7 +338,7 @@ fn cut(store: &dyn KvStore, span: &KeySpan, emptied: u64) -> Result<Vec<Block>, 
     if is_damaged { Err(kv::corrupt_index()) } else { Ok(blocks) }
 }
 
-/// By how many keys a range grew in the revisions behind the first one up to the second. `None` if that is more work than `budget` keys.
+/// Returns the net change of the key count in the revisions `(from, to]`, or `None` if the cost exceeds `budget` keys.
 fn growth(store: &dyn KvStore, span: &KeySpan, between: (u64, u64), budget: u64) -> Result<Option<i64>, StateError> {
     let mut growth = 0;
     let is_whole = rows::walk_within(store, between, budget, &mut |row| {
@@ -356,7 +351,7 @@ fn growth(store: &dyn KvStore, span: &KeySpan, between: (u64, u64), budget: u64)
     Ok(is_whole.then_some(growth))
 }
 
-/// The keys that came and went in the revisions behind the first one, up to the second.
+/// Returns the creations and deletions in the revisions `(from, to]`.
 fn lives_between(store: &dyn KvStore, between: (u64, u64)) -> Result<Vec<Life>, StateError> {
     let mut lives = Vec::new();
     rows::walk(store, between, &mut |row, _| {

@@ -1,4 +1,4 @@
-//! The digest of all live content, at any revision that can be read.
+//! Hash of the live keys at any retained revision.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -11,12 +11,12 @@ use super::reader::{Pin, ReadError, StateReader};
 use super::row::Row;
 use super::rows;
 
-/// Changes that are looked at even if there are few keys.
+/// Minimum row budget for the incremental computation.
 const FEW: u64 = 1000;
 
 impl StateReader {
-    /// Digest of the live content at a revision, equal on every member and backend. Costs what changed since, or a look at everything if that is
-    /// less.
+    /// Returns the hash of the live keys at a revision. It is identical on all members and backends. The cost is proportional to the later
+    /// changes or to the number of keys, if that is smaller.
     pub fn hash(&self, revision: Option<u64>) -> Result<(u64, u128), ReadError> {
         let current = || self.shared.with(|published| (published.meta.revision, published.meta.hash()));
         let Some(revision) = revision else { return Ok(current()) };
@@ -29,7 +29,7 @@ impl StateReader {
         }
     }
 
-    /// The hash of a revision from that of a later one: without the keys that changed in between, and with them as they were.
+    /// Derives the hash of a revision from a later hash by replacing the digests of the keys that changed in between.
     fn hash_before(&self, revision: u64, (later, mut hash): (u64, u128)) -> Result<Option<u128>, StateError> {
         let store = &*self.shared.store;
         let mut changed = BTreeSet::new();
@@ -54,8 +54,7 @@ impl StateReader {
         Ok(Some(hash))
     }
 
-    /// The hash of a revision from the stored rows themselves, in bounded memory. What is stored is thereby checked: a value that
-    /// is not the one its index record speaks of is an error.
+    /// Recomputes the hash from the stored rows in bounded memory. Fails if a value does not match its index record.
     pub fn recompute_hash(&self, revision: u64) -> Result<u128, ReadError> {
         let pin = self.pin(Some(revision))?;
         let hash = self.hash_rows(&pin);
@@ -85,7 +84,7 @@ impl StateReader {
                 let record = kv::row_of(store, &hit.version)?.ok_or_else(|| missing_row(&hit.version))?;
                 let row = Row::checked(hit.version.revision, &record)?;
                 if row.key != hit.key || xxhash_rust::xxh3::xxh3_64(row.value) != hit.version.value_digest {
-                    let detail = format!("the row of revision {} is not the one its index record names", hit.version.revision);
+                    let detail = format!("the row of revision {} does not match its index record", hit.version.revision);
                     return Err(StateError::Corrupt(detail).into());
                 }
                 hash = hash.wrapping_add(hit.version.digest(&hit.key, &mut scratch));

@@ -1,8 +1,7 @@
-//! Comparison of the members' state hashes, which they report through the log at agreed applied indexes.
+//! Divergence detection. Members report their state hashes through the log at fixed applied indexes.
 //!
-//! The reports are replicated state: stored with the batch that brings them, and part of every snapshot. So a member that was found to differ
-//! is still quarantined after a restart, and a new leader knows what the old one knew. What a member still has to report is kept in its own
-//! store until the log has it ([`Due`]): neither a restart nor a time without a leader loses the comparison of an index.
+//! The reports are replicated state and are included in snapshots, so a quarantine survives restarts and leader changes. A member stores
+//! its pending report locally ([`Due`]), so that a restart or a period without a leader does not skip a comparison.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +12,16 @@ use super::command::HashReport;
 use super::level::decode_whole;
 use crate::store::{KvStore, Table, WriteBatch};
 
-/// Agreed indexes: those divisible by this.
+/// Members report their hash at applied indexes that are multiples of this interval.
 pub const HASH_REPORT_INTERVAL: u64 = 10_000;
-/// Agreed indexes remembered.
+/// Number of indexes whose reports are retained.
 const KEPT: usize = 4;
 /// Key of the reports in [`Table::Meta`].
 pub(super) const REPORTS_KEY: &[u8] = b"reports";
-/// Key of the store's own report that is due. It is this store's business alone: no snapshot has it.
+/// Key of the pending local report. Not included in snapshots.
 const DUE_KEY: &[u8] = b"report";
 
-/// This store's own hash at the newest agreed index it has passed: to be reported.
+/// The local hash at the latest report index, waiting to be proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Due {
     pub(super) index: u64,
@@ -91,7 +90,7 @@ impl Reports {
         ReportsRecord { reports }.encode_to_vec()
     }
 
-    /// Writes what changed since the last call. Returns whether anything did.
+    /// Adds pending changes to `batch` and returns whether there were any.
     pub(super) fn store(&mut self, batch: &mut WriteBatch) -> bool {
         let was_dirty = std::mem::take(&mut self.is_dirty);
         if was_dirty {
@@ -100,7 +99,7 @@ impl Reports {
         was_dirty
     }
 
-    /// Whether a report of `member` at `index` would add something: it is not known, and the index is not forgotten already.
+    /// Whether the report of `member` at `index` is missing and recent enough to be retained.
     pub(super) fn lacks(&self, member: u64, index: u64) -> bool {
         match self.by_index.get(&index) {
             Some(reports) => !reports.contains_key(&member),
@@ -108,7 +107,7 @@ impl Reports {
         }
     }
 
-    /// They were about other members.
+    /// Discards all reports when a new cluster is created.
     pub(super) fn forget(&mut self) {
         *self = Reports {
             by_index: BTreeMap::new(),
@@ -127,7 +126,7 @@ impl Reports {
         }
     }
 
-    /// Where not all reports are the same. Every request asks, and nearly always there is nothing.
+    /// Returns the indexes with conflicting reports. Called for every request, and almost always empty.
     fn differing(&self) -> impl Iterator<Item = (&u64, &BTreeMap<u64, Vec<u8>>)> {
         self.by_index.iter().filter(|(_, reports)| {
             let mut hashes = reports.values();
@@ -136,7 +135,7 @@ impl Reports {
         })
     }
 
-    /// Why `own_id` must not serve: its state differs from an agreeing majority of the voters.
+    /// Returns the reason for a quarantine if the hash of `own_id` differs from that of a majority of voters.
     pub(super) fn divergence(&self, own_id: u64, voters: &[u64]) -> Option<String> {
         self.differing().find_map(|(index, reports)| {
             let own = reports.get(&own_id)?;
@@ -150,7 +149,7 @@ impl Reports {
         })
     }
 
-    /// Why no member may take writes: the voters' states differ, and no majority can agree any more.
+    /// Returns the reason for rejecting all writes if no hash can reach a majority of voters.
     pub(super) fn disagreement(&self, voters: &[u64]) -> Option<String> {
         self.differing().find_map(|(index, reports)| {
             let (_, agreeing) = most_frequent(reports, voters)?;
@@ -187,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_one_that_differs_from_an_agreeing_majority_is_quarantined() {
+    fn only_the_minority_member_is_quarantined() {
         let reports = reports(&[(1, b"a"), (2, b"a"), (3, b"b")]);
         let diverged: Vec<u64> = (1..=3).filter(|id| reports.divergence(*id, &[1, 2, 3]).is_some()).collect();
         assert_eq!(diverged, [3]);
@@ -195,21 +194,21 @@ mod tests {
     }
 
     #[test]
-    fn one_of_two_that_differ_is_not_blamed_before_a_majority_is_known() {
+    fn no_member_is_quarantined_before_a_majority_agrees() {
         let reports = reports(&[(1, b"a"), (3, b"b")]);
         assert_eq!(reports.divergence(3, &[1, 2, 3]), None);
         assert_eq!(reports.disagreement(&[1, 2, 3]), None);
     }
 
     #[test]
-    fn without_a_majority_all_are_told() {
+    fn disagreement_is_reported_without_a_majority() {
         let reports = reports(&[(1, b"a"), (2, b"c"), (3, b"b")]);
         assert!((1..=3).all(|id| reports.divergence(id, &[1, 2, 3]).is_none()));
         assert!(reports.disagreement(&[1, 2, 3]).is_some());
     }
 
     #[test]
-    fn old_reports_are_forgotten() {
+    fn old_reports_are_discarded() {
         let mut reports = reports(&[(1, b"a"), (2, b"a"), (3, b"b")]);
         for index in 2..=5 {
             reports.note(&HashReport {

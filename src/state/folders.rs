@@ -1,4 +1,4 @@
-//! One level of a tree: keys up to their next delimiter. What is inside a folder is passed by a seek, however much it is.
+//! Hierarchical listing with a delimiter. Each folder is skipped with one seek, regardless of its size.
 
 use std::ops::ControlFlow;
 
@@ -11,29 +11,29 @@ use super::kv::{self, Hit};
 use super::outcome::KeyValue;
 use super::reader::{RangeQuery, ReadError, StateReader};
 
-/// Asks for the keys under a prefix that have no delimiter after it, and for the beginnings of the others.
+/// Query for the direct children of a prefix: keys and folders (common prefixes).
 #[derive(Debug, Clone, PartialEq)]
 pub struct FolderQuery {
-    /// All keys with the prefix. `limit` takes a folder as one key, and `after` may be one; nothing is chosen or sorted.
+    /// The prefix range. A folder counts as one key for `limit` and can be used as `after`. Filters and sorting are not supported.
     pub range: RangeQuery,
-    /// Bytes of the prefix.
+    /// Length of the prefix in bytes.
     pub prefix_len: usize,
-    /// What a folder's name ends with; not empty.
+    /// The non-empty delimiter that ends a folder name.
     pub delimiter: Vec<u8>,
 }
 
-/// Its answer.
+/// Result of a [`FolderQuery`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct FolderPage {
-    /// The revision it was read at.
+    /// The revision of the read.
     pub revision: u64,
-    /// The keys that are in no folder.
+    /// Keys directly under the prefix.
     pub kvs: Vec<KeyValue>,
-    /// The folders, each from the first byte of its keys to its delimiter.
+    /// Folder names, including the prefix and the delimiter.
     pub folders: Vec<Bytes>,
-    /// Keys with the prefix, in folders or not; 0 if they were not to be counted.
+    /// Total number of keys with the prefix, or 0 if no count was requested.
     pub count: u64,
-    /// There are more behind this key or folder, the last one of the page.
+    /// The last key or folder of the page, if more follow.
     pub next: Option<Vec<u8>>,
 }
 
@@ -45,8 +45,8 @@ impl FolderQuery {
         key.get(..self.prefix_len + at + self.delimiter.len())
     }
 
-    /// What is left of a span behind a key, or behind the folder that it is in; `None` if that is nothing. Never more than the span, to which
-    /// the caller has a right, whatever key a client says that it was at.
+    /// Returns the rest of `span` after `key` or its folder. The result never extends beyond the authorized `span`, even if the client
+    /// sends an arbitrary cursor.
     fn behind(&self, span: &KeySpan, key: &[u8]) -> Option<KeySpan> {
         let folder = self.folder_of(key);
         if self.range.descending {
@@ -71,7 +71,7 @@ impl FolderQuery {
     }
 }
 
-/// What a page has so far.
+/// A page under construction.
 #[derive(Default)]
 struct Found {
     hits: Vec<Hit>,
@@ -82,7 +82,7 @@ struct Found {
 }
 
 impl StateReader {
-    /// One level of a tree, in time that grows with the number of its rows alone.
+    /// Lists one level of the hierarchy. The cost depends only on the number of returned entries.
     pub fn folders(&self, query: &FolderQuery) -> Result<FolderPage, ReadError> {
         let pin = self.pin(query.range.revision)?;
         let page = self.read_folders(query, pin.revision);
@@ -116,7 +116,7 @@ impl StateReader {
         })
     }
 
-    /// Takes keys until a folder was taken (true), the page is full or the span is over.
+    /// Collects keys up to the next folder, the page limit or the end of the range. Returns `true` if it stopped at a folder.
     fn read_to_folder(&self, query: &FolderQuery, span: &KeySpan, at: u64, found: &mut Found) -> Result<bool, StateError> {
         let range = &query.range;
         let (mut is_folder, mut is_damaged) = (false, false);

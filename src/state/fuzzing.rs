@@ -10,8 +10,8 @@ use super::State;
 use super::command::{FEATURE_LEVEL, MemberRecord, Stamp};
 use crate::store::MemoryStore;
 
-/// Entries of the log: two states apply them, one by one and all at once, and must agree. An entry is its length (u16, whose highest bit
-/// makes it a configuration change) and its data.
+/// Applies log entries individually and as one batch, and compares the states. Each entry is a length (u16, with the highest bit set for a
+/// configuration change) followed by its data.
 pub(crate) fn commands(data: &[u8]) {
     let entries = entries(data);
     let (Some(mut one_by_one), Some(mut at_once)) = (founded(), founded()) else {
@@ -23,18 +23,18 @@ pub(crate) fn commands(data: &[u8]) {
                 return;
             }
         } else {
-            // What raft would make of it is not asked here: it must only not panic.
+            // Raft is not involved. Only check that the call does not panic.
             let _ = one_by_one.begin_conf(entry);
             return;
         }
     }
     assert!(
         at_once.apply(&entries).is_ok(),
-        "what can be applied one by one can be applied at once"
+        "entries that apply individually must apply as a batch"
     );
     let hash = |state: &State| state.reader().hash(None).ok();
     assert_eq!(hash(&one_by_one), hash(&at_once));
-    // Whatever was applied can be read and collected.
+    // Garbage collection must succeed and preserve the hash.
     assert!(at_once.collect_garbage(1000).is_ok());
     assert_eq!(hash(&one_by_one), hash(&at_once));
 }

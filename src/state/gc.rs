@@ -1,8 +1,8 @@
-//! Removing what is compacted, in small steps.
+//! Incremental garbage collection of compacted history.
 //!
-//! A cursor goes once through the history, in order of revision: each change of a key ends the life of the version before it, so looking at the
-//! changes up to the compacted revision finds everything that is dead. The changes of the compacted revision itself are kept for watches that
-//! begin there; the next compaction returns to them. Readers see nothing of it.
+//! A cursor scans the history once in revision order. Each change supersedes the previous version of its key, so scanning up to the
+//! compacted revision finds all obsolete versions. The changes of the compacted revision are retained for watches that start there, and the
+//! next compaction revisits them. Garbage collection is invisible to readers.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -11,22 +11,22 @@ use super::key::{ROW_KEY_LEN, descending, escaped, last_of, row_key, split_index
 use super::row::{Row, Version};
 use crate::store::{KvStore, Order, Table, WriteBatch};
 
-/// Key of the cursor in [`Table::Meta`]. It is this store's own business: a snapshot begins with one that says "nothing to do".
+/// Key of the cursor in [`Table::Meta`]. Local, not replicated. Snapshots carry a cursor with no pending work.
 pub(super) const CURSOR_KEY: &[u8] = b"garbage";
 
-/// How far this store's garbage is removed.
+/// Progress of garbage collection in the local store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// Key of the last row looked at.
+    /// Key of the last scanned row.
     at: [u8; ROW_KEY_LEN],
 }
 
-/// The part of a row that matters here.
+/// The fields of a row that garbage collection needs.
 struct Candidate {
     revision: u64,
     position: u32,
     key: Vec<u8>,
-    /// It made its key: what was there before, if anything, ended with a deletion, whose row the cursor has met before.
+    /// The row created its key. Any earlier versions ended with a tombstone that the cursor has already passed.
     is_first: bool,
 }
 
@@ -52,15 +52,15 @@ impl Cursor {
         self.at.to_vec()
     }
 
-    /// Looks at up to `budget` rows of at most revision `limit` and removes what is dead, but no changes of revision `oldest_changes` or later.
-    /// Returns whether there is more to do.
+    /// Scans up to `budget` rows up to revision `limit` and deletes obsolete versions. Retains the changes from revision `oldest_changes`
+    /// on. Returns whether work remains.
     pub(super) fn step(&mut self, store: &dyn KvStore, limit: u64, oldest_changes: u64, budget: usize) -> Result<bool, StateError> {
         let end = row_key(limit, u32::MAX);
         if self.at >= end {
             return Ok(false);
         }
         if let Some((revision, u32::MAX)) = split_row_key(&self.at) {
-            // The changes of the revision where it finished may have been kept then.
+            // Revisit the last revision of the previous run, whose changes may have been retained.
             self.at = row_key(revision.saturating_sub(1), u32::MAX);
         }
         let candidates = self.candidates(store, &end, budget)?;
@@ -68,8 +68,8 @@ impl Cursor {
         let mut batch = WriteBatch::default();
         for (at, candidate) in candidates.iter().enumerate() {
             if candidate.is_first && candidate.position == 0 {
-                // Nothing older is left, and it stays unless the same revision goes on to overwrite it: a store that only grows is looked
-                // through without a look at its index.
+                // The key has no older versions, so the row is obsolete only if the same revision overwrites it. This avoids index lookups
+                // for insert-only workloads.
                 let is_alone = candidates.get(at + 1).is_some_and(|next| next.revision != candidate.revision);
                 if is_alone {
                     continue;
@@ -116,8 +116,8 @@ impl Cursor {
     }
 }
 
-/// Removes what this change made obsolete: the key's older versions and, unless `is_kept`, itself if it is a deletion or was overwritten in
-/// its own revision.
+/// Deletes the versions that this change superseded. Unless `is_kept` is set, also deletes the change itself if it is a tombstone or was
+/// overwritten within its revision.
 fn collect(store: &dyn KvStore, candidate: &Candidate, is_kept: bool, batch: &mut WriteBatch) -> Result<(), StateError> {
     let Candidate {
         revision, position, key, ..
@@ -148,7 +148,7 @@ fn collect(store: &dyn KvStore, candidate: &Candidate, is_kept: bool, batch: &mu
     }
     let own = versions.first().filter(|version| version.revision == *revision);
     if own.is_none_or(|own| own.position != *position) {
-        // Overwritten within its own revision; the row that did it takes care of the older ones.
+        // Overwritten within its revision. The overwriting row deletes the older versions.
         if !is_kept {
             batch.delete(Table::Revision, row_key(*revision, *position));
         }

@@ -1,5 +1,4 @@
-//! What changed, newest first: the revisions of a span as far back as history is kept, and of a single key also the version that was
-//! current when older ones were forgotten.
+//! Change history of a key range, newest first. For a single key, it includes the version that was current at the compacted revision.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -14,43 +13,43 @@ use super::shared::Pin;
 use super::watch::{Change, Shareable, WatchFilter};
 use crate::store::{Order, Table};
 
-/// Rows looked at in one scan of the store, so that a scan never holds an engine's lock for long.
+/// Maximum rows per store scan. Bounds the time for which an engine lock is held.
 const STEP_ROWS: usize = 1000;
-/// Rows looked at for one page: where few of them are of the span, it ends early.
+/// Maximum rows scanned per page. A page can be short if few rows match the range.
 const MAX_ROWS: usize = 200_000;
 
-/// Asks for the changes of a span.
+/// Query for the changes of a key range.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HistoryQuery {
-    /// Which keys.
+    /// The key range.
     pub span: KeySpan,
     /// Only revisions below this one.
     pub before: Option<u64>,
-    /// At most so many revisions.
+    /// Maximum number of revisions.
     pub limit: usize,
-    /// With the previous key-values.
+    /// Includes previous values.
     pub want_prev: bool,
-    /// The page ends behind the revision that exceeds so many bytes.
+    /// The page ends after the revision that exceeds this size.
     pub max_bytes: usize,
 }
 
-/// Its answer.
+/// Result of a [`HistoryQuery`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct HistoryPage {
-    /// The revision it was read at.
+    /// The revision of the read.
     pub revision: u64,
-    /// Newest first. Can be empty though there are more: a page ends after a number of rows, too.
+    /// Changes, newest first. Can be empty even if more pages follow, because the number of scanned rows is limited.
     pub changes: Vec<PastChange>,
-    /// The `before` of the next page, if there may be one.
+    /// The `before` value of the next page, if there may be more changes.
     pub next: Option<u64>,
 }
 
-/// What happened, and when.
+/// A change with its time and author.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PastChange {
-    /// The leader's time of day, in milliseconds since 1970: for people. None for what is from before feature level 2.
+    /// The leader's Unix time in milliseconds, for display only. `None` for revisions written before feature level 2.
     pub time_ms: Option<u64>,
-    /// The name that its user had; none for leases that end, and where there are no users.
+    /// Name of the user at that time. `None` for lease expiry and without authentication.
     pub user: Option<String>,
     /// The change.
     pub change: Change,
@@ -59,7 +58,7 @@ pub struct PastChange {
 /// Rows by revision, newest first.
 type Rows = Vec<(u64, Vec<Arc<[u8]>>)>;
 
-/// What can be told, held against compaction while it is read.
+/// The retained history, pinned against compaction during the read.
 struct Kept {
     pin: Pin,
     /// The oldest revision whose changes are all kept.
@@ -67,7 +66,7 @@ struct Kept {
 }
 
 impl StateReader {
-    /// The changes of a span, newest first. May read much: call it from a blocking thread.
+    /// Returns the changes of a key range, newest first. Can read many rows, so call it on a blocking thread.
     pub fn history(&self, query: &HistoryQuery) -> Result<HistoryPage, ReadError> {
         let kept = self.keep_history()?;
         let revision = self.revision();
@@ -89,7 +88,7 @@ impl StateReader {
                 .with(|published| (published.meta.compacted_revision, published.meta.oldest_changes()));
             match self.pin(Some(compacted)) {
                 Ok(pin) => return Ok(Kept { pin, oldest_changes }),
-                // Compacted further in between.
+                // A concurrent compaction advanced the revision. Retry.
                 Err(ReadError::Compacted { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -118,7 +117,7 @@ impl StateReader {
         Ok(changes)
     }
 
-    /// From the index, which has the versions of a key beside each other.
+    /// Reads the history of one key from the index, where its versions are adjacent.
     fn rows_of_key(&self, key: &[u8], below: u64, query: &HistoryQuery, kept: &Kept) -> Result<(Rows, Option<u64>), StateError> {
         let store = &*self.shared.store;
         let user = escaped(key);
@@ -165,7 +164,7 @@ impl StateReader {
         Ok((rows, next))
     }
 
-    /// From the rows of all keys, backwards.
+    /// Reads the history of a range by scanning the revision table backwards.
     fn rows_of_span(&self, below: u64, query: &HistoryQuery, kept: &Kept) -> Result<(Rows, Option<u64>), StateError> {
         let lower = row_key(kept.oldest_changes, 0);
         let mut upper = row_key(below, 0);
@@ -209,13 +208,13 @@ impl StateReader {
     }
 }
 
-/// On the way back through the rows of history; a revision is never cut.
+/// Reverse scan of the history. Never splits a revision.
 struct Backwards<'a> {
     query: &'a HistoryQuery,
     rows: Rows,
     bytes: usize,
     looked: usize,
-    /// The revision being looked at.
+    /// The revision being scanned.
     last: u64,
     is_full: bool,
 }
@@ -242,7 +241,7 @@ impl Backwards<'_> {
     }
 }
 
-/// The key of a span that holds no other.
+/// Returns the key of a single-key range.
 fn only_key(span: &KeySpan) -> Option<&[u8]> {
     let end = span.end.as_deref()?;
     (end.strip_suffix(b"\0") == Some(&span.start[..])).then_some(&span.start[..])

@@ -1,11 +1,11 @@
-//! Who must be told of which change: watchers in groups of equal span, and the newest changes in memory, shared by all.
+//! Event dispatch to watchers. Watchers of the same key range form a group, and all groups share a ring buffer of recent changes.
 //!
 //! *Invariants*
-//! - The writer only appends to the ring, notes the revision in the groups it matches, and wakes those groups once per batch: its cost
-//!   follows the changes that interest somebody, not the number of idle watchers.
-//! - `revisions` of a group are all revisions after `base` that touch its span. A watcher at or after `base` therefore reads exactly
-//!   what it wants, from the ring or row by row from history, and is up to date with everything when nothing is left of them.
-//! - Everything is bounded: the ring in bytes and revisions, a group's list in revisions. What falls out is read from history.
+//! - The writer appends to the ring, records the revision in the matching groups and wakes them once per batch. Its cost depends on the
+//!   watched changes, not on the number of idle watchers.
+//! - A group's `revisions` lists every revision after `base` that affects its range. A watcher at or after `base` reads only these
+//!   revisions, from the ring or the history, and is up to date when none remain.
+//! - The ring is bounded in bytes and revisions, and each group's list in revisions. Evicted changes are read from the history.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,21 +19,19 @@ use super::command::KeySpan;
 use super::row::Row;
 use super::watch::{Passing, Shareable, Taken};
 
-/// Bytes of rows held in the ring, at most (but one revision always fits). Events and encoded forms that watchers asked for come on top,
-/// about thrice as much.
+/// Maximum row bytes in the ring. One revision always fits. Cached events and encodings can add about three times this size.
 const RING_BYTES: usize = 16 << 20;
-/// Revisions held in the ring, at most.
 const RING_REVISIONS: usize = 16_384;
-/// Revisions noted per group, at most.
+/// Maximum number of revisions recorded per group.
 const GROUP_REVISIONS: usize = 512;
-/// Batches that are kept for other watchers, at most, and their bytes. Encoded forms come on top, as above.
+/// Limits of the batch cache, in batches and bytes. Cached encodings are not counted.
 const TAKEN: usize = 64;
 const TAKEN_BYTES: usize = 4 << 20;
-/// A batch of so many changes, or with so many bytes, is worth taking though there is more by now.
+/// Minimum size at which a cached batch is reused although newer events exist.
 const ENOUGH_CHANGES: usize = 32;
 const ENOUGH_BYTES: usize = 32 << 10;
 
-/// Watchers of one span.
+/// The watchers of one key range.
 pub(super) struct Group {
     span: KeySpan,
     wake: Notify,
@@ -53,7 +51,7 @@ impl Group {
         self.wake.notify_waiters();
     }
 
-    /// Whether there is somebody to share with.
+    /// Whether the group has several watchers that could share a batch.
     pub(super) fn has_many(&self) -> bool {
         self.state.lock().watchers > 1
     }
@@ -63,13 +61,13 @@ impl Group {
     }
 }
 
-/// How a span is found from a key.
+/// Lookup strategy for matching a key to a range.
 enum Kind {
     /// One key.
     Single,
     /// A prefix, of this length.
     Prefix(usize),
-    /// Any other range, tried one by one: only programs that ask for odd ranges pay for it.
+    /// Any other range. These are uncommon and are searched linearly.
     Range,
 }
 
@@ -85,9 +83,9 @@ impl Kind {
     }
 }
 
-/// The writer's side of all watches. Under one lock, held shortly.
+/// The writer's side of all watches, protected by one briefly held lock.
 pub(super) struct Hub {
-    /// The newest revision appended, whether or not anybody watched.
+    /// The newest appended revision, watched or not.
     head: u64,
     ring: VecDeque<Arc<Shareable>>,
     ring_bytes: usize,
@@ -95,7 +93,7 @@ pub(super) struct Hub {
     taken_bytes: usize,
     singles: BTreeMap<Bytes, Arc<Group>>,
     prefixes: BTreeMap<Bytes, Arc<Group>>,
-    /// Length of prefixes → how many groups have it.
+    /// Number of groups per prefix length.
     prefix_lengths: BTreeMap<usize, usize>,
     ranges: Vec<Arc<Group>>,
 }
@@ -123,7 +121,7 @@ impl Hub {
         !(self.singles.is_empty() && self.prefixes.is_empty() && self.ranges.is_empty())
     }
 
-    /// Takes the changes of one batch. Returns the groups to wake once their revision is published.
+    /// Appends the changes of one batch. Returns the groups to wake after the revision is published.
     pub(super) fn append(&mut self, head: u64, events: Vec<RowEvent>) -> Vec<Arc<Group>> {
         self.head = head;
         if !self.is_watched() {
@@ -197,9 +195,9 @@ impl Hub {
         (at < self.ring.len()).then(|| self.ring.range(at..))
     }
 
-    /// Where in the ring the first change at or after this revision is, or would be.
+    /// Returns the ring index of the first change at or after `revision`.
     fn place_of(&self, revision: u64) -> usize {
-        // Counted from the newest: only a leap leaves out revisions.
+        // Compute the offset from the newest entry. Only a revision jump creates gaps.
         let newest = self.ring.back().map_or(0, |newest| newest.revision());
         let back = usize::try_from((newest + 1).saturating_sub(revision)).unwrap_or(usize::MAX);
         match self.ring.len().checked_sub(back) {
@@ -208,7 +206,7 @@ impl Hub {
         }
     }
 
-    /// Keeps what a watcher of a group was given, for the others of the group.
+    /// Caches a batch for the other watchers of the group.
     pub(super) fn keep(&mut self, group: &Arc<Group>, taken: Taken) {
         if taken.bytes > TAKEN_BYTES {
             return;
@@ -221,7 +219,7 @@ impl Hub {
         }
     }
 
-    /// What another watcher of the group was given after this revision.
+    /// Returns a cached batch of the group that starts after revision `after`.
     pub(super) fn taken(&self, group: &Arc<Group>, state: &GroupState, after: u64, filter: Passing) -> Option<&Taken> {
         let is_meant = |(of, taken): &&(Arc<Group>, Taken)| taken.after == after && taken.filter == filter && Arc::ptr_eq(of, group);
         let (_, taken) = self.taken.iter().rev().find(is_meant)?;
@@ -235,7 +233,7 @@ impl Hub {
         self.taken_bytes = self.taken.iter().map(|(_, taken)| taken.bytes).sum();
     }
 
-    /// The state was replaced: nothing in memory is of use. Returns all groups, to be woken.
+    /// Clears all buffers after the state was replaced. Returns all groups, which must be woken.
     pub(super) fn restart(&mut self, head: u64) -> Vec<Arc<Group>> {
         self.head = head;
         self.ring.clear();
@@ -320,7 +318,7 @@ fn new_group(span: &KeySpan, head: u64) -> Arc<Group> {
         watchers: 0,
         is_touched: false,
     };
-    // Copies: the filter's bytes may be slices of a request.
+    // Copy the bounds, so that they do not keep a request buffer alive.
     let span = KeySpan {
         start: Bytes::copy_from_slice(&span.start),
         end: span.end.as_deref().map(Bytes::copy_from_slice),

@@ -1,10 +1,10 @@
-//! Keys of the two revision tables.
+//! Key encoding of the index and revision tables.
 //!
 //! *Invariants*
-//! - [`Table::Index`](crate::store::Table::Index): the byte order of index keys is (user key, revision descending). So all versions of one
-//!   user key are neighbours, the newest first, and "newest at or below R" is one forward seek.
-//! - A zero byte of a user key is written as `00 FF` and the key ends with `00 01`: no index key's user part is a prefix of another's.
-//! - [`Table::Revision`](crate::store::Table::Revision): (revision, position) big endian: the order in which things happened.
+//! - [`Table::Index`](crate::store::Table::Index) is ordered by (user key, revision descending). The versions of a key are adjacent, so one
+//!   forward seek finds the newest version at or below a revision.
+//! - A zero byte in a user key is escaped as `00 FF` and the key is terminated by `00 01`, so no escaped key is a prefix of another.
+//! - [`Table::Revision`](crate::store::Table::Revision) is ordered chronologically by (revision, position), big endian.
 
 use std::ops::Bound;
 
@@ -18,7 +18,7 @@ pub(super) const REVISION_LEN: usize = 8;
 /// Bytes of a key of the revision table.
 pub(super) const ROW_KEY_LEN: usize = 12;
 
-/// Appends the escaped user key with its end mark.
+/// Appends the escaped user key and its terminator.
 pub(super) fn push_escaped(out: &mut Vec<u8>, key: &[u8]) {
     for (n, part) in key.split(|byte| *byte == ZERO).enumerate() {
         if n > 0 {
@@ -36,7 +36,7 @@ pub(super) fn escaped(key: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The user key of an escaped part with its end mark.
+/// Decodes an escaped and terminated user key.
 pub(super) fn unescape(escaped: &[u8]) -> Option<Vec<u8>> {
     let body = escaped.strip_suffix(&[ZERO, END])?;
     let mut out = Vec::with_capacity(body.len());
@@ -55,8 +55,8 @@ pub(super) fn descending(revision: u64) -> [u8; REVISION_LEN] {
     (!revision).to_be_bytes()
 }
 
-/// The end of a user key's index keys: behind all of its versions, and before every other key's. Whoever looks for one key stops here. An
-/// engine that keeps deleted records for a while would otherwise go through all that were deleted behind it, to the next one that is there.
+/// Returns the upper bound of a user key's index keys. Point lookups must use it, because an engine with tombstones would otherwise scan
+/// all deleted records up to the next live record.
 pub(super) fn last_of(user: &[u8]) -> Vec<u8> {
     [user, &descending(0)].concat()
 }
@@ -81,7 +81,7 @@ pub(super) fn split_row_key(row_key: &[u8]) -> Option<(u64, u32)> {
     Some((u64::from_be_bytes(*revision), u32::from_be_bytes(position.try_into().ok()?)))
 }
 
-/// A span of user keys as bounds of the index.
+/// A range of user keys as index bounds.
 #[derive(Debug, Clone)]
 pub(super) struct IndexSpan {
     pub(super) lower: Bound<Vec<u8>>,
@@ -89,7 +89,7 @@ pub(super) struct IndexSpan {
 }
 
 impl IndexSpan {
-    /// The bounds of `span`; with `after`, only what follows it in the direction of the order.
+    /// Returns the bounds of `span`, restricted to the keys after `after` in scan order.
     pub(super) fn new(span: &KeySpan, after: Option<&[u8]>, is_descending: bool) -> IndexSpan {
         let mut lower = Bound::Included(escaped(&span.start));
         let mut upper = span.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(escaped(end)));
@@ -109,7 +109,7 @@ impl IndexSpan {
         IndexSpan { lower, upper }
     }
 
-    /// Whether no key can lie within. Engines may refuse inverted bounds, so callers ask first.
+    /// Whether the range is empty. Callers must check this, because engines may reject inverted bounds.
     pub(super) fn is_empty(&self) -> bool {
         match (&self.lower, &self.upper) {
             (Bound::Included(low), Bound::Excluded(high)) | (Bound::Excluded(low), Bound::Excluded(high)) => low >= high,
@@ -118,7 +118,6 @@ impl IndexSpan {
     }
 }
 
-/// Borrows a bound.
 pub(super) fn as_bound(bound: &Bound<Vec<u8>>) -> Bound<&[u8]> {
     match bound {
         Bound::Included(key) => Bound::Included(key),
@@ -159,7 +158,7 @@ mod tests {
         }
 
         #[test]
-        fn damaged_index_keys_are_refused_not_panicked_on(bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
+        fn corrupted_index_keys_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..20)) {
             if let Some((user, _)) = split_index_key(&bytes) {
                 let _ = unescape(user);
             }

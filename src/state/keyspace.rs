@@ -1,4 +1,4 @@
-//! The keys as they are at a moment: what the store has, and above it what a batch has changed and not written yet.
+//! View of the keys at one revision: the store, overlaid with the unwritten changes of the current batch.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,42 +17,42 @@ use super::outcome::KeyValue;
 use super::row::{Row, Version, key_value, share};
 use crate::store::KvStore;
 
-/// Keys looked at in one step, where all are.
+/// Keys per step of a full scan.
 const STEP: usize = 1000;
 
 /// The newest version of a key that a batch has written.
 pub(super) struct Pending {
     pub(super) version: Version,
     pub(super) row: Arc<[u8]>,
-    /// The store, which has nothing of the batch yet, has the key live.
+    /// Whether the key was live before this batch.
     pub(super) is_live_in_store: bool,
 }
 
-/// What a batch has changed, by key.
+/// The pending changes of a batch, by key.
 pub(super) type Changed = BTreeMap<Bytes, Pending>;
 
-/// A key's newest version, live.
+/// The newest version of a live key.
 pub(super) struct Current {
     pub(super) version: Version,
-    /// Its row, if it is at hand.
+    /// The row, if already loaded.
     row: Option<Arc<[u8]>>,
 }
 
-/// The keys at a moment.
+/// The keys at one revision.
 #[derive(Clone, Copy)]
 pub(super) struct Keyspace<'a> {
     pub(super) store: &'a dyn KvStore,
-    /// Of the keys in the store.
+    /// Key counts of the store, without pending changes.
     pub(super) counts: &'a Counts,
-    /// What the store has of later revisions is not looked at.
+    /// Stored versions after this revision are ignored.
     pub(super) at: u64,
-    /// What the store does not have yet.
+    /// Pending changes by key.
     pub(super) changed: &'a Changed,
-    /// The same change by change, for looks further back.
+    /// Pending changes in revision order, for reads at earlier revisions.
     pub(super) events: &'a [RowEvent],
 }
 
-/// Which keys of a span are wanted, and in which order.
+/// Filter, order and limit of a range read.
 pub(super) struct Choice {
     pub(super) sort_by: SortBy,
     pub(super) descending: bool,
@@ -60,17 +60,17 @@ pub(super) struct Choice {
     pub(super) limit: usize,
 }
 
-/// What came of a [`Choice`].
+/// The selected keys.
 pub(super) struct Chosen {
     pub(super) keys: Vec<(Bytes, Current)>,
-    /// Keys of the span, wanted or not.
+    /// Number of keys in the range before filtering.
     pub(super) count: u64,
-    /// The limit left some out.
+    /// Whether the limit truncated the result.
     pub(super) more: bool,
 }
 
 impl<'a> Keyspace<'a> {
-    /// A key, if it is there. `scratch` is overwritten.
+    /// Returns the current version of a key, if it exists. Overwrites `scratch`.
     pub(super) fn current(&self, key: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Current>, StateError> {
         if let Some(pending) = self.changed.get(key) {
             return Ok((!pending.version.is_tombstone).then(|| pending.current()));
@@ -100,12 +100,13 @@ impl<'a> Keyspace<'a> {
         range.into_iter().flatten()
     }
 
-    /// How many live keys the span has.
+    /// Counts the live keys in `span`.
     pub(super) fn count(&self, span: &KeySpan) -> Result<u64, StateError> {
         self.count_within(span, u64::MAX)
     }
 
-    /// The same, perhaps counted no further than just beyond `max`. Whether it is more than that must not depend on what is in the store already.
+    /// Counts the live keys, and may stop once the count exceeds `max`. For determinism, whether the result exceeds `max` must not depend
+    /// on batch boundaries.
     pub(super) fn count_within(&self, span: &KeySpan, max: u64) -> Result<u64, StateError> {
         let replaced = self.changed_in(span).filter(|(_, pending)| pending.is_live_in_store).count() as u64;
         let pending = self.changed_in(span).filter(|(_, pending)| !pending.version.is_tombstone).count() as u64;
@@ -115,7 +116,7 @@ impl<'a> Keyspace<'a> {
 
     /// The first `limit` live keys of the span in order.
     pub(super) fn list(&self, span: &KeySpan, is_descending: bool, limit: usize) -> Result<Vec<(Bytes, Current)>, StateError> {
-        // What the store says of changed keys is out of date: so many more are read from it.
+        // Stored versions of changed keys are stale, so read one extra key per change.
         let from_store = limit.saturating_add(self.changed_in(span).count());
         let index = AsOf {
             store: self.store,
@@ -142,7 +143,7 @@ impl<'a> Keyspace<'a> {
         Ok(keys)
     }
 
-    /// The keys of the span that are wanted.
+    /// Selects keys from `span`.
     pub(super) fn choose(&self, span: &KeySpan, choice: &Choice) -> Result<Chosen, StateError> {
         if choice.sort_by == SortBy::Key && choice.filter.is_none() {
             let keys = self.list(span, choice.descending, choice.limit)?;
@@ -154,7 +155,7 @@ impl<'a> Keyspace<'a> {
         self.choose_among_all(span, choice)
     }
 
-    /// Looks at every key, and holds not many more than the limit lets through.
+    /// Scans the entire range with memory proportional to the limit.
     fn choose_among_all(&self, span: &KeySpan, choice: &Choice) -> Result<Chosen, StateError> {
         let (mut keys, mut count, mut more) = (Vec::new(), 0, false);
         let mut rest = span.clone();
@@ -178,7 +179,7 @@ impl<'a> Keyspace<'a> {
         }
     }
 
-    /// Leaves keys in their order that are equal in what they are sorted by.
+    /// Stable sort. Ties remain in key order.
     fn sort(&self, keys: &mut [(Bytes, Current)], choice: &Choice) -> Result<(), StateError> {
         let number: fn(&Version) -> u64 = match choice.sort_by {
             SortBy::Key if choice.descending => {
@@ -203,7 +204,7 @@ impl<'a> Keyspace<'a> {
         for (_, current) in keys.iter_mut() {
             current.row = Some(self.row(current)?);
         }
-        // Rows that cannot be decoded are found when they are answered.
+        // Decoding errors are reported later, when the response is built.
         let value = |current: &Current| {
             let row = current.row.as_deref().and_then(|row| Row::decode(current.version.revision, row));
             row.map_or(&[][..], |row| row.value).to_vec()
@@ -216,7 +217,7 @@ impl<'a> Keyspace<'a> {
         Ok(())
     }
 
-    /// Looks at the keys as they were at a revision, which is neither compacted nor in the future; `None`: as they are.
+    /// Calls `look` with the keys at `revision`, or with the current keys for `None`. The revision must not be compacted or in the future.
     pub(super) fn at<T>(&self, revision: Option<u64>, look: impl FnOnce(Keyspace<'_>) -> Result<T, StateError>) -> Result<T, StateError> {
         let Some(at) = revision else { return look(*self) };
         let changed = changed_until(self.events, at)?;
@@ -237,7 +238,7 @@ impl Pending {
     }
 }
 
-/// What the store lacks of the state at a revision.
+/// Returns the pending changes up to revision `at`.
 fn changed_until(events: &[RowEvent], at: u64) -> Result<Changed, StateError> {
     let mut changed = Changed::new();
     for (revision, row) in events.iter().take_while(|(revision, _)| *revision <= at) {
@@ -250,7 +251,7 @@ fn changed_until(events: &[RowEvent], at: u64) -> Result<Changed, StateError> {
                 let pending = Pending {
                     version,
                     row: row.clone(),
-                    // Only what lives is deleted, and the first version makes a key.
+                    // A deletion or an update implies that the key was live.
                     is_live_in_store: version.is_tombstone || version.version > 1,
                 };
                 changed.insert(Bytes::copy_from_slice(decoded.key), pending);

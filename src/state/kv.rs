@@ -1,4 +1,4 @@
-//! Reading the index: the newest version of a key, and walks over the keys of a span, both as of a revision.
+//! Point lookups and range scans of the index at a revision.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -10,25 +10,25 @@ use super::key::{IndexSpan, REVISION_LEN, as_bound, descending, escaped, last_of
 use super::row::Version;
 use crate::store::{KvStore, Order, Table};
 
-/// Records looked at in one scan of the store, so that a scan never holds an engine's lock for long.
+/// Maximum records per store scan. Bounds the time for which an engine lock is held.
 const STEP: usize = 1000;
-/// Versions of one key looked at one by one; then a seek skips the rest.
+/// Number of versions of one key to scan before skipping the rest with a seek.
 const RUN: usize = 16;
-/// Records without a live key that a walk passes before it asks where the next one is.
+/// Number of records without a live key after which a scan tries to skip empty blocks.
 const BARREN: usize = 256;
 
 pub(super) fn corrupt_index() -> StateError {
     StateError::Corrupt("a record of the key index cannot be decoded".into())
 }
 
-/// The newest version of `key` at or below `at`, tombstones too. `scratch` is overwritten; afterwards it begins with the escaped key.
+/// Returns the newest version of `key` at or below `at`, including tombstones. Leaves the escaped key in `scratch`.
 pub(super) fn newest(store: &dyn KvStore, key: &[u8], at: u64, scratch: &mut Vec<u8>) -> Result<Option<Version>, StateError> {
     scratch.clear();
     push_escaped(scratch, key);
     newest_of_escaped(store, at, scratch)
 }
 
-/// As [`newest`], for the escaped key in `scratch`. The revision is appended to it and taken away again.
+/// Like [`newest`], for the escaped key in `scratch`. Temporarily appends the revision to `scratch`.
 fn newest_of_escaped(store: &dyn KvStore, at: u64, scratch: &mut Vec<u8>) -> Result<Option<Version>, StateError> {
     let (user_len, end) = (scratch.len(), last_of(scratch));
     scratch.extend_from_slice(&descending(at));
@@ -60,14 +60,15 @@ pub(super) struct Hit {
 pub(super) struct AsOf<'a> {
     pub(super) store: &'a dyn KvStore,
     pub(super) at: u64,
-    /// Knows where nothing lives. Without it deleted keys are visited, too.
+    /// Used to skip empty blocks. If `None`, deleted keys are also visited.
     pub(super) counts: Option<&'a Counts>,
 }
 
-/// Takes an escaped key and its version.
+/// Callback for an escaped key and its version.
 type Visit<'a> = dyn FnMut(&[u8], Version) -> ControlFlow<()> + 'a;
 
-/// Calls `visit` with each live key of the span, in order, until it breaks. It may run under the engine's lock: short, and no calls of the store.
+/// Calls `visit` for each live key in order until it breaks. `visit` may run under an engine lock, so it must be fast and must not call the
+/// store.
 pub(super) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending: bool, visit: &mut Visit<'_>) -> Result<(), StateError> {
     let AsOf { store, at, counts } = index;
     let mut walk = Walk {
@@ -114,7 +115,7 @@ pub(super) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending: bool, vi
                 Way::Here => {}
                 Way::Over => return Ok(()),
                 Way::From(border) => {
-                    // The key at hand is among the dead.
+                    // The current key is in an empty block.
                     (walk.candidate, walk.is_decided) = (None, true);
                     match is_descending {
                         true => span.upper = Bound::Excluded(escaped(&border)),
@@ -144,17 +145,17 @@ pub(super) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending: bool, vi
     Ok(())
 }
 
-/// Where a walk goes on after a scan of the store ended.
+/// Continuation after a store scan.
 enum Resume {
     /// The span is finished.
     Done,
-    /// The visitor has enough.
+    /// The visitor stopped the scan.
     Stopped,
-    /// Behind this record, in the direction of the walk.
+    /// Continue after this record, in scan order.
     Behind(Vec<u8>),
-    /// Ascending only: at this record.
+    /// Ascending only: continue at this record.
     From(Vec<u8>),
-    /// Descending only: the key at hand has many versions; seek its newest, then go on with the next key.
+    /// Descending only: seek to the newest of the current key's many versions, then continue with the next key.
     Resolve,
 }
 
@@ -164,13 +165,13 @@ struct Walk {
     wants_dead: bool,
     /// Records since the last key that was visited.
     barren: usize,
-    /// Escaped key whose versions are being passed.
+    /// The current escaped key.
     user: Vec<u8>,
-    /// Versions of it seen so far.
+    /// Number of its versions scanned so far.
     run: usize,
-    /// Nothing more is needed of this key.
+    /// The visible version of the current key has been found.
     is_decided: bool,
-    /// Descending only, where the oldest version comes first: the newest one seen so far.
+    /// The newest visible version so far. A descending scan sees the oldest version first.
     candidate: Option<Version>,
     resume: Resume,
     error: Option<StateError>,
@@ -210,7 +211,7 @@ impl Walk {
         if self.run >= RUN { self.skip() } else { ControlFlow::Continue(()) }
     }
 
-    /// Leaves the many versions of one key by a seek.
+    /// Skips versions of the current key with a seek.
     fn skip(&mut self) -> ControlFlow<()> {
         self.run = 0;
         if self.is_descending {
@@ -257,7 +258,7 @@ pub(super) fn list(index: AsOf<'_>, span: IndexSpan, is_descending: bool, limit:
     if is_damaged { Err(corrupt_index()) } else { Ok(hits) }
 }
 
-/// How many live keys the span has, counted one by one, no further than just beyond `max`.
+/// Counts live keys with a scan that stops once the count exceeds `max`.
 pub(super) fn count_within(index: AsOf<'_>, span: IndexSpan, max: u64) -> Result<u64, StateError> {
     let mut keys = 0;
     walk(index, span, false, &mut |_, _| {

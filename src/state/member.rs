@@ -1,10 +1,10 @@
-//! The member table: who is in the cluster, who was, and which configuration changes may be.
+//! The member table: current members, removed IDs and validation of membership changes.
 //!
 //! *Invariants*
-//! - An id that was removed is never accepted again (rule 25): it is remembered for ever, through snapshots too.
-//! - A member is in the table exactly as long as raft's configuration knows it in any role. So one that leaves by joint consensus stays
-//!   reachable until the joint configuration is left, whose quorum may need it.
-//! - A change is checked against the table before raft is told; refusing is a result like any other, equal on every member (rule 24).
+//! - A removed ID is stored permanently, including in snapshots, and is never accepted again (rule 25).
+//! - A member is in the table exactly while it has a role in the Raft configuration. A member removed by joint consensus remains reachable
+//!   until the joint configuration ends, because the outgoing quorum may need it.
+//! - A change is validated before it is passed to Raft. A rejection is a deterministic result, identical on all members (rule 24).
 
 use std::collections::BTreeSet;
 
@@ -55,8 +55,7 @@ impl Members {
         self.present.insert(member.id, member);
     }
 
-    /// Brings the table in line with raft's configuration: who is not in it has left, and whom they were replaced by is done.
-    /// Returns the ids that left.
+    /// Removes members that are not in the Raft configuration and marks their replacements as complete. Returns the removed IDs.
     pub(super) fn retain(&mut self, conf: &ConfRecord) -> Vec<u64> {
         let gone: Vec<u64> = self.present.keys().copied().filter(|id| !conf.contains(*id)).collect();
         for id in &gone {
@@ -76,19 +75,18 @@ impl Members {
         gone
     }
 
-    /// The feature level all members have; 0 while one has not said.
+    /// Returns the highest feature level that all members support, or 0 if a member has not advertised its level.
     pub(super) fn common_feature_level(&self) -> u32 {
         self.present.values().map(|member| member.feature_level).min().unwrap_or(0)
     }
 
-    /// Whether the cluster has this feature level as soon as those have said what they have who start for the first time.
+    /// Whether all members that have already advertised a feature level support `level`.
     pub(super) fn soon_have(&self, level: u32) -> bool {
         self.present
             .values()
             .all(|member| member.feature_level == 0 || member.feature_level >= level)
     }
 
-    /// Applies an update.
     pub(super) fn update(&mut self, update: &MemberUpdate) -> Result<(), Refusal> {
         let Some(known) = self.present.get(&update.id) else {
             return Err(Refusal::MemberNotFound { id: update.id });
@@ -136,12 +134,12 @@ impl Members {
         }
     }
 
-    /// Whether a membership change may be, given raft's current configuration and what raft would be told.
+    /// Validates a membership change against the current configuration and the corresponding Raft change.
     pub(super) fn check(&self, conf: &ConfRecord, raft_change: &ConfChangeV2, change: &MembershipChange) -> Result<(), Refusal> {
         if conf.is_joint() {
             return Err(conflict(
                 ConflictCode::ChangeInProgress,
-                "another membership change is under way".into(),
+                "another membership change is in progress".into(),
             ));
         }
         for member in &change.add {
@@ -152,7 +150,7 @@ impl Members {
                 return Err(Refusal::MemberNotFound { id: *id });
             }
             if !conf.learners.contains(id) {
-                return Err(conflict(ConflictCode::NotALearner, format!("member {id} is no learner")));
+                return Err(conflict(ConflictCode::NotALearner, format!("member {id} is not a learner")));
             }
         }
         for id in &change.remove {
@@ -176,7 +174,7 @@ impl Members {
 
     fn check_add(&self, member: &MemberRecord) -> Result<(), Refusal> {
         if member.id == 0 {
-            return Err(conflict(ConflictCode::UnsafeChange, "0 is no member id".into()));
+            return Err(conflict(ConflictCode::UnsafeChange, "0 is not a valid member ID".into()));
         }
         if self.removed.contains(&member.id) {
             return Err(conflict(
@@ -190,7 +188,7 @@ impl Members {
         self.check_peer_url(member.id, &member.peer_url)
     }
 
-    /// Writes what changed since the last call. Returns whether anything did.
+    /// Adds pending changes to `batch` and returns whether there were any.
     pub(super) fn store(&mut self, batch: &mut WriteBatch) -> bool {
         let was_dirty = !self.dirty.is_empty();
         while let Some(id) = self.dirty.pop_first() {
@@ -234,7 +232,7 @@ fn record_key(kind: u8, id: u64) -> Vec<u8> {
     key
 }
 
-/// What raft is told and what the member table is told must be the same change, each id once.
+/// Checks that the Raft change and the membership change are equivalent and name each ID once.
 fn check_agreement(raft_change: &ConfChangeV2, change: &MembershipChange) -> Result<(), Refusal> {
     let ids_of = |kind| {
         let changes = raft_change.get_changes().iter();
@@ -265,7 +263,7 @@ fn check_agreement(raft_change: &ConfChangeV2, change: &MembershipChange) -> Res
     Ok(())
 }
 
-/// The record of a member that enters: what it asked for, with the role and pair that the change names.
+/// Returns the record of a new member. A replacement is linked to the replaced member and will become a voter.
 pub(super) fn entering(member: &MemberRecord, change: &MembershipChange) -> MemberRecord {
     let mut member = member.clone();
     if change.replaces != 0 {

@@ -1,11 +1,16 @@
-//! The replicated state machine: PURE. No socket, clock, disk, thread, global RNG or unordered map iteration in here; a command, its stamp
-//! and the state before it decide everything (rule 12).
+//! The replicated state machine. PURE: no sockets, clocks, disks, threads, global RNG or unordered map iteration. A result depends only on
+//! the command, its stamp and the previous state (rule 12).
 //!
-//! [`State`] is owned by the apply thread; [`StateReader`] is its cheap, shared reading side.
+//! The apply thread owns [`State`]. [`StateReader`] is a cheap, shared read handle.
 //!
-//! In reading order: [`command`] (what comes in), [`level`] (who understands it), `apply` (what it does), [`outcome`] (what came of it), `key`, `row`, `kv` and `rows` (how versions of
-//! keys lie in the store), `blocks` and `counts` (how many keys there are), `keyspace` and `txn` (the keys at a moment, and what a transaction comes to then), `session`, `idempotency`, `lease`, `member` (the smaller tables), [`reader`] and [`watch`] (what others see), `gc`
-//! and `view` (forgetting and copying), `run` (what is applied together).
+//! Suggested reading order:
+//! - [`command`], [`level`], `apply`, [`outcome`]: commands, feature levels, execution and results
+//! - `key`, `row`, `kv`, `rows`: MVCC storage layout
+//! - `blocks`, `counts`: key counts
+//! - `keyspace`, `txn`: reads at a revision and transaction evaluation
+//! - `session`, `idempotency`, `lease`, `member`: the smaller tables
+//! - [`reader`], [`watch`]: reads and watches
+//! - `gc`, `view`, `run`: garbage collection, snapshots and batching
 
 mod apply;
 pub mod auth;
@@ -69,18 +74,18 @@ use shared::{Published, Shared};
 pub use tally::ContentTally;
 pub use view::{Record, SnapshotView};
 
-/// Who proposed a command: the key under which the waiting side is found.
+/// Identifies a proposal, so that its result can be delivered to the caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProposalId {
-    /// Member that proposed.
+    /// ID of the proposing member.
     pub member: u64,
-    /// Its boot id.
+    /// Boot ID of that member.
     pub boot: u64,
     /// Sequence within the boot.
     pub seq: u64,
 }
 
-/// Where the state stands in the log.
+/// Log position of the state machine.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Applied {
     /// Index of the last applied entry.
@@ -91,17 +96,17 @@ pub struct Applied {
     pub conf_state: ConfState,
 }
 
-/// A local failure while applying: the node stops with it.
+/// A local state machine failure. If it occurs during apply, the member stops.
 #[derive(Debug, thiserror::Error)]
 pub enum StateError {
     /// The engine failed.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// A record or a log entry cannot be decoded, or contradicts what is there.
+    /// A record or log entry cannot be decoded or is inconsistent with the state.
     #[error("state: {0}")]
     Corrupt(String),
-    /// A snapshot took the state's place while it was read: what was read is of neither. Reading again helps.
-    #[error("state: it was replaced by a snapshot while it was read")]
+    /// A snapshot replaced the state during a read. The read can be retried.
+    #[error("state: replaced by a snapshot during the read")]
     Replaced,
     /// An entry needs a newer feature level than this build has.
     #[error("state: entry {index} needs feature level {level}, this build has {own}: upgrade this member")]
@@ -114,31 +119,31 @@ pub enum StateError {
         own: u32,
     },
     /// The cluster, or the store, has a newer feature level than this build.
-    #[error("state: it has feature level {level}, this build knows up to {own}: start the release that wrote it, or a newer one")]
+    #[error("the state has feature level {level}, but this build supports up to {own}: start the release that wrote it, or a newer one")]
     NewerState {
         /// The state's level.
         level: u32,
         /// This build's level.
         own: u32,
     },
-    /// An entry says more than this build can read, although its level is none of a newer one.
-    #[error("state: entry {index} has fields that this build does not know: a newer release wrote them; upgrade this member")]
+    /// An entry has unknown fields, although its feature level is supported.
+    #[error("state: entry {index} has unknown fields written by a newer release: upgrade this member")]
     UnknownFields {
         /// Index of the entry.
         index: u64,
     },
 }
 
-/// What a configuration entry came to.
+/// Result of validating a configuration entry.
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConfDecision {
-    /// Hand this to raft's `apply_conf_change`, then call [`State::finish_conf`] with the resulting `ConfState`.
+    /// Pass this change to Raft's `apply_conf_change`, then call [`State::finish_conf`] with the resulting `ConfState`.
     Apply(ConfChangeV2),
-    /// Refused by the member table: raft is not told (`finish_conf` with the unchanged `ConfState`).
+    /// The change is rejected. Skip Raft and call `finish_conf` with the unchanged `ConfState`.
     Refuse,
 }
 
-/// The writing side.
+/// The write side of the state machine.
 pub struct State {
     store: Arc<dyn KvStore>,
     core: Core,
@@ -149,7 +154,7 @@ pub struct State {
     hash_report: Option<Due>,
 }
 
-/// A configuration entry, looked at.
+/// A decoded and validated configuration entry.
 struct Conf {
     raft_change: ConfChangeV2,
     change: MembershipChange,
@@ -157,12 +162,12 @@ struct Conf {
 }
 
 impl State {
-    /// Opens what the store holds; an empty store is an uninitialised state (applied index 0, revision 1).
+    /// Loads the state from a store. An empty store yields an uninitialized state (applied index 0, revision 1).
     pub fn open(store: Arc<dyn KvStore>) -> Result<State, StateError> {
         State::open_as(store, FEATURE_LEVEL)
     }
 
-    /// The same as a build that understands feature levels up to `own`: tests have members of several releases.
+    /// Like [`open`](Self::open), for a build with feature level `own`. Tests use it to emulate other releases.
     pub fn open_as(store: Arc<dyn KvStore>, own: u32) -> Result<State, StateError> {
         let mut core = Core::load(&*store, own)?;
         let garbage = Cursor::load(&*store)?;
@@ -180,8 +185,8 @@ impl State {
         })
     }
 
-    /// Reads the store anew after a snapshot was installed into it. Readers, watchers and waiters stay and see the new state; a
-    /// watcher whose position that state's history does not reach gets `Compacted`.
+    /// Reloads the state after a snapshot was installed. Existing readers, watchers and waiters see the new state. A watcher whose position
+    /// is no longer in the history gets `Compacted`.
     pub fn reload(&mut self) -> Result<(), StateError> {
         self.core = Core {
             own_id: self.core.own_id,
@@ -196,22 +201,22 @@ impl State {
         Ok(())
     }
 
-    /// To be called before the store is emptied for a snapshot: whoever reads it from now on, until [`reload`](Self::reload), hears
-    /// [`StateError::Replaced`] instead of taking what is left of it for the whole.
+    /// Must be called before the store is cleared for a snapshot. Until [`reload`](Self::reload), reads fail with [`StateError::Replaced`]
+    /// instead of returning partial data.
     pub fn begin_replacement(&mut self) {
         self.shared.begin_replacement();
     }
 
-    /// Initialises an empty state as every founder does, identically: applied index 1, term 1, the founding members as voters.
+    /// Initializes an empty state identically on all initial members: applied index 1, term 1, and `members` as voters.
     pub fn bootstrap(&mut self, cluster_id: u64, members: &[MemberRecord]) -> Result<(), StateError> {
         if self.core.meta.applied_index != 0 {
-            return Err(StateError::Corrupt("bootstrap of a state that is not empty".into()));
+            return Err(StateError::Corrupt("cannot bootstrap a state that is not empty".into()));
         }
         let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
         voters.sort_unstable();
         voters.dedup();
         if voters.len() != members.len() || voters.first().is_none_or(|id| *id == 0) {
-            return Err(StateError::Corrupt("founding members need ids of their own, from 1".into()));
+            return Err(StateError::Corrupt("initial members need unique, nonzero IDs".into()));
         }
         let meta = &mut self.core.meta;
         (meta.applied_index, meta.applied_term, meta.cluster_id) = (1, 1, cluster_id);
@@ -229,17 +234,17 @@ impl State {
         self.commit(Gathered::default(), None)
     }
 
-    /// Tells whose state it is.
+    /// Sets the ID of the local member.
     pub fn set_member(&mut self, id: u64) {
         self.core.own_id = id;
     }
 
-    /// Ends all tokens of users, before the state is [a new cluster](Self::force_new_cluster).
+    /// Revokes all tokens before the state is used for [a new cluster](Self::force_new_cluster).
     pub fn forget_tokens(&mut self) {
         self.core.forget_tokens();
     }
 
-    /// Where the state stands.
+    /// Returns the applied log position.
     pub fn applied(&self) -> Applied {
         let meta = &self.core.meta;
         Applied {
@@ -249,16 +254,16 @@ impl State {
         }
     }
 
-    /// Applies consecutive normal entries (including empty ones) in one atomic batch with the new applied index and term, publishes
-    /// the revisions to readers and watchers, and returns the results in order. Commands already applied are left out of the results
-    /// unless the caller may still wait for them (then `Refusal::AlreadyApplied`, or the recorded result).
+    /// Applies consecutive normal entries, including empty entries, in one atomic batch with the new applied index and term. Publishes the
+    /// revisions to readers and watchers and returns the results in order. A duplicate command has a result (the recorded result or
+    /// `Refusal::AlreadyApplied`) only if its caller may still be waiting.
     ///
-    /// Entries at or below the applied index are passed over. After an error the state must not be used any more: the node stops.
+    /// Entries at or below the applied index are skipped. After an error, the state is unusable and the member must stop.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<Vec<(ProposalId, Outcome)>, StateError> {
         self.apply_watched(entries, &|| {})
     }
 
-    /// The same, calling `pulse` before each command: entries of expensive commands take long, and somebody may want to see that it goes on.
+    /// Like [`apply`](Self::apply), but calls `pulse` before each command, so that a watchdog can see progress in a slow batch.
     pub fn apply_watched(&mut self, entries: &[Entry], pulse: &dyn Fn()) -> Result<Vec<(ProposalId, Outcome)>, StateError> {
         let mut results = Vec::new();
         let mut due = None;
@@ -283,7 +288,7 @@ impl State {
         Ok(results)
     }
 
-    /// Writes the batch with all that changed besides, and publishes it. `due`: the own report, if an agreed index was passed.
+    /// Writes the batch together with all modified tables and publishes it. `due` is the new local hash report, if any.
     fn commit(&mut self, gathered: Gathered, due: Option<Due>) -> Result<(), StateError> {
         let Gathered {
             mut write, events, lives, ..
@@ -323,7 +328,7 @@ impl State {
                 if has_members {
                     published.members.clone_from(&core.members);
                 }
-                // Few clones: the maps share their memory, and it may have changed without a record.
+                // Compare the metadata, because it can change without a stored record. The clone is cheap, since the maps share memory.
                 if published.auth.meta != core.auth.meta {
                     published.auth.clone_from(&core.auth);
                 }
@@ -339,7 +344,7 @@ impl State {
         self.shared.counts.copy_if_due(&*self.store, &core.meta, 0)
     }
 
-    /// Looks at a configuration entry (also the empty one that leaves a joint configuration) and decides.
+    /// Validates a configuration entry, including the empty entry that leaves a joint configuration.
     pub fn begin_conf(&mut self, entry: &Entry) -> Result<ConfDecision, StateError> {
         let conf = self.look_at_conf(entry)?;
         Ok(match conf.verdict {
@@ -366,7 +371,7 @@ impl State {
         let verdict = match &change {
             _ if raft_change.leave_joint() && conf.is_joint() => Ok(()),
             _ if raft_change.leave_joint() => refuse(ConflictCode::UnsafeChange, "there is no joint configuration to leave"),
-            None => refuse(ConflictCode::UnsafeChange, "the change does not say what it means to the members"),
+            None => refuse(ConflictCode::UnsafeChange, "the configuration change contains no membership data"),
             Some(change) => self.core.members.check(conf, &raft_change, change),
         };
         Ok(Conf {
@@ -376,8 +381,8 @@ impl State {
         })
     }
 
-    /// Completes the configuration entry of [`begin_conf`](Self::begin_conf): members and `ConfState` with the applied index in one batch.
-    /// `None` if nobody waits for it (proposer 0).
+    /// Completes [`begin_conf`](Self::begin_conf) by writing the members, `ConfState` and applied index in one batch. Returns `None` if no
+    /// caller is waiting (proposer 0).
     pub fn finish_conf(&mut self, entry: &Entry, conf_state: ConfState) -> Result<Option<(ProposalId, Outcome)>, StateError> {
         let Conf {
             raft_change,
@@ -408,22 +413,22 @@ impl State {
         Ok(Some((proposal, outcome)))
     }
 
-    /// The reading side.
+    /// Returns a read handle.
     pub fn reader(&self) -> StateReader {
         StateReader {
             shared: self.shared.clone(),
         }
     }
 
-    /// A consistent view of everything at the applied index, O(1); read off the loop by [`crate::snapshot`].
+    /// Returns a consistent view at the applied index in O(1). [`crate::snapshot`] reads it on another thread.
     pub fn snapshot_view(&self) -> SnapshotView {
-        // History after the compacted revision is part of it, so that is what must stay. The state is the only one that compacts.
+        // The snapshot includes all history after the compacted revision. Only this thread compacts, so the pin cannot race.
         let revision = self.core.meta.compacted_revision;
         let pin = Pin::of_view(revision, &self.shared);
         SnapshotView::new(self.core.clone(), self.applied(), self.shared.clone(), pin)
     }
 
-    /// Removes some physically dead records (compacted and not pinned); looks at no more than `budget` changes. Returns whether there is more.
+    /// Deletes compacted records that are not pinned, scanning at most `budget` changes. Returns whether work remains.
     pub fn collect_garbage(&mut self, budget: usize) -> Result<bool, StateError> {
         let limit = self.shared.garbage_limit();
         let oldest_changes = self.core.meta.oldest_changes();
@@ -436,24 +441,24 @@ impl State {
         Ok(has_more)
     }
 
-    /// To be called before the store is closed: writes down what the next start would have to find out.
+    /// Saves the key counts to speed up the next start. Call it before closing the store.
     pub fn prepare_close(&self) -> Result<(), StateError> {
         self.shared.counts.copy(&*self.store, &self.core.meta)
     }
 
-    /// What the last [`apply`](Self::apply) or [`finish_conf`](Self::finish_conf) did to leases. A member that begins to lead starts from
-    /// [`StateReader::leases`] and follows these; others need not take them, they are replaced with each call.
+    /// Returns the lease changes of the last [`apply`](Self::apply) or [`finish_conf`](Self::finish_conf). A new leader starts from
+    /// [`StateReader::leases`] and then tracks these changes. Followers can ignore them, because each batch replaces the list.
     pub fn take_lease_changes(&mut self) -> Vec<LeaseChange> {
         std::mem::take(&mut self.lease_changes)
     }
 
-    /// The same for users, roles and tokens, of the last [`apply`](Self::apply).
+    /// Returns the changes of users, roles and tokens in the last [`apply`](Self::apply).
     pub fn take_account_changes(&mut self) -> Vec<AccountChange> {
         std::mem::take(&mut self.account_changes)
     }
 
-    /// This member's report of its own state, once after each applied index that is a multiple of [`HASH_REPORT_INTERVAL`]: to be proposed
-    /// until [`StateReader::lacks_hash_report`] says that it is not needed any more. After a restart one that the log does not have comes again.
+    /// Returns the local hash report, once per [`HASH_REPORT_INTERVAL`] applied entries. Propose it until
+    /// [`StateReader::lacks_hash_report`] returns false. An unreplicated report is returned again after a restart.
     pub fn take_hash_report(&mut self, own_id: u64) -> Option<HashReport> {
         let Due { index, hash } = self.hash_report.take()?;
         self.core.reports.lacks(own_id, index).then(|| HashReport {
@@ -465,7 +470,7 @@ impl State {
 }
 
 impl Core {
-    /// Moves past an entry. Returns the report due after it, if one is.
+    /// Advances the applied position. Returns the hash report if one is due.
     fn pass(&mut self, entry: &Entry) -> Option<Due> {
         (self.meta.applied_index, self.meta.applied_term) = (entry.index, entry.term);
         entry.index.is_multiple_of(HASH_REPORT_INTERVAL).then(|| Due {
@@ -474,7 +479,7 @@ impl Core {
         })
     }
 
-    /// Brings the member table in line with the configuration that has just become the current one.
+    /// Updates the member table to match the new configuration.
     fn change_members(&mut self, change: &MembershipChange) {
         for member in &change.add {
             self.members.insert(member::entering(member, change));
@@ -494,7 +499,7 @@ impl Core {
     }
 }
 
-/// The published form of a state that has just been read.
+/// Builds the published view of a newly loaded state.
 fn published(core: &mut Core) -> Published {
     Published {
         meta: core.meta.clone(),
@@ -509,7 +514,7 @@ fn published(core: &mut Core) -> Published {
     }
 }
 
-/// An entry that does not follow the applied one would leave a hole.
+/// Rejects a gap in the log.
 fn check_next(applied_index: u64, entry: &Entry) -> Result<(), StateError> {
     if entry.index == applied_index + 1 {
         return Ok(());
@@ -525,11 +530,11 @@ fn decode_conf(entry: &Entry) -> Result<ConfChangeV2, StateError> {
     match entry.get_entry_type() {
         EntryType::EntryConfChange => Ok(as_v2(ConfChange::parse_from_bytes(&entry.data).map_err(damaged)?)),
         EntryType::EntryConfChangeV2 => ConfChangeV2::parse_from_bytes(&entry.data).map_err(damaged),
-        EntryType::EntryNormal => Err(StateError::Corrupt(format!("entry {} is no configuration change", entry.index))),
+        EntryType::EntryNormal => Err(StateError::Corrupt(format!("entry {} is not a configuration change", entry.index))),
     }
 }
 
-/// The older form of a configuration change, which raft itself still writes for a single change.
+/// Converts the legacy format, which Raft still uses for single changes.
 fn as_v2(mut old: ConfChange) -> ConfChangeV2 {
     let mut single = ConfChangeSingle::default();
     single.set_node_id(old.get_node_id());

@@ -1,4 +1,4 @@
-//! The content of one cluster as the beginning of another: after a restore from a backup, or when a quorum is lost for ever.
+//! Creates a new cluster from existing data, after a restore or a permanent quorum loss.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
@@ -14,23 +14,23 @@ use super::{Record, State, StateError};
 use crate::store::{KvStore, Order, Table, WriteBatch};
 
 impl State {
-    /// Makes this the state of another cluster, founded by `members`: their ids and addresses, nothing of the old members and their
-    /// sessions. The revision grows by `revision_jump`, and all before counts as compacted: whoever holds a revision, a page or a watch
-    /// of the old cluster is told so (410) instead of being given something else under a number it knows.
+    /// Converts this state to a new cluster with the given initial members, and discards the old members and their sessions. The revision
+    /// advances by `revision_jump` and all history is compacted. Clients that use a revision, cursor or watch of the old cluster then get
+    /// 410 instead of unrelated data.
     ///
-    /// The same on every founder, from the same state.
+    /// The result is deterministic, so all initial members get the same state.
     ///
     /// # Errors
-    /// Members without ids of their own from 1; a state that was never initialised; the store's.
+    /// Fails if member IDs are zero or duplicated, the state is uninitialized, or the store fails.
     pub fn force_new_cluster(&mut self, cluster_id: u64, members: &[MemberRecord], revision_jump: u64) -> Result<(), StateError> {
         let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
         voters.sort_unstable();
         voters.dedup();
         if voters.len() != members.len() || voters.first().is_none_or(|id| *id == 0) {
-            return Err(StateError::Corrupt("founding members need ids of their own, from 1".into()));
+            return Err(StateError::Corrupt("initial members need unique, nonzero IDs".into()));
         }
         if self.core.meta.applied_index == 0 {
-            return Err(StateError::Corrupt("there is nothing in this state".into()));
+            return Err(StateError::Corrupt("the state is not initialized".into()));
         }
         let mut write = WriteBatch::default();
         for table in [Table::Member, Table::Session] {
@@ -54,7 +54,7 @@ impl State {
             ..ConfRecord::default()
         };
         meta.revision += revision_jump;
-        // Nothing was changed at a revision that was jumped to.
+        // The target of a revision jump has no events.
         meta.compact(meta.revision, revision_jump > 0);
         meta.forgotten_bytes = dead_bytes;
         core.samples.forget_before(core.meta.revision);
@@ -63,13 +63,13 @@ impl State {
             ..Gathered::default()
         };
         self.commit(gathered, None)?;
-        // All history counts as gone: the next start would count anew.
+        // The compaction invalidates the previous checkpoint of the counts.
         self.shared.counts.copy(&*self.store, &self.core.meta)
     }
 }
 
-/// Which versions a state keeps when it begins a new cluster: the newest of each key, unless that is a deletion. Told of a snapshot's records in
-/// one pass, it knows them again in a second one, so that nobody has to hold the content. Costs about 24 bytes a key.
+/// The versions that a new cluster retains: the newest version of each live key. A first pass over a snapshot collects them and a second
+/// pass filters the records, so values are never buffered. Uses about 24 bytes per key.
 #[derive(Debug, Default)]
 pub struct LiveVersions {
     live: BTreeSet<(u64, u32)>,
@@ -77,10 +77,10 @@ pub struct LiveVersions {
 }
 
 impl LiveVersions {
-    /// Takes note of a record. Those of the index must come in the order of a snapshot: by key, the newest first.
+    /// Processes a record in the first pass. Index records must be in snapshot order: by key, newest first.
     ///
     /// # Errors
-    /// It cannot be decoded.
+    /// Fails if the record cannot be decoded.
     pub fn note(&mut self, record: &Record) -> Result<(), StateError> {
         if let Some((_, version)) = self.newest.take(record)? {
             self.live.insert((version.revision, version.position));
@@ -88,10 +88,10 @@ impl LiveVersions {
         Ok(())
     }
 
-    /// Whether a record of the index or the revisions is one of a version that is kept.
+    /// Whether an index or revision record belongs to a retained version.
     ///
     /// # Errors
-    /// It cannot be decoded.
+    /// Fails if the record cannot be decoded.
     pub fn keeps(&self, record: &Record) -> Result<bool, StateError> {
         let at = match record.table {
             Table::Index => index_version(record).map(|(_, version)| (version.revision, version.position))?,
@@ -104,15 +104,15 @@ impl LiveVersions {
     }
 }
 
-/// Picks the version that lives of each key out of a snapshot's records, which come by key, the newest first.
+/// Selects the live version of each key from records in snapshot order.
 #[derive(Debug, Default)]
 pub(super) struct Newest {
-    /// The user key of the last index record, as it is written there.
+    /// The escaped user key of the previous index record.
     last_key: Option<Vec<u8>>,
 }
 
 impl Newest {
-    /// The escaped key and its version, if this record is the newest of its key and no deletion.
+    /// Returns the escaped key and version if the record is the newest of its key and is not a tombstone.
     pub(super) fn take<'a>(&mut self, record: &'a Record) -> Result<Option<(&'a [u8], Version)>, StateError> {
         if record.table != Table::Index {
             return Ok(None);

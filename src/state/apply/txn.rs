@@ -1,4 +1,4 @@
-//! Running a transaction: all its operations in one revision, or none. What they may cost is checked before anything of them is done.
+//! Atomic execution of transactions. All limits are checked before the first operation runs.
 
 use super::super::StateError;
 use super::super::command::{Body, Command, DeleteRange, Put, Txn};
@@ -20,7 +20,7 @@ impl Batch<'_> {
         }))
     }
 
-    /// The path of operations that will run, which nothing stands against.
+    /// Evaluates the comparisons and validates the selected operations.
     fn look_at_txn<'a>(&mut self, txn: &'a Txn) -> Result<Path<'a>, Stop> {
         let mut bounds = Bounds::of(txn);
         let path = txn::decide(self.keys(), txn, &mut bounds)?;
@@ -31,8 +31,8 @@ impl Batch<'_> {
         Ok(path)
     }
 
-    /// A range delete counts the keys there are before the txn plus those the txn puts into the range: never fewer than it would find, and
-    /// known beforehand.
+    /// Validates the writes. A range delete is charged for the existing keys plus the transaction's puts into the range, an upper bound
+    /// that is known in advance.
     fn check_writes(&mut self, operations: &[&Step<'_>]) -> Result<(), Stop> {
         let puts = || {
             operations
@@ -61,7 +61,7 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// The answer of a txn that was applied before and changed nothing, once more: unless what it read is compacted by now.
+    /// Recomputes the result of a retried read-only transaction, unless its revision has been compacted.
     pub(super) fn read_again(&self, command: &Command, revision: u64) -> Result<Outcome, StateError> {
         let compacted_revision = self.core.meta.compacted_revision;
         let read = |keys: Keyspace<'_>, txn: &Txn| {

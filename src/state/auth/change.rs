@@ -301,7 +301,9 @@ impl Auth {
 
     fn create_token(&mut self, create: &CreateToken, now_ms: u64) -> Result<u64, AuthRefusal> {
         if create.user == ANONYMOUS {
-            return Err(AuthRefusal::Invalid("`anonymous` represents requests without credentials and cannot have tokens"));
+            return Err(AuthRefusal::Invalid(
+                "`anonymous` represents requests without credentials and cannot have tokens",
+            ));
         }
         let Some(user) = self.users.get(&create.user).map(|user| user.record.id) else {
             return Err(AuthRefusal::NoSuchUser(create.user.clone()));

@@ -165,8 +165,7 @@ pub fn local_token_text(secret: &str) -> String {
 /// # Errors
 /// Returns a description of the expected format.
 pub fn hash_of_first_token(text: &str) -> Result<[u8; 32], &'static str> {
-    const EXPECTED: &str =
-        "expected a token (`mct_1_` followed by 64 random hexadecimal digits from `openssl rand -hex 32`) or its hash";
+    const EXPECTED: &str = "expected a token (`mct_1_` followed by 64 random hexadecimal digits from `openssl rand -hex 32`) or its hash";
     let is_hex = |digits: &str| digits.len() == SECRET_DIGITS && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
     if let Some(digits) = text.strip_prefix(HASHED) {
         let hash = blake3::Hash::from_hex(digits).map_err(|_| EXPECTED)?;

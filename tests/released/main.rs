@@ -25,9 +25,13 @@ use serde_json::{Value, json};
 use harness::{Cluster, SOON, Setup, eventually};
 
 /// One release per data format, oldest first.
-const RELEASES: &[&str] = &["570a4ed"];
+const RELEASES: &[&str] = &["570a4ed", "d0d86a6"];
 
-fn kept(release: &str, name: &str) -> PathBuf {
+/// The releases whose data was created by a program with RocksDB.
+#[cfg(feature = "rocksdb")]
+const ROCKSDB_RELEASES: &[&str] = &["570a4ed"];
+
+fn fixture(release: &str, name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("tests/released")
         .join(release)
@@ -51,13 +55,13 @@ fn metcd(args: &[&str]) -> Output {
 
 fn unpack(release: &str, name: &str, to: &Path) {
     let file = std::fs::File::create(to).unwrap();
-    run(Command::new("gzip").arg("-dc").arg(kept(release, name)).stdout(file));
+    run(Command::new("gzip").arg("-dc").arg(fixture(release, name)).stdout(file));
 }
 
 /// Extracts an archived data directory.
 fn extract(release: &str, name: &str, data_dir: &Path) {
     std::fs::create_dir(data_dir).unwrap();
-    let archive = kept(release, &format!("{name}.tar.gz"));
+    let archive = fixture(release, &format!("{name}.tar.gz"));
     run(Command::new("tar").arg("-C").arg(data_dir).arg("-xzf").arg(archive));
 }
 
@@ -67,7 +71,7 @@ fn lines(text: &str) -> Vec<Value> {
 
 /// Returns the export of a release. All its data directories contain these keys.
 fn exported(release: &str) -> Vec<Value> {
-    let output = run(Command::new("gzip").arg("-dc").arg(kept(release, "export.gz")));
+    let output = run(Command::new("gzip").arg("-dc").arg(fixture(release, "export.gz")));
     let mut content = lines(std::str::from_utf8(&output.stdout).unwrap());
     assert_eq!(content.pop(), Some(json!({"end": true, "count": content.len()})));
     assert!(content.len() > 60, "{}", content.len());
@@ -99,7 +103,7 @@ async fn opens(release: &str, wal: &'static str, store: &'static str, end: &str)
     cluster.node(1).start();
     cluster.ready(1).await;
 
-    let kept_hash: Value = serde_json::from_slice(&std::fs::read(kept(release, &format!("{name}.json"))).unwrap()).unwrap();
+    let kept_hash: Value = serde_json::from_slice(&std::fs::read(fixture(release, &format!("{name}.json"))).unwrap()).unwrap();
     let hash = cluster.get_json(1, "/v1/hash").await.unwrap();
     assert_eq!(hash, kept_hash, "{name}");
     let mut expected = exported(release);
@@ -164,7 +168,7 @@ async fn data_with_the_log_in_raft_engine_is_opened() {
 #[cfg(feature = "rocksdb")]
 #[tokio::test]
 async fn data_in_rocksdb_is_opened() {
-    for release in RELEASES {
+    for release in ROCKSDB_RELEASES {
         opens(release, "rocksdb", "rocksdb", "stopped").await;
         opens(release, "rocksdb", "rocksdb", "killed").await;
     }
@@ -183,7 +187,7 @@ fn files(dir: &Path, found: &mut BTreeMap<PathBuf, Vec<u8>>) {
 }
 
 /// Rewrites a marker file with a future format number and a valid checksum.
-fn age_backwards(marker: &Path, known: &str, later: &str) {
+fn set_future_format(marker: &Path, known: &str, later: &str) {
     let text = std::fs::read_to_string(marker).unwrap();
     let (body, _) = text.trim_end().rsplit_once("crc").unwrap();
     let body = body.trim_end().replacen(known, later, 1);
@@ -205,8 +209,8 @@ async fn start_rejected_for_a_newer_format_changes_no_file() {
             let text = std::fs::read_to_string(&path).unwrap();
             std::fs::write(path, text.replace("format = 1", "format = 99")).unwrap();
         }),
-        ("FORMAT", |dir| age_backwards(&dir.join("wal/FORMAT"), "format=1", "format=99")),
-        ("STORE", |dir| age_backwards(&dir.join("store/STORE"), "format 2", "format 99")),
+        ("FORMAT", |dir| set_future_format(&dir.join("wal/FORMAT"), "format=1", "format=99")),
+        ("STORE", |dir| set_future_format(&dir.join("store/STORE"), "format 2", "format 99")),
     ];
     for (marker, age) in ages {
         let setup = Setup::of(1).engines("raft-engine", "sled").set("cluster.name=released");
@@ -280,6 +284,6 @@ async fn an_export_is_imported() {
 #[test]
 fn a_configuration_is_accepted() {
     for release in RELEASES {
-        metcd(&["config", "check", kept(release, "metcd.toml").to_str().unwrap()]);
+        metcd(&["config", "check", fixture(release, "metcd.toml").to_str().unwrap()]);
     }
 }

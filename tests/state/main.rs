@@ -4,6 +4,7 @@ mod backends;
 mod batches;
 mod browsing;
 mod counts;
+mod formats;
 mod many_keys;
 mod model;
 mod observed;

@@ -1,4 +1,4 @@
-//! An administrator: adds, removes and replaces members, and moves leadership, by requests to any member.
+//! A simulated administrator that adds, removes and replaces members and transfers leadership through random members.
 
 use metcd::replica::{LeaderRequest, NewMember};
 
@@ -7,16 +7,16 @@ use crate::node::peer_url;
 use crate::plan::SECOND;
 use crate::world::{Event, World};
 
-/// Machines there are at most, the founders included.
+/// Maximum number of machines in addition to the initial members.
 const MAX_EXTRA_MACHINES: u64 = 5;
 
-/// It will not come back, or may not: an administrator takes nobody else away before it is replaced.
+/// Whether the machine may never return. The administrator removes no other member until it is replaced.
 fn is_lost(machine: &Machine) -> bool {
     machine.is_gone || machine.is_damaged
 }
 
 impl World {
-    /// The slot of a process that leads.
+    /// Returns the slot of the running leader with the highest term.
     pub fn leader(&self) -> Option<usize> {
         let leading = |slot: &usize| {
             let machine = &self.machines[*slot];
@@ -64,7 +64,7 @@ impl World {
         self.oracle.removals.insert(victim);
         self.ask_for(LeaderRequest::Remove { id: victim, force: false });
         if self.rng.chance(300) {
-            // Another administrator wants the very same member to lead: it may apply its own removal as the leader.
+            // A concurrent transfer to the same member can make it apply its own removal as leader.
             self.ask_for(LeaderRequest::Transfer { to: victim });
         }
     }
@@ -90,12 +90,12 @@ impl World {
         self.schedule(at, Event::Start { slot });
     }
 
-    /// Asks any member that runs.
+    /// Sends the request to a random running member.
     fn ask_for(&mut self, request: LeaderRequest) {
         let runs = |slot: &usize| self.machines[*slot].process.is_some() && !self.machines[*slot].is_paused;
         let running: Vec<usize> = (0..self.machines.len()).filter(runs).collect();
         let Some(&slot) = self.rng.pick(&running) else { return };
-        self.trace(|| format!("ADMIN asks n{}: {request:?}", slot + 1));
+        self.trace(|| format!("ADMIN request to n{}: {request:?}", slot + 1));
         let until = self.now + self.rng.range(SECOND, 10 * SECOND);
         self.with_process(slot, |process, world| process.administer(world, request, until));
     }

@@ -1,4 +1,4 @@
-//! Requests of clients that are on their way or being served: each is answered once, or never.
+//! In-flight client requests. Each request gets at most one response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use metcd::state::reader::{RangeQuery, StateReader};
 use crate::plan::{MS, Micros};
 use crate::world::{Event, World};
 
-/// What a client asks a member.
+/// A client request.
 #[derive(Debug, Clone)]
 pub enum Request {
-    /// A command, and how long the client waits for it.
+    /// A command and its timeout.
     Write(Command, Micros),
-    /// A list: linearizable behind the barrier, serializable without.
+    /// A range read, linearizable with `barrier` and serializable without it.
     Read {
         span: KeySpan,
         barrier: bool,
@@ -25,7 +25,7 @@ pub enum Request {
     KeepAlive(u64),
 }
 
-/// What it hears.
+/// The response that a client receives.
 #[derive(Debug, Clone)]
 pub enum Answer {
     Outcome(Outcome),
@@ -37,11 +37,11 @@ pub enum Answer {
     Renewed {
         ttl_ms: u64,
     },
-    /// There is no such lease.
+    /// The lease does not exist.
     Gone,
-    /// Nothing happened, and nothing will.
+    /// The request has not taken effect and never will.
     NotApplied,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
@@ -54,7 +54,7 @@ struct Call {
     gate: Option<Arc<Gate>>,
 }
 
-/// All of them.
+/// All in-flight requests.
 #[derive(Default)]
 pub struct Calls {
     open: BTreeMap<u64, Call>,
@@ -68,14 +68,14 @@ impl Calls {
         }
     }
 
-    /// When the client gives up.
+    /// Returns the client's deadline.
     pub fn deadline(&self, call: u64) -> Option<Micros> {
         self.open.get(&call).map(|call| call.until)
     }
 }
 
 impl World {
-    /// A client sends a request to the member in this slot, and waits `timeout`.
+    /// Sends a client request to the member in `slot`.
     pub fn call(&mut self, client: usize, slot: usize, request: Request, timeout: Micros) -> u64 {
         self.calls.last += 1;
         let id = self.calls.last;
@@ -96,7 +96,7 @@ impl World {
         id
     }
 
-    /// The request reaches the machine.
+    /// Delivers a request to its machine.
     pub fn deliver_request(&mut self, id: u64) {
         let Some(call) = self.calls.open.get_mut(&id) else { return };
         let (slot, request) = (call.slot, call.request.clone());
@@ -106,26 +106,26 @@ impl World {
             return;
         }
         if machine.process.is_none() {
-            // Connection refused: nobody has seen the request.
+            // Connection refused, so no member has seen the request.
             return self.refuse(id);
         }
         call.boot = machine.boot;
         self.with_process(slot, |process, world| process.request(world, id, request));
     }
 
-    /// The request's time is over.
+    /// Handles a request timeout.
     pub fn call_timeout(&mut self, id: u64) {
         let Some(call) = self.calls.open.get(&id) else { return };
         let machine = &self.machines[call.slot];
         if machine.process.is_some() && !machine.is_paused && machine.boot == call.boot {
             self.give_up(id);
         } else {
-            // The client's own clock: nothing is known.
+            // A client-side timeout has an unknown outcome.
             self.answer(id, Answer::Unknown);
         }
     }
 
-    /// A process died: whatever it was serving is unknown.
+    /// Completes all requests of a crashed process with an unknown outcome.
     pub fn drop_calls_of(&mut self, slot: usize) {
         let boot = self.machines[slot].boot;
         let of = |call: &Call| call.slot == slot && call.boot == boot;
@@ -135,7 +135,7 @@ impl World {
         }
     }
 
-    /// The member's deadline: the gate tells whether the command was handed to raft.
+    /// Handles a server-side timeout. The gate determines whether the command was proposed.
     pub fn give_up(&mut self, id: u64) {
         let Some(call) = self.calls.open.get(&id) else { return };
         let is_cancelled = match (&call.gate, &call.request) {
@@ -147,7 +147,7 @@ impl World {
         self.answer(id, answer);
     }
 
-    /// The member refuses before anything was proposed.
+    /// Rejects a request before it is proposed.
     pub fn refuse(&mut self, id: u64) {
         self.answer(id, Answer::NotApplied);
     }
@@ -160,7 +160,7 @@ impl World {
         self.answer(id, answer);
     }
 
-    /// `false`: the member is not as far as the client wants.
+    /// Serves a read. Returns `false` if the member has not reached the requested revision.
     pub fn answer_read(&mut self, id: u64, reader: &StateReader) -> bool {
         let Some(call) = self.calls.open.get(&id) else { return true };
         let Request::Read { span, min_revision, .. } = &call.request else {
@@ -195,7 +195,7 @@ impl World {
         self.answer(id, answer);
     }
 
-    /// The one place where a call ends. Now and then the connection breaks just then.
+    /// Completes a request. While faults are enabled, 1% of the responses are lost.
     fn answer(&mut self, id: u64, answer: Answer) {
         let Some(call) = self.calls.open.remove(&id) else { return };
         let is_lost = self.faults_are_on() && self.rng.chance(10);

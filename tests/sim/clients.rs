@@ -1,4 +1,4 @@
-//! Clients: each does one thing after the other, on any member, and tells the oracles what it heard.
+//! Simulated clients. Each client sends one request at a time to a random member and reports the response to the oracles.
 
 mod judging;
 
@@ -18,16 +18,16 @@ use crate::world::{Event, World};
 
 const ACCOUNTS: u64 = 4;
 const DEPOSIT: i64 = 100;
-/// Leases of one client at a time.
+/// Maximum number of leases per client.
 const MAX_LEASES: usize = 3;
 
-/// What a client knows and waits for.
+/// State of one client.
 #[derive(Default)]
 pub struct Client {
     pending: Option<Pending>,
     /// Key → revision and value as last read.
     known: BTreeMap<String, (u64, Value)>,
-    /// The bank as last read: revision and amount of each account.
+    /// Revision and balance of each bank account as last read.
     bank: Vec<(u64, i64)>,
     leases: Vec<u64>,
     last_revision: u64,
@@ -39,17 +39,17 @@ struct Pending {
     call: u64,
     intent: Intent,
     request: Request,
-    /// When it was first sent, and what was known then.
+    /// Time of the first attempt, and the highest revision observed by then.
     asked: Micros,
     floor: u64,
-    /// The member it was first sent to, and how many terms had a leader then.
+    /// Target of the first attempt, and the number of elections until then.
     slot: usize,
     elections: usize,
-    /// It was sent before, and nobody knows what became of that.
+    /// An earlier attempt has an unknown outcome.
     is_retried: bool,
 }
 
-/// What a client wants to find out or change.
+/// A client operation.
 #[derive(Debug, Clone)]
 enum Intent {
     Read {
@@ -65,7 +65,7 @@ enum Intent {
         expect: Expect,
     },
     DeleteAll,
-    /// If `key` holds `seen`: both keys are written.
+    /// Writes both keys if `key` has the value `seen`.
     Swap {
         key: String,
         seen: u64,
@@ -90,26 +90,26 @@ enum Intent {
     },
     Revoke,
     Compact,
-    /// Revisions go on above this one.
+    /// Jumps to a revision.
     Leap {
         revision: u64,
     },
-    /// The same request once more, with its idempotency key: the same answer, and nothing else.
+    /// Repeats a completed request with its idempotency key. It must return the same result and have no effect.
     Again {
         first: Box<Outcome>,
     },
 }
 
-/// No call: the client waits before it asks again.
+/// Call ID of a client that is waiting before a retry.
 const NO_CALL: u64 = 0;
 
 impl World {
-    /// Whether every client has heard of everything it asked for.
+    /// Whether no client has a pending request.
     pub fn clients_are_idle(&self) -> bool {
         self.clients.iter().all(|client| client.pending.is_none())
     }
 
-    /// A member that could be asked: any that runs; now and then one that does not.
+    /// Picks a random member, occasionally a stopped member.
     fn pick_member(&mut self) -> usize {
         match self.pick_live() {
             Some(slot) if !self.rng.chance(30) => slot,
@@ -124,7 +124,7 @@ impl World {
         self.rng.pick(&live).copied()
     }
 
-    /// The client's next operation.
+    /// Starts the client's next operation.
     pub fn act(&mut self, client: usize) {
         if self.is_healed || self.clients[client].pending.is_some() {
             return;
@@ -142,7 +142,7 @@ impl World {
                 max_bytes: 0,
             });
         }
-        // Whoever keeps leases alive does not wait for long, and asks somebody else.
+        // Clients that renew leases use short timeouts to fail over quickly.
         let (shortest, longest) = if self.plan.keeps_leases() {
             (300 * MS, 2 * SECOND)
         } else {
@@ -159,7 +159,7 @@ impl World {
         };
         let slot = self.pick_member();
         let floor = self.oracle.floor();
-        self.trace(|| format!("c{client} asks n{}: {intent:?}", slot + 1));
+        self.trace(|| format!("c{client} sends to n{}: {intent:?}", slot + 1));
         let call = self.call(client, slot, request.clone(), timeout);
         self.stats.operations += 1;
         self.clients[client].pending = Some(Pending {
@@ -174,14 +174,14 @@ impl World {
         });
     }
 
-    /// The client has waited, perhaps for another leader, and asks again.
+    /// Retries after a backoff, during which the leader may have changed.
     pub fn ask_again_now(&mut self, client: usize) {
         if let Some(pending) = self.clients[client].pending.take_if(|pending| pending.call == NO_CALL) {
             self.retry(client, pending);
         }
     }
 
-    /// The same request under the same idempotency key, to any member.
+    /// Resends the request with the same idempotency key to a random member.
     fn retry(&mut self, client: usize, mut pending: Pending) {
         let slot = self.pick_member();
         pending.call = self.call(client, slot, pending.request.clone(), 5 * SECOND);
@@ -191,7 +191,7 @@ impl World {
         self.clients[client].pending = Some(pending);
     }
 
-    /// In the end every member is asked for every key.
+    /// Reads every key from every member at the end of a run.
     pub fn ask_everything(&mut self) {
         for slot in 0..self.machines.len() {
             if self.machines[slot].process.is_none() {
@@ -269,7 +269,7 @@ impl World {
                 if self.oracle.state.feature_level < 2 || self.last_value.is_multiple_of(2) {
                     return (Intent::Compact, write(Body::Compact(Compact { revision })));
                 }
-                // Not always to where nobody was yet.
+                // The target is sometimes below the current revision.
                 let revision = revision + self.last_value % 1000;
                 self.oracle.history.note_leap(revision);
                 (Intent::Leap { revision }, write(Body::Leap(Leap { revision })))
@@ -391,7 +391,7 @@ impl World {
         }
     }
 
-    /// An answer reached the client.
+    /// Handles a response.
     pub fn hear(&mut self, client: usize, call: u64, answer: Answer) {
         let is_awaited = self.clients[client].pending.as_ref().is_some_and(|pending| pending.call == call);
         if !is_awaited {
@@ -400,10 +400,10 @@ impl World {
         let Some(mut pending) = self.clients[client].pending.take() else {
             return;
         };
-        self.trace(|| format!("c{client} hears {answer:?} to {:?}", pending.intent));
+        self.trace(|| format!("c{client} receives {answer:?} for {:?}", pending.intent));
         let has_key = matches!(&pending.request, Request::Write(command, _) if command.idempotency.is_some());
         let failed = matches!(answer, Answer::Unknown | Answer::NotApplied);
-        // With an Idempotency-Key a client may simply ask again: whatever comes, it happens once.
+        // A request with an idempotency key is safe to retry.
         if failed && has_key && (self.is_healed || self.rng.chance(800)) {
             pending.is_retried |= matches!(answer, Answer::Unknown);
             if self.is_healed || self.rng.chance(700) {
@@ -414,7 +414,7 @@ impl World {
             let at = self.now + self.rng.skewed(100 * MS, 8 * SECOND);
             return self.schedule(at, Event::Retry { client });
         }
-        // What an earlier try may have done is not undone by a later refusal.
+        // A rejected retry does not rule out that an earlier attempt took effect.
         let answer = if pending.is_retried && matches!(answer, Answer::NotApplied) {
             Answer::Unknown
         } else {
@@ -432,7 +432,7 @@ impl World {
             if pending.is_retried && outcome.replayed {
                 *self.stats.replays.entry(pending.intent.kind()).or_default() += 1;
             }
-            // Somebody on the way sends it twice, although it was answered.
+            // Simulates a proxy that duplicates a completed request.
             if is_remembered(&outcome) && !self.is_healed && self.rng.chance(100) {
                 let first = Box::new(outcome);
                 return self.ask(client, Intent::Again { first }, pending.request, 5 * SECOND);
@@ -444,7 +444,7 @@ impl World {
 }
 
 impl Intent {
-    /// The values it would write.
+    /// Returns the values that the operation writes.
     fn texts(&self) -> Vec<String> {
         match self {
             Intent::Put { value, .. } => vec![text_of(*value)],
@@ -464,7 +464,7 @@ impl Intent {
         }
     }
 
-    /// Whether it may be sent with an idempotency key.
+    /// Whether the operation can carry an idempotency key.
     fn may_have_key(&self) -> bool {
         match self {
             Intent::Put { .. }
@@ -485,7 +485,7 @@ impl Intent {
         }
     }
 
-    /// For the figures.
+    /// Returns the category for statistics.
     fn kind(&self) -> &'static str {
         match self {
             Intent::Put { expect, .. } | Intent::Delete { expect, .. } if matches!(expect, Expect::Is(_) | Expect::Absent) => {
@@ -500,7 +500,7 @@ impl Intent {
     }
 }
 
-/// Whether an answer is kept for whoever asks again.
+/// Whether the server stores this result for retries.
 fn is_remembered(outcome: &Outcome) -> bool {
     match &outcome.result {
         Ok(_) => true,
@@ -589,7 +589,7 @@ fn put_op(key: &str, text: String) -> TxnOp {
     }
 }
 
-/// The same with its last operation in a transaction of its own, under the same compares: they must not see what the others have put by then.
+/// Moves the last operation into a nested transaction with the same comparisons, which must not see the preceding puts.
 fn with_the_last_within(mut txn: Txn) -> Txn {
     let inner = Txn {
         compare: txn.compare.clone(),

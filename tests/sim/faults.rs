@@ -1,4 +1,4 @@
-//! Faults: one strikes now and then, and most are cured after a while.
+//! Fault injection. Faults occur at random intervals, and most heal after a random time.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use crate::machine::{FASTEST_CLOCK, SLOWEST_CLOCK, Trap};
 use crate::plan::{FaultKind, MS, Micros, SECOND};
 use crate::world::{Event, World};
 
-/// A shorter leap is nothing but a fast clock, and hidden in the time between two ticks: no process can see it.
+/// A shorter jump between two ticks is indistinguishable from a fast clock.
 const SHORTEST_LEAP: Micros = 1_001 * MS;
 const LONGEST_LEAP: Micros = 300 * SECOND;
 
@@ -19,7 +19,7 @@ pub enum Cure {
     Links,
     Link(usize, usize),
     Resume(usize),
-    /// Together with its clock, which shows this; unless the process is not the one that was suspended.
+    /// Resumes a suspended machine with its clock at `own_time`, unless the process has restarted.
     Wake {
         slot: usize,
         boot: u64,
@@ -30,7 +30,7 @@ pub enum Cure {
 }
 
 impl World {
-    /// The next fault.
+    /// Injects a random fault and schedules the next fault.
     pub fn strike(&mut self) {
         if !self.faults_are_on() {
             return;
@@ -53,10 +53,10 @@ impl World {
         let until = self.now + self.rng.skewed(200 * MS, 12 * SECOND);
         let others: Vec<usize> = (0..self.machines.len()).filter(|&other| other != slot).collect();
         match kind {
-            // In the plan from the beginning.
+            // These faults are active from the start of the run.
             FaultKind::Loss | FaultKind::Duplication | FaultKind::Delay => return true,
             FaultKind::Partition => {
-                // Now and then it is one machine against all the others.
+                // 40% of the partitions isolate a single machine.
                 let is_alone = self.rng.chance(400);
                 let side: Vec<bool> = (0..self.machines.len())
                     .map(|other| if is_alone { other == slot } else { self.rng.chance(500) })
@@ -132,7 +132,7 @@ impl World {
         true
     }
 
-    /// The clock of a machine leaps forward; its process makes up for a few ticks.
+    /// Makes a machine's clock jump forward. Its process replays 3 ticks.
     fn leap(&mut self, slot: usize) {
         let by = self.rng.skewed(SHORTEST_LEAP, LONGEST_LEAP);
         let machine = &mut self.machines[slot];
@@ -155,7 +155,7 @@ impl World {
         if self.machines[slot].process.is_none() {
             return false;
         }
-        // A killed process leaves what it wrote; a power cut takes what was not synced, or leaves a part of it.
+        // Unsynced data survives a process crash. A power failure loses all or part of it.
         let unsynced = self.machines[slot].disk.unsynced_bytes() as u64;
         let keep = match self.rng.range(0, 3) {
             0 => usize::MAX,
@@ -168,8 +168,8 @@ impl World {
         true
     }
 
-    /// A process passes a point between two steps that belong together: it may be the one at which it dies. The crash comes as an event
-    /// of its own, before any other event of this process.
+    /// Marks a point between two dependent steps at which the process can crash. The crash is a separate event that precedes all other
+    /// events of the process.
     pub fn pass_crash_point(&mut self, slot: usize) {
         let points = &mut self.machines[slot].crash_points;
         if *points == 0 {
@@ -184,11 +184,11 @@ impl World {
 
     pub fn crash_at_point(&mut self, slot: usize, boot: u64) {
         if self.machines[slot].boot == boot && self.crash(slot) {
-            self.trace(|| format!("FAULT CrashPoint n{} dies", slot + 1));
+            self.trace(|| format!("FAULT CrashPoint n{} crashes", slot + 1));
         }
     }
 
-    /// A log writes this: the trap may be set for it.
+    /// Advances an armed trap if the log writes a configuration change.
     pub fn enter_trap(&mut self, slot: usize, entries: &[Entry]) {
         let trap = &mut self.machines[slot].trap;
         if *trap == Trap::Set && entries.iter().any(|entry| entry.get_entry_type() != EntryType::EntryNormal) {
@@ -196,7 +196,7 @@ impl World {
         }
     }
 
-    /// What a log wrote is durable.
+    /// Triggers the trap once that write is durable.
     pub fn spring_trap(&mut self, slot: usize) {
         let machine = &mut self.machines[slot];
         if machine.trap == Trap::Entered && !self.is_healed {
@@ -211,7 +211,7 @@ impl World {
         let machine = &mut self.machines[slot];
         machine.trap = Trap::None;
         if machine.boot == boot && machine.process.is_some() {
-            self.trace(|| format!("FAULT ChangeTrap n{} dies", slot + 1));
+            self.trace(|| format!("FAULT ChangeTrap n{} crashes", slot + 1));
             self.kill(slot, 0);
             let at = self.now + self.rng.range(50 * MS, 5 * SECOND);
             self.schedule(at, Event::Start { slot });
@@ -227,7 +227,7 @@ impl World {
         true
     }
 
-    /// Whether the cluster can do without this member's disk for ever. `false` while its membership is in motion.
+    /// Whether the cluster tolerates the permanent loss of this member's disk. Always `false` during a membership change.
     fn can_lose(&self, slot: usize) -> bool {
         let views = self.machines.iter().filter_map(|machine| machine.process.as_ref());
         let Some(newest) = views.max_by_key(|process| process.reader.applied_index()) else {
@@ -238,15 +238,15 @@ impl World {
         if view.joint || view.conf_pending || !conf.voters_outgoing.is_empty() || self.oracle.raft.conf_in_flight() {
             return false;
         }
-        // Nor may an administrator be taking another one away.
+        // A pending removal request could remove another member.
         if self.removals.values().any(|until| *until > self.now) {
             return false;
         }
-        // A replacement under way takes a voter away by itself, within moments and before anybody notices that this one is lost.
+        // A pending replacement could remove a voter automatically before the loss is detected.
         if newest.reader.members().iter().any(|member| member.replaces != 0) {
             return false;
         }
-        // By the newest configuration alone: a member with an older one may need more voters than that one counts.
+        // All voters must have the newest configuration, because an older configuration can need more votes.
         let has_conf = |id: &u64| {
             let process = self.machines[*id as usize - 1].process.as_ref();
             process.is_some_and(|process| process.reader.applied().conf_state == conf)
@@ -255,7 +255,7 @@ impl World {
             return false;
         }
         if !conf.voters.contains(&(slot as u64 + 1)) {
-            // About to be promoted, perhaps.
+            // A learner could be about to be promoted.
             return false;
         }
         let is_lost = |id: &&u64| **id == slot as u64 + 1 || self.machines[**id as usize - 1].is_gone;
@@ -279,7 +279,7 @@ impl World {
         true
     }
 
-    /// The disk is gone; the member's id is of no use any more. An administrator replaces it by another machine.
+    /// Destroys the disk, which makes the member ID unusable. The administrator replaces the member.
     fn wipe(&mut self, slot: usize) -> bool {
         if self.machines[slot].is_gone || self.machines[slot].process.is_none() || !self.can_lose(slot) {
             return false;
@@ -309,7 +309,7 @@ impl World {
         }
     }
 
-    /// A process that stood still goes on: everything that came meanwhile reaches it at once, and it makes up for a few ticks.
+    /// Resumes a paused process. It receives all delayed events and replays 3 ticks.
     fn resume(&mut self, slot: usize) {
         let machine = &mut self.machines[slot];
         if !machine.is_paused {
@@ -323,7 +323,7 @@ impl World {
         self.with_process(slot, |process, world| process.tick(world, 3));
     }
 
-    /// No more faults: links work, clocks run, processes that can run do.
+    /// Heals all links, clocks and disks, and restarts all processes that can run.
     pub fn heal(&mut self) {
         self.is_healed = true;
         self.network.heal_for_good();

@@ -1,4 +1,4 @@
-//! What survives a process: the disk, the identity and the clock of a machine.
+//! A simulated machine. Its disk, identity and clock outlive its process.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,12 +8,12 @@ use metcd::wal::memory::Disk;
 use crate::node::Process;
 use crate::plan::Micros;
 
-/// The fastest that any clock ever runs, per mille of real time. Promises about leases are checked against it.
+/// Maximum clock rate, per mille of real time. Lease guarantees are checked against it.
 pub const FASTEST_CLOCK: u64 = 1200;
-/// The slowest.
+/// Minimum clock rate.
 pub const SLOWEST_CLOCK: u64 = 850;
 
-/// A machine. Its slot is its member's id minus one: ids are never used again, so neither are slots.
+/// A machine. Its slot is the member ID minus one. IDs and slots are never reused.
 #[derive(Default)]
 pub struct Machine {
     pub member: u64,
@@ -24,24 +24,24 @@ pub struct Machine {
     pub snapshots: BTreeMap<u64, Arc<[u8]>>,
     pub process: Option<Box<Process>>,
     pub is_paused: bool,
-    /// Points between two steps that its process still passes before it dies at one; 0: it does not.
+    /// Number of crash points until the process crashes, or 0 if no crash is planned.
     pub crash_points: u64,
     /// Events that reached a paused process.
     pub stalled: Vec<crate::world::Event>,
     pub clock: Clock,
     pub is_slow: bool,
-    /// Snapshots find no room on the disk.
+    /// The disk has no space for snapshots.
     pub is_full: bool,
     pub trap: Trap,
-    /// The disk was damaged or wiped on purpose: the machine may refuse to start.
+    /// An injected fault corrupted or wiped the disk, so startup is allowed to fail.
     pub is_damaged: bool,
-    /// Removed, wiped or refusing to start: it never comes back under this id.
+    /// The member never returns, because it was removed, was wiped or failed to start.
     pub is_gone: bool,
 }
 
 impl Machine {
-    /// The feature level of the release that runs on it: founders begin with the first one and are upgraded at some later start, whoever joins
-    /// has the newest.
+    /// Returns the feature level of the installed release. Initial members start at level 1 and are upgraded at a later boot. Joining
+    /// members run the newer release.
     pub fn level(&self, founders: u64) -> u32 {
         if self.member <= founders && self.boot <= 1 + self.member % 3 {
             1
@@ -58,13 +58,13 @@ pub enum Trap {
     None,
     /// Waits for a configuration change.
     Set,
-    /// One is on its way to the disk.
+    /// A configuration change is being written.
     Entered,
-    /// It is durable, and nothing more will be before the process is dead.
+    /// The change is durable. No further sync completes before the crash.
     Sprung,
 }
 
-/// A monotonic clock at a rate of its own. There is no wall clock: nothing in a node can read one.
+/// A monotonic clock with an adjustable rate. No wall clock is simulated, because a replica cannot read one.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     base: Micros,
@@ -99,7 +99,7 @@ impl Clock {
         };
     }
 
-    /// It shows this now.
+    /// Sets the clock to `own_time`.
     pub fn set(&mut self, now: Micros, own_time: Micros) {
         *self = Clock {
             base: own_time,
@@ -108,7 +108,7 @@ impl Clock {
         };
     }
 
-    /// Real duration of what this clock takes for `own`.
+    /// Converts a duration on this clock to real time.
     pub fn real(&self, own: Micros) -> Micros {
         own * 1000 / self.rate
     }

@@ -1,8 +1,8 @@
-//! The seeded simulation: a whole cluster of the product's own protocol, state machine, log and lease clock in one thread, on a virtual
-//! clock, with everything that can go wrong going wrong. See `README.md` beside this file.
+//! Deterministic simulation of a cluster with fault injection. It runs the production consensus layer, state machine, log and lease clock
+//! in one thread on a virtual clock. See `README.md` in this directory.
 
 #![allow(clippy::print_stdout, reason = "reports and traces are printed")]
-#![allow(clippy::wildcard_enum_match_arm, reason = "an oracle looks at what it knows")]
+#![allow(clippy::wildcard_enum_match_arm, reason = "an oracle matches only the variants that it checks")]
 
 mod admin;
 mod calls;
@@ -29,11 +29,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use plan::Settings;
 use run::run;
 
-/// As in the program: a third of the time would go into the system's allocator.
+/// The production allocator. The system allocator would take a third of the run time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What CI runs: always the same seeds.
+/// Number of fixed seeds that CI runs.
 const CI_SEEDS: u64 = 200;
 
 #[test]
@@ -47,23 +47,26 @@ fn the_same_seed_has_the_same_history() {
 }
 
 #[test]
-fn nothing_promised_is_broken_whatever_fails() {
+fn invariants_hold_under_all_faults() {
     let stats = report::explore(0, CI_SEEDS, &report::Asked::default());
-    // Nor is it because nothing failed, or nothing was looked at.
+    // Guard against a vacuous pass: every fault and every check must have occurred.
     for kind in plan::FAULT_KINDS {
-        assert!(stats.faults.get(&kind).is_some_and(|&count| count > 0), "{kind:?} never struck");
+        assert!(
+            stats.faults.get(&kind).is_some_and(|&count| count > 0),
+            "{kind:?} was never injected"
+        );
     }
     let looked_at = [
         ("operations checked for linearizability", stats.checked),
         ("revisions watched", stats.watched),
-        ("leaps of the revision", stats.leaps),
+        ("revision jumps", stats.leaps),
         ("leases renewed", stats.renewals),
-        ("leases ended", stats.expired),
+        ("leases expired", stats.expired),
         ("snapshots installed", stats.installs),
         ("members removed", stats.removed),
         ("states compared", stats.compared),
         ("clusters upgraded", stats.upgraded),
-        ("writes without the right to", stats.denied),
+        ("writes without permission", stats.denied),
         ("retries on another member", stats.retries_elsewhere),
         ("retries in a later term", stats.retries_in_later_terms),
     ];
@@ -71,19 +74,16 @@ fn nothing_promised_is_broken_whatever_fails() {
         assert!(count > 0, "no {what}");
     }
     for kind in ["put", "conditional write", "delete", "transaction", "grant"] {
-        assert!(
-            stats.replays.contains_key(kind),
-            "no {kind} was answered with what an earlier try came to"
-        );
+        assert!(stats.replays.contains_key(kind), "no retried {kind} returned a stored result");
     }
-    assert_eq!(stats.given_up, 0, "keys of whose operations nothing is known");
+    assert_eq!(stats.given_up, 0, "the linearizability search was abandoned");
 }
 
-/// What `scripts/simulate` makes of a command that was printed, without running it.
+/// Parses a printed command with `scripts/simulate`, without running the simulation.
 fn understood(command: &str) -> Settings {
     let (script, options) = command.split_once(' ').unwrap();
     let bin = tempfile::tempdir().unwrap();
-    // In the place of cargo: shows what it was told.
+    // A fake cargo prints its environment.
     let cargo = bin.path().join("cargo");
     std::fs::write(&cargo, "#!/bin/sh\nexec env\n").unwrap();
     std::fs::set_permissions(&cargo, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -105,7 +105,7 @@ fn understood(command: &str) -> Settings {
 }
 
 #[test]
-fn a_command_that_is_printed_means_what_it_says() {
+fn printed_command_reproduces_the_settings() {
     let whole = Settings {
         trace: true,
         ..Settings::new(8)
@@ -119,7 +119,7 @@ fn a_command_that_is_printed_means_what_it_says() {
     assert_eq!(understood(&report::command(&smaller)), smaller);
 }
 
-/// With a known bug put back in: what is printed after a failure, shrunk as it is, fails in the same way.
+/// With an injected bug, the shrunken command that is printed reproduces the same failure.
 #[cfg(feature = "mutants")]
 #[test]
 fn a_failure_is_repeated_by_the_command_that_is_printed() {
@@ -143,7 +143,7 @@ fn a_failure_is_repeated_by_the_command_that_is_printed() {
     }
 }
 
-/// For `scripts/simulate`.
+/// Entry point of `scripts/simulate`.
 #[test]
 #[ignore = "run by scripts/simulate"]
 fn explore() {
@@ -151,7 +151,7 @@ fn explore() {
     report::explore(asked.from, asked.seeds, &asked);
 }
 
-/// Every known bug that is put back in is found.
+/// The simulation detects every injected bug.
 #[cfg(feature = "mutants")]
 #[test]
 #[ignore = "run by scripts/simulate --mutants"]

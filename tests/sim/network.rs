@@ -1,5 +1,5 @@
-//! Links between machines: each direction has a state of its own. A message is delayed, lost or sent twice as the plan and the faults
-//! say. Later messages overtake earlier ones freely: more than TCP would allow, and all that raft allows.
+//! The simulated network. Each direction of a link has its own state. Messages are delayed, dropped or duplicated according to the plan and
+//! the faults. They are also reordered freely, which TCP prevents but Raft must tolerate.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use raft::eraftpb::Message;
 use crate::plan::{Micros, Plan, SECOND};
 use crate::rng::Rng;
 
-/// What travels from machine to machine.
+/// A message between machines.
 #[derive(Debug, Clone)]
 pub struct Packet {
     pub from_slot: usize,
@@ -20,27 +20,27 @@ pub struct Packet {
     pub body: PacketBody,
 }
 
-/// Its content.
+/// Payload of a packet.
 #[derive(Debug, Clone)]
 pub enum PacketBody {
-    /// A raft message.
+    /// A Raft message.
     Raft(Message),
-    /// A refusal: the receiver was removed from the cluster.
+    /// Notice that the receiver was removed from the cluster.
     Removed,
-    /// A member that does not vote asks whether it still is one: an answer comes only if it is not.
+    /// Membership check of a non-voter. Only a removed member gets a response.
     AskWhetherMember,
-    /// `GET /raft/members`, at the address that the receiver named when it spoke under this incarnation.
+    /// `GET /raft/members` to the receiver's advertised URL.
     AskMembers,
-    /// Its answer.
+    /// Response to `AskMembers`.
     Members(MemberTable),
-    /// A request that only the leader carries out.
+    /// A relayed leader request.
     ToLeader {
         ticket: u64,
         attempt: u32,
         request: LeaderRequest,
         within_ms: u64,
     },
-    /// Its answer.
+    /// Response to `ToLeader`.
     FromLeader {
         ticket: u64,
         attempt: u32,
@@ -48,12 +48,12 @@ pub enum PacketBody {
     },
 }
 
-/// The links.
+/// State of all links.
 pub struct Network {
     latency: (Micros, Micros),
     loss_per_mille: u64,
     duplicate_per_mille: u64,
-    /// Directions that carry nothing, and since when.
+    /// Blocked directions, with the time at which each was blocked.
     cut: BTreeMap<(usize, usize), Micros>,
 }
 
@@ -67,7 +67,7 @@ impl Network {
         }
     }
 
-    /// From now on nothing is lost, doubled or cut.
+    /// Permanently stops loss, duplication and partitions.
     pub fn heal_for_good(&mut self) {
         self.loss_per_mille = 0;
         self.duplicate_per_mille = 0;
@@ -91,19 +91,19 @@ impl Network {
         self.cut.contains_key(&(from, to))
     }
 
-    /// One way alone has carried nothing since then.
+    /// Whether the link is blocked only in this direction, and has been since `then`.
     pub fn is_cut_since(&self, from: usize, to: usize, then: Micros) -> bool {
         !self.is_cut(to, from) && self.cut.get(&(from, to)).is_some_and(|&since| since <= then)
     }
 
-    /// The delays after which copies of a message arrive: none if it is lost.
+    /// Returns the delay of each copy of a message. Empty if the message is lost.
     pub fn route(&self, from: usize, to: usize, rng: &mut Rng) -> Vec<Micros> {
         if self.is_cut(from, to) || rng.chance(self.loss_per_mille) {
             return Vec::new();
         }
         let mut delays = vec![self.delay(rng)];
         if rng.chance(self.duplicate_per_mille) {
-            // Some lie around for long.
+            // Some duplicates arrive up to 40 s late.
             let is_late = rng.chance(50);
             delays.push(if is_late {
                 rng.range(SECOND, 40 * SECOND)
@@ -114,7 +114,7 @@ impl Network {
         delays
     }
 
-    /// One way.
+    /// Returns a random one-way delay.
     pub fn delay(&self, rng: &mut Rng) -> Micros {
         rng.skewed(self.latency.0, self.latency.1 + 1)
     }

@@ -1,4 +1,4 @@
-//! What a seed decides before anything happens: how large the cluster is, how slow its parts are, and which faults it meets.
+//! Run parameters derived from the seed: cluster size, latencies and fault kinds.
 
 use crate::rng::Rng;
 
@@ -12,56 +12,55 @@ pub const TICK: Micros = 100 * MS;
 /// T of the election timeout, in ticks.
 pub const ELECTION_TICKS: u64 = 10;
 
-/// Kinds of fault. Shrinking switches them off one by one.
+/// Fault kinds. Shrinking disables them one at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     /// Messages are lost.
     Loss,
-    /// Messages come twice.
+    /// Messages are duplicated.
     Duplication,
-    /// Links that are far slower than others: what is sent later overtakes.
+    /// Long delays reorder messages.
     Delay,
-    /// The cluster falls into two parts.
+    /// The cluster is split into two partitions.
     Partition,
-    /// One direction of a link is dead.
+    /// One direction of a link is blocked.
     OneWay,
-    /// Each node sees its neighbours only.
+    /// Each member reaches only its two neighbors.
     Ring,
-    /// All links of a node come and go one by one.
+    /// All links of a member fail and then recover one at a time.
     Swizzle,
-    /// A process dies; what was not synced may be lost, the last record torn.
+    /// A process crashes. Unsynced data can be lost or torn.
     Crash,
-    /// All processes die at once.
+    /// All processes crash at once.
     Blackout,
-    /// A process dies between two steps that belong together: a written record and its sync, an adopted snapshot and the log's new
-    /// beginning, an entry and what follows from it.
+    /// A process crashes between dependent steps: a write and its sync, a snapshot and the log reset, or an entry and its effects.
     CrashPoint,
-    /// A process stands still and goes on later.
+    /// A process is paused and later resumed.
     Pause,
     /// A monotonic clock runs too fast or too slow.
     Clock,
-    /// A machine stands still, its monotonic clock too: afterwards that clock is behind by as much.
+    /// A machine is suspended together with its monotonic clock, which then lags real time.
     Suspend,
-    /// A monotonic clock leaps forward, and nothing else happens meanwhile.
+    /// A monotonic clock jumps forward.
     ClockJump,
-    /// Syncs take long, and so does whatever the state machine writes.
+    /// Syncs and state machine writes are slow.
     SlowDisk,
-    /// A disk stops just after a configuration change has become durable on it, and the process dies before anything else does: it
-    /// comes back without knowing that the change is committed.
+    /// A disk stalls right after syncing a configuration change, and the process crashes. It restarts without knowing that the change is
+    /// committed.
     ChangeTrap,
-    /// The log's disk refuses a write.
+    /// A log write fails because the disk is full.
     FullDisk,
-    /// Snapshots that are written or received find no room; the log goes on.
+    /// Writing or receiving a snapshot fails for lack of space. The log still works.
     FullSnapshotDisk,
     /// A sync fails.
     FailedSync,
     /// A bit on a disk flips.
     BitFlip,
-    /// A disk is gone: the machine comes back under a new id.
+    /// A disk is lost, and the member is replaced with a new ID.
     Wipe,
 }
 
-/// All of them.
+/// All fault kinds.
 pub const FAULT_KINDS: [FaultKind; 21] = [
     FaultKind::Loss,
     FaultKind::Duplication,
@@ -86,17 +85,17 @@ pub const FAULT_KINDS: [FaultKind; 21] = [
     FaultKind::ClockJump,
 ];
 
-/// What a run is asked to do.
+/// Inputs of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Settings {
     pub seed: u64,
-    /// Faults end here at the latest (shrinking lowers it).
+    /// Time after which no faults are injected. Shrinking lowers it.
     pub faults_until: Micros,
-    /// Kinds that do not happen.
+    /// Disabled fault kinds.
     pub without: Vec<FaultKind>,
     /// Print every event.
     pub trace: bool,
-    /// A known bug that is put back in.
+    /// The bug to inject.
     #[cfg(feature = "mutants")]
     pub mutant: Option<metcd::mutants::Mutant>,
 }
@@ -114,35 +113,35 @@ impl Settings {
     }
 }
 
-/// The world of a seed.
+/// Parameters derived from a seed.
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub founders: u64,
     pub clients: usize,
-    /// The safety phase: faults and work.
+    /// Duration of the safety phase, with faults and client load.
     pub safety_for: Micros,
-    /// The liveness phase: everything outstanding finishes within this.
+    /// Time limit of the liveness phase, in which all pending work must finish.
     pub liveness_for: Micros,
     pub heartbeat_ticks: usize,
     pub max_inflight: usize,
     pub max_message_bytes: u64,
     pub snapshot_entries: u64,
     pub keep_entries: u64,
-    /// One-way delay of a message, at least and at most.
+    /// Minimum and maximum one-way message delay.
     pub latency: (Micros, Micros),
     pub loss_per_mille: u64,
     pub duplicate_per_mille: u64,
-    /// Duration of a sync, at least and at most.
+    /// Minimum and maximum duration of a sync.
     pub sync: (Micros, Micros),
-    /// Pause of a client between two operations, at most.
+    /// Maximum pause between two operations of a client.
     pub think: Micros,
-    /// Pause between two faults, at most.
+    /// Maximum interval between faults.
     pub fault_pause: Micros,
-    /// How often a fault that hits one machine hits the leader's.
+    /// Probability that a single-machine fault targets the leader.
     pub leader_per_mille: u64,
-    /// Pause between two acts of the administrator, at most.
+    /// Maximum interval between administrator actions.
     pub admin_pause: Micros,
-    /// How much of the clients' work is about leases, in per cent.
+    /// Percentage of client operations that use leases.
     pub lease_share: u64,
     pub faults: Vec<FaultKind>,
     /// Members are added, removed and replaced.
@@ -153,7 +152,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Clients hold leases and keep them alive, across whatever happens to the leader.
+    /// Whether clients mainly hold leases and renew them across leader changes.
     pub fn keeps_leases(&self) -> bool {
         self.lease_share > 50
     }
@@ -161,7 +160,7 @@ impl Plan {
     pub fn new(settings: &Settings, rng: &mut Rng) -> Plan {
         let mut founders = [1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7][rng.range(0, 16) as usize];
         let mut faults = Vec::new();
-        // A few kinds each time: some bugs need a single kind undisturbed by the others.
+        // Enable a random subset, because other faults can mask a bug that needs one specific kind.
         let share = [150, 300, 500, 800][rng.range(0, 4) as usize];
         for kind in FAULT_KINDS {
             if rng.chance(share) && !settings.without.contains(&kind) {
@@ -183,7 +182,7 @@ impl Plan {
         let slow = has(FaultKind::Delay);
         let traps = has(FaultKind::ChangeTrap);
         if traps && rng.chance(300) {
-            // Where every vote is needed.
+            // With two voters, every vote is needed.
             founders = 2;
         }
         Plan {

@@ -1,4 +1,4 @@
-//! Running many seeds, and telling about it.
+//! Runs many seeds, shrinks failures and prints reports.
 
 use std::fmt::Debug;
 use std::sync::Mutex;
@@ -9,10 +9,10 @@ use crate::plan::{FAULT_KINDS, FaultKind, Micros, SECOND, Settings};
 use crate::run::{Report, run};
 use crate::stats::Stats;
 
-/// Faults end with it anyway.
+/// Upper bound of the safety phase, and therefore of the last fault.
 const LONGEST_SAFETY_PHASE: Micros = 128 * SECOND;
 
-/// What somebody wants to see, from `SIM_*` in the environment, where `scripts/simulate` puts it.
+/// Options from the `SIM_*` environment variables, which `scripts/simulate` sets.
 #[derive(Debug, Clone)]
 pub struct Asked {
     pub from: u64,
@@ -21,11 +21,11 @@ pub struct Asked {
     pub trace: bool,
     pub shrink: bool,
     pub go_on: bool,
-    /// Kinds of fault that do not happen.
+    /// Disabled fault kinds.
     pub without: Vec<FaultKind>,
-    /// No faults from then on.
+    /// Time after which no faults are injected.
     pub faults_until: Micros,
-    /// A known bug that is put back in.
+    /// The bug to inject.
     #[cfg(feature = "mutants")]
     pub mutant: Option<metcd::mutants::Mutant>,
 }
@@ -55,7 +55,7 @@ impl Asked {
     pub fn from(variable: &dyn Fn(&str) -> Option<String>) -> Asked {
         let text = |name: &str| variable(name).filter(|text| !text.is_empty());
         let number = |name: &str, default| {
-            let parse = |text: String| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text}"));
+            let parse = |text: String| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}"));
             text(name).map_or(default, parse)
         };
         let default = Asked::default();
@@ -73,7 +73,7 @@ impl Asked {
         }
     }
 
-    /// For one seed of it.
+    /// Returns the settings for one seed.
     pub fn settings(&self, seed: u64) -> Settings {
         Settings {
             faults_until: self.faults_until,
@@ -88,10 +88,10 @@ impl Asked {
 
 fn named<T: Copy + Debug>(all: &[T], name: &str) -> T {
     let found = all.iter().find(|one| format!("{one:?}") == name);
-    *found.unwrap_or_else(|| panic!("there is no {name}: {all:?}"))
+    *found.unwrap_or_else(|| panic!("unknown name {name}, expected one of {all:?}"))
 }
 
-/// What to run to see this history, event by event.
+/// Returns the command that reproduces this run with a trace.
 pub fn command(settings: &Settings) -> String {
     let mut command = format!("scripts/simulate --seeds 1 --from {}", settings.seed);
     if !settings.without.is_empty() {
@@ -109,7 +109,7 @@ pub fn command(settings: &Settings) -> String {
     command
 }
 
-/// Runs the seeds, prints what happened, and fails with the first violation and the command that repeats it.
+/// Runs the seeds and prints statistics. Panics with the first violation and the command that reproduces it.
 pub fn explore(from: u64, seeds: u64, asked: &Asked) -> Stats {
     let begun = Instant::now();
     let next = AtomicU64::new(from);
@@ -144,18 +144,18 @@ pub fn explore(from: u64, seeds: u64, asked: &Asked) -> Stats {
         let settings = asked.settings(*seed);
         if asked.shrink && !asked.trace {
             let (smaller, what) = shrink(&settings, what);
-            println!("\nA smaller history that fails: {what}\n  {}", command(&smaller));
+            println!("\nShrunken failure: {what}\n  {}", command(&smaller));
         }
-        panic!("seed {seed}: {what}\n\nTo see it again:\n  {}\n", command(&settings));
+        panic!("seed {seed}: {what}\n\nTo reproduce:\n  {}\n", command(&settings));
     }
     stats
 }
 
-/// Puts each known bug back in and counts the seeds until it is found. Fails if one is not.
+/// Injects each known bug and counts the seeds until it is detected. Panics if a bug survives.
 #[cfg(feature = "mutants")]
 pub fn find_mutants(seeds: u64) {
     let mut survivors = Vec::new();
-    // Too rare for so many seeds: `replica::snapshots` has a test of its own for it.
+    // This bug is too rare for the seed budget. A unit test in `replica::snapshots` covers it.
     let by_chance = |mutant: &&metcd::mutants::Mutant| **mutant != metcd::mutants::Mutant::InstallInFront;
     for &mutant in metcd::mutants::ALL.iter().filter(by_chance) {
         let found = (0..seeds).find_map(|seed| {
@@ -178,16 +178,16 @@ fn tell(stats: &Stats, seeds: u64, wall: f64) {
     println!(
         "{seeds} seeds: {simulated:.0} s simulated in {wall:.1} s ({:.0} times as fast{}), {} events, {} messages",
         simulated / wall,
-        cpu_seconds().map_or(String::new(), |cpu| format!(", {:.0} times the processor's time", simulated / cpu)),
+        cpu_seconds().map_or(String::new(), |cpu| format!(", {:.0} times the CPU time", simulated / cpu)),
         stats.events,
         stats.messages
     );
     println!(
-        "operations: {} asked, {} unknown, {} not applied, {} checked for linearizability, {} given up",
+        "operations: {} sent, {} unknown, {} not applied, {} checked for linearizability, {} unchecked",
         stats.operations, stats.unknown, stats.not_applied, stats.checked, stats.given_up
     );
     println!(
-        "retries: {}, of them {} on another member and {} in a later term; answered with what an earlier try came to: {:?}",
+        "retries: {} total, {} on another member, {} in a later term; stored results returned: {:?}",
         stats.retries, stats.retries_elsewhere, stats.retries_in_later_terms, stats.replays
     );
     println!(
@@ -203,13 +203,13 @@ fn tell(stats: &Stats, seeds: u64, wall: f64) {
         stats.upgraded
     );
     println!(
-        "leases: {} granted, {} renewals, {} expired; watches: {} revisions delivered, {} leaps of the revision",
+        "leases: {} granted, {} renewals, {} expired; watches: {} revisions delivered, {} revision jumps",
         stats.leases, stats.renewals, stats.expired, stats.watched, stats.leaps
     );
     println!("faults: {:?}", stats.faults);
 }
 
-/// What this process has used of the processors, on Linux: on a busy machine the wall says little.
+/// Returns the CPU time of this process on Linux. Wall time is misleading on a busy machine.
 fn cpu_seconds() -> Option<f64> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     // Fields 14 and 15, in hundredths of a second; the name before them may contain anything but ends with the last parenthesis.
@@ -219,8 +219,8 @@ fn cpu_seconds() -> Option<f64> {
     (seconds > 0.0).then_some(seconds)
 }
 
-/// Looks for a smaller history of the same seed that fails too: fewer kinds of fault, and an earlier end of the faults. With what is
-/// wrong in it.
+/// Searches for a smaller failing run of the same seed, with fewer fault kinds and a shorter fault period. Returns its settings and
+/// violation.
 pub fn shrink(failed: &Settings, what: &str) -> (Settings, String) {
     let mut best = (failed.clone(), what.to_owned());
     for kind in FAULT_KINDS.into_iter().filter(|kind| !failed.without.contains(kind)) {

@@ -1,10 +1,10 @@
-//! The only source of randomness: xoshiro256++ from a seed. Small, fast, and the same for ever.
+//! The only source of randomness: seeded xoshiro256++. It is implemented here so that its output never changes.
 
 /// A stream of random numbers.
 pub struct Rng([u64; 4]);
 
 impl Rng {
-    /// The stream of a seed.
+    /// Creates a generator from a seed.
     pub fn new(seed: u64) -> Rng {
         let mut state = seed;
         Rng(std::array::from_fn(|_| {
@@ -29,18 +29,18 @@ impl Rng {
         result
     }
 
-    /// A number of `low..high`.
+    /// Returns a number in `low..high`.
     pub fn range(&mut self, low: u64, high: u64) -> u64 {
         assert!(low < high, "an empty range");
         low + self.next() % (high - low)
     }
 
-    /// True `per_mille` times of a thousand.
+    /// Returns `true` with a probability of `per_mille` / 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.next() % 1000 < per_mille
     }
 
-    /// One of the slice.
+    /// Returns a random element.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> Option<&'a T> {
         if of.is_empty() {
             return None;
@@ -48,7 +48,7 @@ impl Rng {
         of.get(self.range(0, of.len() as u64) as usize)
     }
 
-    /// A number of `low..high`, small ones far more often: latencies and durations.
+    /// Returns a number in `low..high` that is skewed toward `low`, for latencies and durations.
     pub fn skewed(&mut self, low: u64, high: u64) -> u64 {
         let span = high - low;
         let shift = self.range(0, 10);

@@ -1,4 +1,4 @@
-//! One seed from begin to end: a safety phase with faults, a liveness phase without, and the last questions.
+//! Runs one seed: a safety phase with faults, a liveness phase without faults, and final reads.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -8,15 +8,15 @@ use crate::plan::{SECOND, Settings};
 use crate::stats::Stats;
 use crate::world::World;
 
-/// How a run ended.
+/// Result of a run.
 pub struct Report {
     pub stats: Stats,
     pub trace_hash: u64,
-    /// What must not be.
+    /// The first invariant violation.
     pub violation: Option<String>,
 }
 
-/// Runs one seed. A panic anywhere in the product is a violation like any other.
+/// Runs one seed. A panic counts as a violation.
 pub fn run(settings: Settings) -> Report {
     #[cfg(feature = "mutants")]
     metcd::mutants::switch(settings.mutant);
@@ -46,8 +46,8 @@ fn play(world: &mut World) {
     world.trace(|| "no more faults".into());
     world.heal();
     let end = world.now + world.plan.liveness_for;
-    // Everything outstanding finishes within a bound of time.
-    let mut open = Some("nothing was looked at yet".to_owned());
+    // All pending work must finish within the time limit.
+    let mut open = Some("not checked yet".to_owned());
     while world.violation.is_none() && open.is_some() && world.now < end {
         world.run_until(world.now + SECOND);
         open = unfinished(world);
@@ -64,7 +64,7 @@ fn play(world: &mut World) {
     world.ask_everything();
     world.run_until(world.now + 25 * SECOND);
     if world.violation.is_none() && !world.clients_are_idle() {
-        world.violation("a last read was not answered".into());
+        world.violation("a final read got no response".into());
     }
     if world.violation.is_none() {
         match world.oracle.check_end() {
@@ -74,7 +74,7 @@ fn play(world: &mut World) {
     }
 }
 
-/// Why the cluster is not at rest yet.
+/// Returns the reason why the cluster is not quiescent, if any.
 fn unfinished(world: &World) -> Option<String> {
     if !world.clients_are_idle() {
         return Some("a client waits".into());
@@ -83,14 +83,14 @@ fn unfinished(world: &World) -> Option<String> {
         return Some("there is no leader".into());
     };
     let Some(process) = world.machines[leader].process.as_ref() else {
-        return Some("the leader is gone".into());
+        return Some("the leader has stopped".into());
     };
     let view = &process.view;
     if view.role != Role::Leader || !view.applied_current_term {
         return Some(format!("n{} does not serve as a leader yet", process.id));
     }
     if view.joint || view.conf_pending {
-        return Some("a membership change is under way".into());
+        return Some("a membership change is in progress".into());
     }
     let applied = process.reader.applied_index();
     for &id in view.voters.iter().chain(&view.learners) {
@@ -99,13 +99,13 @@ fn unfinished(world: &World) -> Option<String> {
             continue;
         }
         let Some(follower) = machine.process.as_ref() else {
-            return Some(format!("n{id} does not run"));
+            return Some(format!("n{id} is not running"));
         };
-        // What an installed snapshot replaced goes, and what a newer one makes needless.
+        // Obsolete snapshots must be removed.
         if machine.snapshots.len() > 2 {
             return Some(format!("n{id} keeps the snapshots {:?}", machine.snapshots.keys()));
         }
-        // A little behind is as it should be: the leader's own duties go on.
+        // A small lag is normal, because the leader keeps proposing maintenance entries.
         if follower.reader.applied_index() + 3 < applied {
             return Some(format!("n{id} has applied {} of {applied}", follower.reader.applied_index()));
         }
@@ -123,7 +123,7 @@ fn unfinished(world: &World) -> Option<String> {
     let revision = process.reader.revision();
     let is_behind = |position: Option<u64>| position.is_some_and(|position| position + 3 < revision);
     if world.watches.iter().any(|watch| is_behind(watch.position)) {
-        return Some("a watch is behind".into());
+        return Some("a watch is lagging".into());
     }
     None
 }

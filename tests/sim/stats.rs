@@ -1,4 +1,4 @@
-//! What happened in a run, counted.
+//! Statistics of a run.
 
 use std::collections::BTreeMap;
 
@@ -13,12 +13,12 @@ pub struct Stats {
     pub retries: u64,
     pub retries_elsewhere: u64,
     pub retries_in_later_terms: u64,
-    /// Retries that were answered with what an earlier try had come to.
+    /// Retries that returned the stored result of an earlier attempt.
     pub replays: BTreeMap<&'static str, u64>,
     pub unknown: u64,
     pub not_applied: u64,
     pub checked: u64,
-    /// Operations on keys whose search for an order was given up.
+    /// Operations on keys whose linearizability search was abandoned.
     pub given_up: u64,
     pub watched: u64,
     pub leaps: u64,
@@ -33,9 +33,9 @@ pub struct Stats {
     pub fetches: u64,
     pub removed: u64,
     pub compared: u64,
-    /// Runs in which all members came to have the newer release, and the cluster its feature level.
+    /// Runs in which all members were upgraded and the feature level increased.
     pub upgraded: u64,
-    /// Writes of somebody who had lost the right to.
+    /// Writes rejected after their permission was revoked.
     pub denied: u64,
     pub faults: BTreeMap<FaultKind, u64>,
 }

@@ -1,8 +1,8 @@
-//! How events read in a trace.
+//! Formatting of trace lines.
 
 use raft::eraftpb::Message;
 
-/// One line for a raft message.
+/// Formats a Raft message as one line.
 pub fn message(message: &Message) -> String {
     let reject = if message.reject { " reject" } else { "" };
     let entries = match message.entries.len() {

@@ -1,7 +1,7 @@
-//! Users that lose rights and get them again while commands are under way. A guest writes all the time, and an administrator takes and gives the right
-//! to. The store's revision tells what was applied in which order: nothing of the guest's may stand between the taking and the next giving.
+//! Permission changes with commands in flight. A guest writes continuously while an administrator revokes and grants its write permission.
+//! No revision between a revocation and the next grant may belong to the guest.
 //!
-//! The other clients are `anonymous`, who may everything.
+//! All other clients act as `anonymous`, which has full access.
 
 use metcd::state::auth::command::{Access, AuthChange, AuthCommand, CallerId, CreateToken, Permission, PutRole, PutUser, RoleNames};
 use metcd::state::auth::{AuthRefusal, hash_of};
@@ -12,36 +12,36 @@ use crate::calls::{Answer, Request};
 use crate::plan::{MS, SECOND};
 use crate::world::{Event, World};
 
-/// As clients, behind all others.
+/// Client indexes above those used by regular clients.
 const ADMINISTRATOR: usize = usize::MAX;
 const GUEST: usize = usize::MAX - 1;
 
-/// In the order in which they are made.
+/// User names in creation order.
 const NAMES: [&str; 3] = ["root", "anonymous", "guest"];
 const SETUP: usize = 8;
 
-/// What both know and wait for.
+/// State of the administrator and the guest.
 #[derive(Default)]
 pub struct Users {
-    /// How far the administrator is: first everything is made, then the right comes and goes.
+    /// The administrator's step. After the setup, steps alternately revoke and grant the permission.
     step: usize,
     asks: Option<u64>,
-    /// Nobody knows what became of an earlier try of this step.
+    /// An earlier attempt of this step has an unknown outcome.
     is_retried: bool,
     guest_asks: Option<u64>,
     /// The tokens of `root` and of the guest.
     tokens: [u64; 2],
-    /// The auth revision that changed the guest's role last.
+    /// Auth revision of the last change to the guest's role.
     role: u64,
-    /// Since this revision of the store the guest may not write.
+    /// Store revision at which the permission was revoked.
     taken_at: Option<u64>,
-    /// After and up to which revisions.
+    /// Revision ranges (after, up to) in which the guest had no permission.
     forbidden: Vec<(u64, u64)>,
-    /// Revisions that the guest made.
+    /// Revisions that the guest wrote.
     written: Vec<u64>,
 }
 
-/// Whether a client is one of these two.
+/// Whether a client is the administrator or the guest.
 pub fn is_one(client: usize) -> bool {
     client >= GUEST
 }
@@ -83,7 +83,7 @@ impl Users {
             1 => token(NAMES[0]),
             2 => role("everything", all_keys(""), None),
             3 => user(NAMES[1], "everything"),
-            // Not once more when it is taken back already.
+            // Create-only, so that a delayed attempt cannot undo a revocation.
             4 => {
                 let if_none_match_any = true;
                 let conditions = Conditions {
@@ -95,7 +95,7 @@ impl Users {
             5 => user(NAMES[2], "guest"),
             6 => token(NAMES[2]),
             7 => AuthChange::Enable(true),
-            // A try that was given up, and is applied late, finds another revision.
+            // The condition rejects an abandoned attempt that is applied late.
             step => {
                 let permissions = if step % 2 == SETUP % 2 { Vec::new() } else { all_keys("g") };
                 let conditions = Conditions {
@@ -117,7 +117,7 @@ impl Users {
                 done.revision
             }
             Err(Refusal::Auth(AuthRefusal::Changed { current: Some(current) })) if is_retried => *current,
-            unexpected => return Err(format!("step {} of the users was answered with {unexpected:?}", self.step)),
+            unexpected => return Err(format!("auth step {} returned {unexpected:?}", self.step)),
         };
         if self.step == 4 || self.step >= SETUP {
             self.role = revision;
@@ -125,7 +125,7 @@ impl Users {
         if self.step >= SETUP {
             match self.taken_at.take() {
                 None => self.taken_at = Some(outcome.revision),
-                // When an earlier try gave it back, nobody knows.
+                // An earlier attempt may have granted the permission at an unknown revision.
                 Some(_) if is_retried => {}
                 Some(taken_at) => self.forbidden.push((taken_at, outcome.revision)),
             }
@@ -138,7 +138,7 @@ impl Users {
         let is_forbidden = |revision: &&u64| self.forbidden.iter().any(|(after, until)| (after + 1..=*until).contains(revision));
         match self.written.iter().find(is_forbidden) {
             Some(revision) => Err(format!(
-                "the guest made revision {revision}, and may not write in {:?}",
+                "the guest wrote revision {revision}, but had no permission in {:?}",
                 self.forbidden
             )),
             None => Ok(()),
@@ -147,7 +147,7 @@ impl Users {
 }
 
 impl World {
-    /// Both ask for the next thing, unless they wait.
+    /// Sends the next request of each of the two users, unless a request is pending.
     pub fn users_act(&mut self) {
         if self.is_healed {
             return;
@@ -189,7 +189,7 @@ impl World {
         Some(self.call(client, slot, Request::Write(command, timeout), timeout))
     }
 
-    /// An answer for one of them.
+    /// Handles a response for the administrator or the guest.
     pub fn users_hear(&mut self, client: usize, call: u64, answer: Answer) {
         if client == GUEST {
             if self.users.guest_asks.take_if(|asked| *asked == call).is_some() {

@@ -1,5 +1,5 @@
-//! Watches of clients: opened behind a barrier, polled now and then, resumed on another member when theirs dies. What they deliver is
-//! compared with the history: ordered, unique, atomic, gap-free.
+//! Simulated watchers. A watch is opened after a read barrier, polled at random intervals and resumed on another member after a crash. Its
+//! events must match the history: ordered, unique, atomic and without gaps.
 
 use std::task::Poll;
 
@@ -13,19 +13,19 @@ use crate::oracle::history::{key_change, poll_watch};
 use crate::plan::{MS, SECOND};
 use crate::world::{Event, World};
 
-/// A client that watches.
+/// A watching client.
 pub struct Watching {
     prefix: &'static str,
     slot: usize,
     boot: u64,
     open: Option<Watcher>,
     is_waiting: bool,
-    /// Everything up to here was delivered; `None` before the first opening.
+    /// Revision up to which all events were delivered. `None` before the watch is opened.
     pub position: Option<u64>,
     floor: u64,
 }
 
-/// Every change of every key.
+/// Returns a filter that matches all events.
 pub fn everything() -> WatchFilter {
     filter("")
 }
@@ -56,7 +56,7 @@ impl World {
         self.schedule(self.now + SECOND, Event::Watch { watch });
     }
 
-    /// A client looks for news, or opens its watch somewhere.
+    /// Polls a watch for events, or opens it on a random member.
     pub fn poll_watch(&mut self, watch: usize) {
         let at = self.now + self.rng.range(50 * MS, 800 * MS);
         self.schedule(at, Event::Watch { watch });
@@ -66,7 +66,7 @@ impl World {
                 return;
             }
             if self.rng.chance(30) {
-                // The client goes elsewhere.
+                // The client switches to another member.
                 watching.open = None;
             } else {
                 self.look(watch);
@@ -83,7 +83,7 @@ impl World {
         let watching = &mut self.watches[watch];
         (watching.slot, watching.boot, watching.is_waiting) = (slot, boot, true);
         match watching.position {
-            // A new watch begins at what is current: linearizable.
+            // A new watch starts at the current revision, which needs a read barrier.
             None => {
                 watching.floor = floor;
                 self.with_process(slot, |process, world| {
@@ -98,7 +98,7 @@ impl World {
                 };
                 self.watches[watch].is_waiting = false;
                 if reader.applied_index() == 0 {
-                    // Not ready: it belongs to no cluster yet.
+                    // The member has not joined the cluster yet.
                     return;
                 }
                 self.resume_watch(watch, &reader, position);
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// The barrier let the watch through.
+    /// Opens a watch that has passed the read barrier.
     pub fn open_watch(&mut self, watch: usize, slot: usize, reader: &StateReader) {
         let watching = &mut self.watches[watch];
         if !watching.is_waiting || watching.slot != slot || watching.open.is_some() {
@@ -117,7 +117,7 @@ impl World {
         let floor = watching.floor;
         if revision < floor {
             return self.violation(format!(
-                "a watch opens after revision {revision}, though {floor} was known before it was asked for"
+                "a watch opens after revision {revision}, but {floor} was observed before the request"
             ));
         }
         watching.position = Some(revision);
@@ -128,7 +128,7 @@ impl World {
         let watching = &mut self.watches[watch];
         match reader.watch(filter(watching.prefix), after) {
             Ok(watcher) => watching.open = Some(watcher),
-            // The member is behind: it says so, and the client tries elsewhere.
+            // The member lags, so the client tries another member.
             Err(ReadError::FutureRevision { .. }) => {}
             Err(ReadError::Compacted { compacted_revision }) if after < compacted_revision => watching.position = None,
             Err(error) => self.violation(format!("a watch cannot be resumed after {after}: {error}")),

@@ -1,5 +1,5 @@
-//! The world of one seed: machines, links, clients and one queue of events. One thread; the order of events is the order of their times,
-//! and among equals that of their making. So a seed has one history.
+//! The simulated world: machines, links, clients and one event queue. Events run in one thread, ordered by time and then by creation, so
+//! each seed has exactly one history.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -23,7 +23,7 @@ use crate::stats::Stats;
 use crate::users::{self, Users};
 use crate::watching::Watching;
 
-/// What is going to happen.
+/// A scheduled event.
 #[derive(Debug)]
 pub enum Event {
     Tick { slot: usize, boot: u64 },
@@ -74,7 +74,7 @@ impl Ord for Due {
     }
 }
 
-/// A snapshot on its way.
+/// A snapshot transfer in progress.
 struct Stream {
     from: usize,
     boot: u64,
@@ -83,7 +83,7 @@ struct Stream {
     sent: Vec<u8>,
 }
 
-/// Everything.
+/// Complete state of a run.
 pub struct World {
     pub settings: Settings,
     pub plan: Plan,
@@ -99,7 +99,7 @@ pub struct World {
     pub users: Users,
     streams: BTreeMap<u64, Stream>,
     last_stream: u64,
-    /// Requests to take a member away that nobody has answered, by member and ticket: until when they may come true.
+    /// Deadlines of pending removal requests, by member and ticket.
     pub removals: BTreeMap<(u64, u64), Micros>,
     pub oracle: Oracle,
     pub stats: Stats,
@@ -164,7 +164,7 @@ impl World {
         self.schedule(3 * SECOND, Event::Fault);
     }
 
-    /// A machine with an empty disk, not started.
+    /// Adds a stopped machine with an empty disk.
     pub fn add_machine(&mut self) -> usize {
         let slot = self.machines.len();
         self.machines.push(Machine {
@@ -188,14 +188,14 @@ impl World {
         !self.is_healed && self.now < self.settings.faults_until
     }
 
-    /// A line of the trace.
+    /// Prints a trace line if tracing is enabled.
     pub fn trace(&self, line: impl FnOnce() -> String) {
         if self.settings.trace {
             println!("{:>12.6} {}", self.now as f64 / 1e6, line());
         }
     }
 
-    /// The first thing that must not be; the run ends with it.
+    /// Records a violation. The first violation stops the run.
     pub fn violation(&mut self, what: String) {
         self.trace(|| format!("VIOLATION {what}"));
         self.violation.get_or_insert(what);
@@ -207,7 +207,7 @@ impl World {
         }
     }
 
-    /// Lets everything happen until then, or until something must not be.
+    /// Processes events until `end` or the first violation.
     pub fn run_until(&mut self, end: Micros) {
         while self.violation.is_none() {
             match self.queue.peek() {
@@ -281,7 +281,7 @@ impl World {
 
     // ---- processes
 
-    /// Hands the process in this slot out together with the world; afterwards sees whether it lives.
+    /// Calls `act` with the process in `slot` and the world, then handles a failure of the process.
     pub fn with_process(&mut self, slot: usize, act: impl FnOnce(&mut Process, &mut World)) {
         let Some(mut process) = self.machines[slot].process.take() else {
             return;
@@ -296,7 +296,7 @@ impl World {
         }
     }
 
-    /// For an event of a certain start of a process. One that stands still gets it when it goes on.
+    /// Delivers an event to a specific boot of a process. A paused process receives it on resumption.
     fn at_process(&mut self, slot: usize, boot: u64, event: Event, act: impl FnOnce(&mut Process, &mut World)) {
         let machine = &mut self.machines[slot];
         if machine.boot != boot || machine.process.is_none() {
@@ -325,12 +325,12 @@ impl World {
         self.machines[slot].clock.now_ms(self.now)
     }
 
-    /// How long a sync takes now.
+    /// Returns the duration of the next sync.
     pub fn sync_duration(&mut self, slot: usize) -> Micros {
         let (low, high) = self.plan.sync;
         let machine = &self.machines[slot];
         let factor = match machine.trap {
-            // Longer than the process lives.
+            // The process crashes before this sync completes.
             Trap::Sprung => return 10 * SECOND,
             Trap::None | Trap::Set | Trap::Entered if machine.is_slow => 50,
             Trap::None | Trap::Set | Trap::Entered => 1,
@@ -359,23 +359,23 @@ impl World {
                 machine.is_gone = true;
                 self.trace(|| format!("n{member} does not start: {failure:?}"));
                 if !is_damaged && !self.is_left_behind(member, &failure) {
-                    self.violation(format!("n{member} does not start, though its disk was not damaged: {failure:?}"));
+                    self.violation(format!("n{member} failed to start with an intact disk: {failure:?}"));
                 }
             }
         }
     }
 
-    /// A process ends by itself.
+    /// Handles the exit of a process.
     fn end_process(&mut self, slot: usize, failure: Failure) {
         let member = self.machines[slot].member;
-        self.trace(|| format!("n{member} ends: {failure:?}"));
+        self.trace(|| format!("n{member} exits: {failure:?}"));
         match failure {
             Failure::Removed => {
                 self.kill(slot, usize::MAX);
                 self.machines[slot].is_gone = true;
                 self.stats.removed += 1;
                 if !self.oracle.removals.contains(&member) {
-                    self.violation(format!("n{member} believes that it was removed, and it was not"));
+                    self.violation(format!("n{member} stopped as removed, but no removal was requested"));
                 }
             }
             failure if self.is_left_behind(member, &failure) => {
@@ -391,7 +391,7 @@ impl World {
         }
     }
 
-    /// The others do not wait for the upgrade of one that they have removed: it ends at the first thing that its release does not know.
+    /// Whether a removed member failed on a newer feature level. This is expected, because the cluster does not wait for its upgrade.
     fn is_left_behind(&self, member: u64, failure: &Failure) -> bool {
         let (Failure::Disk(why) | Failure::Bug(why)) = failure else {
             return false;
@@ -399,7 +399,7 @@ impl World {
         self.oracle.removals.contains(&member) && why.contains("feature level")
     }
 
-    /// The process is gone; of the log's unsynced bytes the first `keep` survive.
+    /// Kills the process. The first `keep` unsynced bytes of the log survive.
     pub fn kill(&mut self, slot: usize, keep: usize) {
         self.drop_calls_of(slot);
         let machine = &mut self.machines[slot];
@@ -455,7 +455,7 @@ impl World {
         self.with_process(slot, |process, world| process.receive(world, packet));
     }
 
-    // ---- snapshots on their way
+    // ---- snapshot transfers
 
     pub fn begin_stream(&mut self, from: usize, boot: u64, message: Message, view: SnapshotView) {
         if let Err(fault) = crate::oracle::raft::check_offer(&message, &view) {
@@ -516,13 +516,13 @@ impl World {
                 }
                 self.report_stream(&stream, is_taken);
             }
-            // The sender had a snapshot installed meanwhile.
+            // The sender installed a snapshot during the transfer.
             Err(SnapshotError::State(StateError::Replaced)) => self.report_stream(&stream, false),
             Err(error) => self.violation(format!("a snapshot cannot be streamed: {error}")),
         }
     }
 
-    /// A snapshot's sender always reports (rule 28).
+    /// Reports the result to the sender, as rule 28 requires.
     fn report_stream(&mut self, stream: &Stream, ok: bool) {
         let to = stream.message.to;
         let (slot, boot) = (stream.from, stream.boot);

@@ -1,4 +1,4 @@
-//! What an answer says, to the oracles and to the client that asked.
+//! Reports responses to the oracles and updates the client's state.
 
 use metcd::state::outcome::{KeyValue, Outcome, Refusal, Success};
 
@@ -88,7 +88,7 @@ impl World {
             self.oracle.note_revision(revision, pending.floor, false, "a read");
         }
         if revision < min_revision {
-            return Err(format!("a read at {revision} or later was answered at {min_revision}"));
+            return Err(format!("a read with minimum revision {min_revision} returned revision {revision}"));
         }
         let who = format!("c{client}");
         let known = &mut self.clients[client];
@@ -119,12 +119,12 @@ impl World {
 
     fn judge_outcome(&mut self, client: usize, pending: &Pending, outcome: &Outcome) -> Result<(), String> {
         if let Intent::Again { first } = &pending.intent {
-            // While users are on, a lease that is not there is refused like one of others: neither is remembered.
+            // With authentication enabled, a missing lease is rejected like another user's lease, and neither result is stored.
             let is_judged_anew = matches!(outcome.result, Err(Refusal::LeaseNotFound { .. })) && outcome.result == first.result;
             let is_same = outcome.replayed && (outcome.revision, &outcome.result) == (first.revision, &first.result);
             return match is_same || is_judged_anew {
                 true => Ok(()),
-                false => Err(format!("asked again, it was answered with {outcome:?}, and first with {first:?}")),
+                false => Err(format!("a retry returned {outcome:?}, but the first attempt returned {first:?}")),
             };
         }
         let revision = outcome.revision;
@@ -215,12 +215,12 @@ impl World {
             (Intent::PutLeased { text, .. }, Err(Refusal::LeaseNotFound { .. })) => self.oracle.history.note_refused(text)?,
             (Intent::Leap { revision: wanted }, Ok(Success::Compact { .. })) => {
                 if revision < *wanted {
-                    return Err(format!("a leap to {wanted} was answered with revision {revision}"));
+                    return Err(format!("a jump to revision {wanted} returned revision {revision}"));
                 }
                 self.stats.leaps += 1;
             }
             (Intent::Put { .. } | Intent::Delete { .. } | Intent::Swap { .. } | Intent::Transfer { .. }, unexpected) => {
-                return Err(format!("{:?} was answered with {unexpected:?}", pending.intent));
+                return Err(format!("{:?} returned {unexpected:?}", pending.intent));
             }
             _ => {}
         }

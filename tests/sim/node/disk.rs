@@ -1,4 +1,4 @@
-//! The log, the state machine and the checkpoints of a virtual machine: each job takes time, and a crash may come at any point in between.
+//! Simulated log, apply and checkpoint threads. Each job takes virtual time, and the process can crash between any two steps.
 
 use metcd::consensus::Persist;
 use metcd::replica::applier::Outcomes;
@@ -14,7 +14,7 @@ use crate::oracle::raft::Written;
 use crate::plan::MS;
 use crate::world::{Event, World};
 
-/// Records that one step of garbage collection looks at.
+/// Number of records in one garbage collection step.
 const GARBAGE_STEP: usize = 64;
 
 // ---- the log
@@ -27,7 +27,7 @@ impl Process {
         }
     }
 
-    /// Writes what is queued, as one group, and begins its sync.
+    /// Writes the queued batches as one group and starts the sync.
     fn run_log(&mut self, world: &mut World) {
         if let Err(error) = self.write_group(world) {
             self.fail_disk(error);
@@ -39,7 +39,7 @@ impl Process {
             WalError::Io { .. } => Failure::Disk(error.to_string()),
             other => Failure::Bug(other.to_string()),
         };
-        // After the first failure the log takes nothing more, and says so.
+        // Keep the first error. The log fails all later operations.
         self.failed.get_or_insert(failure);
     }
 
@@ -57,7 +57,7 @@ impl Process {
                     })?;
                 }
                 other if number.is_some() => {
-                    // Whatever is not an append waits for the sync before it.
+                    // Jobs other than appends wait for the preceding sync.
                     self.log_jobs.push_front(other);
                     break;
                 }
@@ -86,7 +86,7 @@ impl Process {
         Ok(())
     }
 
-    /// The log begins anew after an installed snapshot.
+    /// Resets the log after a snapshot installation.
     fn begin_anew(&mut self, world: &mut World, unit: Persist) -> Result<u64, WalError> {
         if let (Some(start), Some(hard_state)) = (unit.snapshot, &unit.hard_state) {
             self.wal.reset(start, hard_state)?;
@@ -103,7 +103,7 @@ impl Process {
         Ok(unit.number)
     }
 
-    /// The sync is over.
+    /// Completes the sync.
     pub fn synced(&mut self, world: &mut World) {
         let Some(number) = self.syncing.take() else { return };
         if let Err(error) = self.wal.sync() {
@@ -142,7 +142,7 @@ impl Process {
         }
     }
 
-    /// One step of the apply thread.
+    /// Runs one step of the apply thread.
     pub fn apply_step(&mut self, world: &mut World) {
         self.is_apply_due = false;
         if let Err(error) = self.apply_some(world) {
@@ -254,7 +254,7 @@ impl Process {
         self.enqueue_later(world, Input::Replica(replica::Event::Applied(applied)));
     }
 
-    /// Rule 1: the only place from which a write is answered.
+    /// Returns the results to the clients. No other code acknowledges a write (rule 1).
     fn answer(&mut self, world: &mut World, outcomes: Outcomes) {
         let Outcomes { leases, answers, .. } = outcomes;
         for &change in &leases {
@@ -270,7 +270,7 @@ impl Process {
         }
     }
 
-    /// Rule 22: raft hears of a configuration change exactly when it is applied.
+    /// Passes a configuration change to Raft exactly when its entry is applied (rule 22).
     fn begin_conf(&mut self, world: &mut World, entry: Entry) -> Result<(), StateError> {
         match self.applier.begin_conf(&entry)? {
             None => self.note_conf(world, &entry),
@@ -282,24 +282,24 @@ impl Process {
         Ok(())
     }
 
-    /// Raft's side of it.
+    /// Applies the configuration change to Raft.
     pub(super) fn take_conf(&mut self, world: &mut World, change: &ConfChangeV2) {
         match self.replica.apply_conf_change(change) {
             Ok(conf_state) => {
                 if let Some(Applying::Conf(entry)) = &self.applying {
-                    // From now on raft counts by it.
+                    // Raft uses the new quorum from this point.
                     world.oracle.raft.note_conf(entry.index, &conf_state);
                 }
-                // Before anybody is told that it is done: the next request judges by it.
+                // Publish before reporting completion, because the next request is validated against the new configuration.
                 self.publish();
                 let at = world.now + world.rng.skewed(1, MS);
                 world.schedule(at, self.event(|slot, boot| Event::ConfDone { slot, boot, conf_state }));
             }
-            Err(error) => self.failed = Some(Failure::Bug(format!("raft refused a committed configuration change: {error}"))),
+            Err(error) => self.failed = Some(Failure::Bug(format!("Raft rejected a committed configuration change: {error}"))),
         }
     }
 
-    /// The apply thread goes on.
+    /// Resumes the apply thread after a configuration change.
     pub fn answer_conf(&mut self, world: &mut World, conf_state: ConfState) {
         let Some(Applying::Conf(entry)) = self.applying.take() else {
             return;
@@ -320,7 +320,7 @@ impl Process {
         self.report_applied(world);
     }
 
-    /// Shows the oracles every change of keys.
+    /// Reports all key changes to the oracles.
     fn audit(&mut self, world: &mut World) {
         if let Err(fault) = world.oracle.history.follow(&mut self.auditor, &self.reader) {
             world.violation(format!("n{}: {fault}", self.id));
@@ -348,31 +348,31 @@ impl Process {
         world.schedule(at, self.event(|slot, boot| Event::Checkpoint { slot, boot }));
     }
 
-    /// The first job is done.
+    /// Completes the first queued job.
     pub fn finish_checkpoint(&mut self, world: &mut World) {
         match self.checkpoints.pop_front() {
             Some(CheckpointJob::Make(view)) => self.make_checkpoint(world, view),
             Some(CheckpointJob::RemoveOlder(index)) => self.remove_older(world, index),
-            // A received file has no name on the disk yet.
+            // Received files are not stored on the simulated disk until installation.
             Some(CheckpointJob::Remove(_)) | None => {}
         }
         self.begin_checkpoint(world);
     }
 
-    /// As `snapshot_files::remove_older`.
+    /// Mirrors `snapshot_files::remove_older`.
     fn remove_older(&self, world: &mut World, index: u64) {
         let snapshots = &mut world.machines[self.slot].snapshots;
         *snapshots = snapshots.split_off(&index);
     }
 
-    /// The snapshot is written, synced and has its name.
+    /// Writes a durable snapshot file.
     fn make_checkpoint(&mut self, world: &mut World, view: Box<SnapshotView>) {
         let index = view.applied.index;
         let written = match world.machines[self.slot].is_full {
             true => None,
             false => match write_snapshot(*view) {
                 Ok(file) => Some(file),
-                // A snapshot of the leader took the state's place meanwhile.
+                // A snapshot from the leader replaced the state concurrently.
                 Err(SnapshotError::State(StateError::Replaced)) => None,
                 Err(error) => {
                     self.failed = Some(Failure::Bug(format!("a snapshot cannot be written: {error}")));
@@ -389,7 +389,7 @@ impl Process {
             world.pass_crash_point(self.slot);
             Checkpoint { index, bytes }
         });
-        // If there was none, it is tried again; until then the log keeps everything.
+        // A failed checkpoint is retried, and the log is retained until then.
         self.tell(world, replica::Event::Durable(made));
     }
 }

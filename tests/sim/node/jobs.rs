@@ -1,4 +1,4 @@
-//! Events in, jobs out: as `src/runtime` does it, with events of the world for threads.
+//! The replica's event loop. It mirrors `src/runtime`, with simulation events instead of threads.
 
 use metcd::consensus::Persist;
 use metcd::replica::{self, ApplyJob, Job, LogJob, Observed, Verdict};
@@ -8,11 +8,11 @@ use crate::network::PacketBody;
 use crate::plan::{ELECTION_TICKS, MS, SECOND, TICK};
 use crate::world::{Event, World};
 
-/// A member that sent nothing by itself for so long may be unable to.
+/// A peer that initiated no request in this interval may be unable to reach this member.
 const REACHED_WITHIN: u64 = 3 * SECOND;
 
 impl Process {
-    /// Queues an input; it is taken now or a little later, together with whatever came meanwhile.
+    /// Queues an input. It is processed immediately or, after a short delay, in a batch.
     pub fn enqueue(&mut self, world: &mut World, input: Input) {
         self.inbox.push_back(input);
         if self.is_wake_due {
@@ -26,7 +26,7 @@ impl Process {
         }
     }
 
-    /// An input that comes from within the replica's own call: it is taken a moment later.
+    /// Queues an input that arises during a call of the replica. It is always processed later.
     pub(super) fn enqueue_later(&mut self, world: &mut World, input: Input) {
         self.inbox.push_back(input);
         if !self.is_wake_due {
@@ -44,17 +44,17 @@ impl Process {
         make(self.slot, self.boot)
     }
 
-    /// Shorthand for what goes to the replica as it is.
+    /// Queues a replica event.
     pub fn tell(&mut self, world: &mut World, event: replica::Event<File>) {
         self.enqueue(world, Input::Replica(event));
     }
 
-    /// Everything that is queued is taken, and what follows is done.
+    /// Processes all queued inputs and executes the resulting jobs.
     pub fn take_inputs(&mut self, world: &mut World) {
         self.is_wake_due = false;
         let now_ms = self.now_ms(world);
         self.replica.set_now(now_ms);
-        // Wrong, and another one on each.
+        // The wall clock is deliberately wrong and differs between members.
         self.replica.set_time_of_day(self.id << 40 | now_ms);
         while let Some(input) = self.inbox.pop_front() {
             match input {
@@ -72,12 +72,12 @@ impl Process {
         self.perform(world);
     }
 
-    /// What leases and cluster time go by.
+    /// Returns the time for leases and cluster time.
     fn now_ms(&mut self, world: &World) -> u64 {
         self.steady.at(world.clock_ms(self.slot))
     }
 
-    /// So many ticks at once.
+    /// Advances the replica by `ticks` ticks.
     pub fn tick(&mut self, world: &mut World, ticks: u32) {
         if self.replica.is_commit_unannounced() {
             self.replica.step(replica::Event::Announce);
@@ -118,7 +118,7 @@ impl Process {
         self.progress = self.replica.progress();
     }
 
-    /// Does everything that follows from the inputs so far. A read round that ends in it makes room for the next one at once.
+    /// Executes all pending jobs. If a read round completes, the next round starts immediately.
     pub fn perform(&mut self, world: &mut World) {
         self.perform_once(world);
         while self.failed.is_none() && self.replica.can_begin_read() && (!self.gathering.is_empty() || self.replica.wants_read()) {
@@ -146,7 +146,7 @@ impl Process {
         self.serve_reads(world);
     }
 
-    /// Shows the oracles what goes to the log, but for what later writes replace.
+    /// Reports log writes to the oracles, except entries that later writes replace.
     fn note_writes(&self, world: &mut World, jobs: &[Job<File>]) {
         let units: Vec<&Persist> = jobs
             .iter()

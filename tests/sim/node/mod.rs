@@ -1,7 +1,7 @@
-//! A running process: the product's own [`Replica`], whose jobs are carried out on a virtual machine instead of threads.
+//! A simulated process: the production [`Replica`], with its jobs executed on a simulated machine.
 //!
-//! [`jobs`] takes events in and hands jobs out, [`disk`] is the machine's log, state machine and checkpoints, [`peers`] what
-//! comes from other members, [`serve`] the requests of clients.
+//! [`jobs`] is the event loop, [`disk`] runs the log, state machine and checkpoints, [`peers`] handles peer messages, and [`serve`] handles
+//! client requests.
 
 mod disk;
 mod jobs;
@@ -33,7 +33,7 @@ pub use start::{founding_snapshot, peer_url};
 /// A snapshot file.
 pub type File = Arc<[u8]>;
 
-/// What reaches the replica.
+/// An input of the event loop.
 pub enum Input {
     Propose { proposal: Proposal, call: Option<u64> },
     ReadWanted,
@@ -41,13 +41,13 @@ pub enum Input {
     Replica(replica::Event<File>),
 }
 
-/// What the state machine is in the middle of.
+/// An unfinished operation of the state machine.
 enum Applying {
-    /// A configuration entry: raft is asked.
+    /// Waiting for Raft to apply a configuration change.
     Conf(Entry),
-    /// The snapshot is being written, and has no name on the disk yet.
+    /// The snapshot file is not durable yet.
     Adopting(File, LogStart),
-    /// The snapshot has its name on the disk, and is not in the store yet.
+    /// The snapshot file is durable and not loaded into the store yet.
     Adopted(File, LogStart),
 }
 
@@ -55,7 +55,7 @@ enum Applying {
 pub struct Process {
     pub slot: usize,
     pub id: u64,
-    /// Counts the starts of its machine.
+    /// Boot count of the machine.
     pub boot: u64,
     /// See [`Machine::level`](crate::machine::Machine::level).
     pub level: u32,
@@ -64,43 +64,43 @@ pub struct Process {
     pub reader: StateReader,
     store: Arc<MemoryStore>,
     wal: MemoryWal,
-    /// The machine's clock as the process follows it.
+    /// The machine's clock without jumps.
     steady: SteadyClock,
 
     inbox: VecDeque<Input>,
     is_wake_due: bool,
     log_jobs: VecDeque<LogJob>,
-    /// A sync is under way; afterwards this number is reported.
+    /// Batch number to report when the running sync completes.
     syncing: Option<u64>,
-    /// The entries it covers.
+    /// Entries that the running sync covers.
     unsynced: Vec<Written>,
     apply_jobs: VecDeque<ApplyJob<File>>,
     is_apply_due: bool,
     applying: Option<Applying>,
-    /// The first one is under way.
+    /// The first job is in progress.
     checkpoints: VecDeque<CheckpointJob<File>>,
 
     ticks: u64,
-    /// Members it can send to.
+    /// Peers with a known address.
     peers: Vec<u64>,
-    /// When each of them last sent something by itself.
+    /// Time of the last request from each peer.
     reached_at: BTreeMap<u64, Micros>,
     admissions: Admissions,
-    /// Who was asked for a member table and has not answered: member and data directory.
+    /// (member, incarnation) of peers with a pending member table request.
     strangers: BTreeSet<(u64, u64)>,
     may_ask_at: u64,
-    /// The leader was asked who departed, and has not answered.
+    /// Leader with a pending request for the departed members.
     asked_leader: Option<u64>,
-    /// Requests of other members' clients that this one carries out: ticket → member, its ticket and attempt.
+    /// Relayed requests: local ticket → (origin member, origin ticket, attempt).
     relayed: BTreeMap<u64, (u64, u64, u32)>,
     last_ticket: u64,
 
-    /// As published at the last tick.
+    /// Status published at the last tick.
     pub view: View,
     pub progress: Vec<PeerProgress>,
     leadership: (u64, u64),
 
-    /// Sequence → call that waits for its outcome.
+    /// Waiting calls by sequence number.
     replies: BTreeMap<u64, u64>,
     gathering: Vec<Waiter>,
     asked: BTreeMap<u64, Vec<Waiter>>,
@@ -109,19 +109,19 @@ pub struct Process {
     serve_from: u64,
     is_installing: bool,
 
-    /// Sees every change of this process' state, for the oracles.
+    /// Watches all state changes for the oracles.
     pub auditor: Option<Auditor>,
-    /// Why it cannot go on.
+    /// Fatal error, if any.
     pub failed: Option<Failure>,
 }
 
-/// Why a process ended by itself.
+/// The reason why a process exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// It was removed from the cluster.
+    /// The member was removed from the cluster.
     Removed,
-    /// Its disk.
+    /// A disk error.
     Disk(String),
-    /// Anything that must not happen.
+    /// An unexpected error.
     Bug(String),
 }

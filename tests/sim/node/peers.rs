@@ -1,4 +1,4 @@
-//! What comes from other members: who may speak is decided as `src/server/peers.rs` does.
+//! Handling of peer messages. Admission mirrors `src/server/peers.rs`.
 
 use metcd::replica;
 use metcd::replica::admission::{Introduction, MEMBER_REMOVED, MemberTable, SenderIdentity};
@@ -10,20 +10,20 @@ use super::{File, Process};
 use crate::network::{Packet, PacketBody};
 use crate::world::World;
 
-/// Between two tables that strangers are asked for.
+/// Minimum interval between member table requests to unknown peers.
 const ASK_TICKS: u64 = 2;
-/// Between two questions who departed.
+/// Interval between requests for the departed members.
 const DEPARTED_TICKS: u64 = 10;
 
 impl Process {
-    /// Hands something to the transport, which knows the members' addresses.
+    /// Sends a packet if the peer's address is known.
     pub fn send_packet(&self, world: &mut World, to: u64, body: PacketBody) {
         if self.peers.contains(&to) {
             self.send_to_address(world, to, body);
         }
     }
 
-    /// Sends to an address that somebody named, or answers over the same connection.
+    /// Sends to an advertised address, or responds on the same connection.
     fn send_to_address(&self, world: &mut World, to: u64, body: PacketBody) {
         world.send(Packet {
             from_slot: self.slot,
@@ -34,7 +34,7 @@ impl Process {
         });
     }
 
-    /// A packet arrived.
+    /// Handles a packet.
     pub fn receive(&mut self, world: &mut World, packet: Packet) {
         if packet.to_member != self.id {
             return;
@@ -70,7 +70,7 @@ impl Process {
         }
     }
 
-    /// What is not for members alone. `true`: it was that.
+    /// Handles packets that need no admission. Returns `false` for other packets.
     fn receive_openly(&mut self, world: &mut World, packet: &Packet) -> bool {
         match &packet.body {
             PacketBody::Removed => self.tell(world, replica::Event::ToldRemoved),
@@ -90,7 +90,7 @@ impl Process {
     }
 
     fn be_introduced(&mut self, world: &mut World, packet: &Packet, table: MemberTable) {
-        // The answer comes over the connection that was made to ask: nobody else can give it.
+        // Accept only a requested table. In production, the response arrives on the request's connection.
         if !self.strangers.remove(&(packet.from_member, packet.from_incarnation)) {
             return;
         }
@@ -104,7 +104,7 @@ impl Process {
         }
     }
 
-    /// Whether the sender may speak to this member.
+    /// Whether the sender is admitted.
     pub fn admits(&mut self, world: &mut World, packet: &Packet) -> bool {
         let url = peer_url(packet.from_member);
         let sender = SenderIdentity {
@@ -140,7 +140,7 @@ impl Process {
         }
     }
 
-    /// A snapshot arrived completely: it is verified before anything hears of it.
+    /// Verifies a complete snapshot and passes it to the replica.
     pub fn receive_snapshot(&mut self, world: &mut World, message: Message, file: File) -> bool {
         let announced = message.get_snapshot().get_metadata();
         let (index, term) = (announced.index, announced.term);

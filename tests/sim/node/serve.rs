@@ -1,4 +1,4 @@
-//! Requests of clients, as `metcd::node::Node` serves them.
+//! Handling of client requests. Mirrors `metcd::node::Node`.
 
 use std::sync::Arc;
 
@@ -12,22 +12,22 @@ use crate::network::PacketBody;
 use crate::plan::{MS, Micros, TICK};
 use crate::world::World;
 
-/// Somebody who waits behind a read barrier.
+/// An operation that waits for a read barrier.
 #[derive(Debug, Clone, Copy)]
 pub enum Waiter {
     /// A linearizable read.
     Read(u64),
-    /// A watch that begins now.
+    /// A watch that starts at the current revision.
     Watch(usize),
 }
 
 /// Tickets of requests that other members relay.
 const RELAYED: u64 = 1 << 62;
-/// Tickets of an administrator, who sees in the member table what became of them.
+/// Tickets of the administrator, which checks the member table instead of the response.
 const ADMIN: u64 = 1 << 61;
 
 impl Process {
-    /// A client's request arrived.
+    /// Handles a client request.
     pub fn request(&mut self, world: &mut World, call: u64, request: Request) {
         if let Request::Write(command, timeout) = request {
             return self.propose(world, call, &command, timeout);
@@ -53,7 +53,7 @@ impl Process {
         }
         let gate = Arc::new(Gate::default());
         let proposal = Proposal::new(command, self.reader.feature_level(), gate.clone(), timeout / TICK + 1);
-        // This member has not heard yet that the cluster has the level.
+        // This member has not applied the required feature level yet.
         let Ok(proposal) = proposal else { return world.refuse(call) };
         world.calls.note_gate(call, gate);
         let call = Some(call);
@@ -68,13 +68,13 @@ impl Process {
         }
     }
 
-    /// Nothing may be answered from this state now.
+    /// Whether reads can be served from the local state.
     fn is_serving(&self) -> bool {
         let applied = self.reader.applied_index();
         !self.is_installing && applied > 0 && applied >= self.serve_from && self.reader.divergence(self.id).is_none()
     }
 
-    /// Answers whoever's index is applied.
+    /// Serves the waiters whose read index is applied.
     pub(super) fn serve_reads(&mut self, world: &mut World) {
         if self.waiting.is_empty() || !self.is_serving() {
             return;
@@ -87,7 +87,7 @@ impl Process {
         }
     }
 
-    /// `false`: not yet.
+    /// Returns `false` if the waiter must keep waiting.
     fn serve(&mut self, world: &mut World, waiter: Waiter) -> bool {
         match waiter {
             Waiter::Read(call) => return world.answer_read(call, &self.reader),
@@ -98,7 +98,7 @@ impl Process {
 
     // ---- requests to the leader
 
-    /// A client of this member asks for something that only the leader does.
+    /// Submits a leader request for a local client.
     fn ask_leader(&mut self, world: &mut World, ticket: u64, request: LeaderRequest, until: Micros) {
         let event = replica::Event::Request {
             ticket,
@@ -109,7 +109,7 @@ impl Process {
         self.tell(world, event);
     }
 
-    /// An administrator does.
+    /// Submits a leader request for the administrator.
     pub fn administer(&mut self, world: &mut World, request: LeaderRequest, until: Micros) {
         self.last_ticket += 1;
         if matches!(request, LeaderRequest::Remove { .. } | LeaderRequest::Replace { .. }) {
@@ -131,7 +131,7 @@ impl Process {
         }
         if ticket & ADMIN != 0 {
             world.removals.remove(&(self.id, ticket & !ADMIN));
-            return world.trace(|| format!("n{} answers the administrator: {result:?}", self.id));
+            return world.trace(|| format!("n{} responds to the administrator: {result:?}", self.id));
         }
         let (ttl_ms, is_gone) = match result {
             Ok(LeaderReply::Lease { ttl_ms, .. }) => (Some(ttl_ms), false),

@@ -1,4 +1,4 @@
-//! From a machine's disk to a running process, as `src/recovery/start.rs` does it.
+//! Startup of a process from a machine's disk. Mirrors `src/recovery/start.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use crate::oracle::history::Auditor;
 use crate::oracle::raft::{RaftOracle, Written};
 use crate::plan::{ELECTION_TICKS, MS, Micros, Plan, TICK};
 
-/// A removed member is accompanied, or goes on, so long at most.
+/// Maximum time for which a removed member is replicated to or keeps running.
 const LINGER_TICKS: u64 = 100;
 
-/// Bytes of a log that is long.
+/// Log size above which entries are replayed during recovery.
 const LONG_LOG: u64 = 2_000;
 
 /// How long an offered snapshot is kept.
@@ -33,7 +33,7 @@ const OFFER_TICKS: u64 = 50;
 
 pub const CLUSTER_ID: u64 = 0xc1;
 
-/// The snapshot that every founder makes, identically: index 1, term 1, the founders as voters.
+/// Returns the bootstrap snapshot of all initial members: index 1, term 1, and the initial members as voters.
 pub fn founding_snapshot(founders: u64) -> Arc<[u8]> {
     let voter = |id| MemberRecord {
         id,
@@ -43,7 +43,7 @@ pub fn founding_snapshot(founders: u64) -> Arc<[u8]> {
     };
     let members: Vec<MemberRecord> = (1..=founders).map(voter).collect();
     let mut state = State::open(Arc::new(MemoryStore::new())).expect("an empty store opens");
-    state.bootstrap(CLUSTER_ID, &members).expect("an empty state can be founded");
+    state.bootstrap(CLUSTER_ID, &members).expect("bootstrap succeeds on an empty state");
     write_snapshot(state.snapshot_view()).expect("a snapshot of memory")
 }
 
@@ -51,7 +51,7 @@ pub fn peer_url(id: u64) -> String {
     format!("http://machine-{id}:3380")
 }
 
-/// The whole stream.
+/// Encodes a complete snapshot.
 pub fn write_snapshot(view: SnapshotView) -> Result<Arc<[u8]>, snapshot::SnapshotError> {
     let mut writer = SnapshotWriter::new(view);
     let mut file = Vec::new();
@@ -61,7 +61,7 @@ pub fn write_snapshot(view: SnapshotView) -> Result<Arc<[u8]>, snapshot::Snapsho
     Ok(file.into())
 }
 
-/// Verifies a snapshot, then replaces the store's content by it.
+/// Verifies a snapshot and replaces the store's contents with it.
 pub fn install(file: &[u8], store: &dyn KvStore, level: u32) -> Result<(), snapshot::SnapshotError> {
     snapshot::verify(SnapshotReader::new_as(file, level)?)?;
     snapshot::load(SnapshotReader::new_as(file, level)?, store)?;
@@ -69,7 +69,7 @@ pub fn install(file: &[u8], store: &dyn KvStore, level: u32) -> Result<(), snaps
 }
 
 impl Process {
-    /// Starts on what the machine's disk holds.
+    /// Starts a process from the machine's disk.
     pub fn start(machine: &mut Machine, plan: &Plan, seed: u64, now: Micros, oracle: &mut RaftOracle) -> Result<Process, Failure> {
         let disk = |error: &dyn std::fmt::Display| Failure::Disk(error.to_string());
         machine.boot += 1;
@@ -84,7 +84,7 @@ impl Process {
         }
         state.set_member(machine.member);
         let found = state.applied();
-        // A long log is applied before the protocol begins; here every other one is long.
+        // A long log is replayed before consensus starts. Every second boot uses a low threshold to cover that path.
         let held_bytes = if machine.boot.is_multiple_of(2) { LONG_LOG } else { u64::MAX };
         let mut apply = |entries: Vec<Entry>| replay(&mut state, &entries, &mut |_| {});
         let image = reconcile(&mut wal, &found, newest.map(|(index, _)| index), held_bytes, &mut apply);
@@ -98,7 +98,7 @@ impl Process {
         oracle.note_synced(machine.member, &held);
         oracle.note_conf(applied.index, &applied.conf_state);
         let serve_from = log.hard_state.commit.max(applied.index).min(log.last_index);
-        // Starts are counted in the upper bits: see `datadir::boot`.
+        // The upper bits hold the boot count, see `datadir::boot`.
         let boot = machine.boot << 16;
         let options = consensus::Options {
             id: machine.member,

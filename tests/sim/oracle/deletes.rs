@@ -1,31 +1,31 @@
-//! Exactly once, for deletes. A deletion has no value that would tell whose it is, so they are counted: each was answered to somebody, or
-//! belongs to a request of which nobody knows what became of it.
+//! Exactly-once check for deletes. A deletion has no value that identifies its request, so deletions are counted. Each must match an
+//! acknowledged request or a request with an unknown outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::history::History;
 
-/// Keys that clients delete; those of leases go with their lease.
+/// Prefix of the keys that clients delete. Attached keys are deleted with their lease.
 const PREFIX: &str = "k";
 
 #[derive(Default)]
 pub struct Deletes {
     answered: BTreeSet<(u64, String)>,
-    /// Of all keys at once.
+    /// Revisions of acknowledged range deletes.
     all_answered: BTreeSet<u64>,
     unknown: BTreeMap<String, u64>,
 }
 
 impl Deletes {
-    /// The delete of this key was answered with success.
+    /// Records an acknowledged delete.
     pub fn note(&mut self, key: &str, revision: u64) -> Result<(), String> {
         match self.answered.insert((revision, key.to_owned())) && !self.all_answered.contains(&revision) {
             true => Ok(()),
-            false => Err(format!("two deletes of {key} are answered with revision {revision}")),
+            false => Err(format!("two deletes of {key} returned revision {revision}")),
         }
     }
 
-    /// A delete of all keys was answered: so many were there.
+    /// Records an acknowledged range delete that removed `deleted` keys.
     pub fn note_all(&mut self, deleted: u64, revision: u64) -> Result<(), String> {
         if deleted == 0 {
             return Ok(());
@@ -34,16 +34,16 @@ impl Deletes {
         let is_anothers = self.answered.range(of_this).next().is_some();
         match self.all_answered.insert(revision) && !is_anothers {
             true => Ok(()),
-            false => Err(format!("two deletes are answered with revision {revision}, one of all keys")),
+            false => Err(format!("a range delete and another delete both returned revision {revision}")),
         }
     }
 
-    /// Nobody knows whether this key was deleted for a request, once.
+    /// Records a delete with an unknown outcome.
     pub fn note_unknown(&mut self, key: &str) {
         *self.unknown.entry(key.to_owned()).or_default() += 1;
     }
 
-    /// No delete happened that nobody asked for.
+    /// Checks that each deletion matches a request.
     pub fn check_end(&self, history: &History) -> Result<(), String> {
         let mut unknown = self.unknown.clone();
         for (revision, changes) in history.between(PREFIX, 0, u64::MAX) {
@@ -54,9 +54,7 @@ impl Deletes {
                 match unknown.get_mut(&key) {
                     Some(left) if *left > 0 => *left -= 1,
                     Some(_) | None => {
-                        return Err(format!(
-                            "{key} was deleted in revision {revision}, for no request that was not answered otherwise"
-                        ));
+                        return Err(format!("{key} was deleted at revision {revision} without a matching request"));
                     }
                 }
             }
@@ -79,12 +77,12 @@ mod tests {
     }
 
     #[test]
-    fn a_delete_that_happens_twice_for_one_request_is_noticed() {
+    fn duplicate_delete_is_detected() {
         let history = deleted_twice();
         let mut deletes = Deletes::default();
         deletes.note("k", 3).unwrap();
         assert!(deletes.check_end(&history).is_err());
-        // Somebody else's may have been the other one, once.
+        // A request with an unknown outcome accounts for one deletion.
         deletes.note_unknown("k");
         assert_eq!(deletes.check_end(&history), Ok(()));
         let mut deletes = Deletes::default();
@@ -95,12 +93,12 @@ mod tests {
     }
 
     #[test]
-    fn one_deletion_answers_one_request() {
+    fn one_deletion_matches_one_request() {
         let mut deletes = Deletes::default();
         deletes.note("k", 3).unwrap();
         assert!(deletes.note("k", 3).is_err());
         assert!(deletes.note_all(1, 3).is_err());
-        assert_eq!(deletes.note_all(0, 3), Ok(()), "it found nothing to delete");
+        assert_eq!(deletes.note_all(0, 3), Ok(()), "the range was empty");
         deletes.note_all(1, 5).unwrap();
         assert!(deletes.note("k", 5).is_err());
     }

@@ -1,4 +1,4 @@
-//! What the members of the simulation show of the history of the store.
+//! Collects the revision history from the simulated members.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use metcd::state::watch::{Changes, EventKind, Watcher};
 pub use crate::common::history::{History, KeyChange};
 use crate::watching::everything;
 
-/// Sees every change of one process' state.
+/// Watches all changes of one process's state.
 pub struct Auditor {
     watcher: Watcher,
     after: u64,
 }
 
 impl Auditor {
-    /// From now on.
+    /// Starts watching at the current revision.
     pub fn open(reader: &StateReader) -> Option<Auditor> {
         let after = reader.revision();
         let watcher = reader.watch(everything(), after).ok()?;
@@ -28,7 +28,7 @@ impl Auditor {
 }
 
 impl History {
-    /// Takes in what a member's state has done since the last call. Opens the watch anew when the state was replaced by a snapshot.
+    /// Records a member's changes since the last call. Reopens the watch if a snapshot replaced the state.
     pub fn follow(&mut self, auditor: &mut Option<Auditor>, reader: &StateReader) -> Result<(), String> {
         let Some(Auditor { watcher, after }) = auditor else {
             *auditor = Auditor::open(reader);
@@ -56,7 +56,7 @@ impl History {
     }
 }
 
-/// An event of a watch as a change.
+/// Converts a watch event to a key change.
 pub fn key_change(event: &metcd::state::watch::Event) -> KeyChange {
     let key = String::from_utf8_lossy(&event.kv.key).into_owned();
     let value = (event.kind == EventKind::Put).then(|| String::from_utf8_lossy(&event.kv.value).into_owned());
@@ -71,7 +71,7 @@ impl Wake for Flag {
     }
 }
 
-/// Asks a watch for what it has now.
+/// Polls a watch without blocking.
 pub fn poll_watch(watcher: &mut Watcher) -> Poll<Result<Changes, ReadError>> {
     let flag = Arc::new(Flag(AtomicBool::new(false)));
     let waker = Waker::from(flag.clone());

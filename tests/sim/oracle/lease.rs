@@ -1,4 +1,4 @@
-//! A lease never ends early: from each answered grant or renewal it lives for its full ttl, by the fastest clock there is.
+//! Checks that no lease expires early. After each acknowledged grant or renewal, it must last its full TTL on the fastest clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,10 @@ use crate::plan::{MS, Micros};
 
 #[derive(Default)]
 struct Lease {
-    /// It must live until then.
+    /// Earliest allowed expiry.
     until: Micros,
     removed: Option<Micros>,
-    /// A client asked for its end.
+    /// A client requested the revocation.
     is_revoked: bool,
 }
 
@@ -22,11 +22,11 @@ pub struct LeaseOracle {
     leases: BTreeMap<u64, Lease>,
     fault: Option<String>,
     pub expired: u64,
-    /// Leases that a member has seen begin.
+    /// Leases whose grant was applied.
     begun: BTreeSet<u64>,
-    /// Those that somebody was told of.
+    /// Leases whose grant was acknowledged.
     granted: BTreeSet<u64>,
-    /// Requests for one of which nobody knows what became of them.
+    /// Number of grant requests with an unknown outcome.
     unknown_grants: usize,
 }
 
@@ -35,7 +35,7 @@ impl LeaseOracle {
         self.fault.take()
     }
 
-    /// A client was told that the lease has its full ttl, in answer to a request of this moment.
+    /// Records an acknowledged grant or renewal that was sent at `asked`.
     pub fn note_alive(&mut self, id: u64, asked: Micros, ttl_ms: u64) {
         let lease = self.leases.entry(id).or_default();
         let until = (asked + ttl_ms * MS * 1000 / FASTEST_CLOCK).saturating_sub(2 * MS);
@@ -43,7 +43,7 @@ impl LeaseOracle {
         self.check(id);
     }
 
-    /// A client was told that it has a lease of its own.
+    /// Records an acknowledged grant and checks that its ID is unique.
     pub fn note_granted(&mut self, id: u64) -> Result<(), String> {
         match self.granted.insert(id) {
             true => Ok(()),
@@ -55,13 +55,13 @@ impl LeaseOracle {
         self.unknown_grants += 1;
     }
 
-    /// Exactly once: no lease was granted that nobody asked for.
+    /// Checks that each granted lease matches a request.
     pub fn check_end(&self) -> Result<(), String> {
         let nobodys = self.begun.difference(&self.granted).count();
         match nobodys <= self.unknown_grants {
             true => Ok(()),
             false => Err(format!(
-                "{nobodys} leases began for nobody, and of {} requests for one nobody knows what became of them",
+                "{nobodys} grants were not acknowledged, but only {} grant requests have an unknown outcome",
                 self.unknown_grants
             )),
         }
@@ -71,7 +71,7 @@ impl LeaseOracle {
         self.leases.entry(id).or_default().is_revoked = true;
     }
 
-    /// A member applied the begin or the end of a lease.
+    /// Records that a member applied a grant or removal.
     pub fn note_change(&mut self, now: Micros, change: LeaseChange) {
         let id = match change {
             LeaseChange::Removed { id } => id,
@@ -95,7 +95,7 @@ impl LeaseOracle {
             && !lease.is_revoked
         {
             let (removed, until) = (at(removed), at(lease.until));
-            self.fault = Some(format!("lease {id} ended at {removed}, and was promised until {until}"));
+            self.fault = Some(format!("lease {id} expired at {removed}, but was guaranteed until {until}"));
         }
     }
 }
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_that_is_granted_twice_for_one_request_is_noticed() {
+    fn duplicate_grant_is_detected() {
         let mut oracle = LeaseOracle::default();
         for id in [7, 8] {
             oracle.note_change(0, LeaseChange::Granted { id, ttl_ms: 1_000 });

@@ -1,4 +1,4 @@
-//! What must hold, whatever happens. Each oracle is small and knows nothing of how the product achieves it.
+//! Invariant checks. Each oracle is small and independent of the implementation.
 
 pub mod deletes;
 pub mod history;
@@ -21,7 +21,7 @@ pub struct Oracle {
     pub deletes: deletes::Deletes,
     pub lease: lease::LeaseOracle,
     pub linear: linear::Linear,
-    /// Members that somebody asked to remove.
+    /// Members whose removal was requested.
     pub removals: BTreeSet<u64>,
     floor: Floor,
     fault: Option<String>,
@@ -39,19 +39,19 @@ impl Oracle {
             .or_else(|| self.lease.take_fault())
     }
 
-    /// The highest revision that an answer has shown so far: whatever begins now comes after it.
+    /// Returns the highest revision in any response so far, a lower bound for later requests.
     pub fn floor(&self) -> u64 {
         self.floor.known()
     }
 
-    /// A linearizable answer showed this revision; the request began when `floor` was known. A change makes a revision above it.
+    /// Checks the revision of a linearizable response against `floor`, the lower bound when the request started. A change must exceed it.
     pub fn note_revision(&mut self, revision: u64, floor: u64, is_change: bool, what: &str) {
         if let Err(late) = self.floor.note(revision, floor, is_change, what) {
             self.fault(late);
         }
     }
 
-    /// Everything that can only be seen at the end.
+    /// Runs the checks that need the complete history.
     pub fn check_end(&mut self) -> Result<linear::Checked, String> {
         self.history.check_end()?;
         self.deletes.check_end(&self.history)?;
@@ -60,7 +60,7 @@ impl Oracle {
     }
 }
 
-/// Milliseconds as a text.
+/// Formats a time in seconds.
 pub fn at(time: Micros) -> String {
     format!("{:.6} s", time as f64 / 1e6)
 }

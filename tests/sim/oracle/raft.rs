@@ -1,6 +1,5 @@
-//! The promises of Raft (thesis, figure 3.2), checked at every event: one leader a term, one vote a term, log matching, leader
-//! completeness, and state machine safety: no committed entry is ever another one. And of durability: what is committed is on the
-//! synced disks of a majority of the voters.
+//! Checks Raft's safety properties (thesis, figure 3.2) after every event: election safety, one vote per term, log matching, leader
+//! completeness and state machine safety. Also checks that each committed entry is synced on a majority of the voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +8,7 @@ use metcd::state::SnapshotView;
 use metcd::wal::LogStart;
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType};
 
-/// An entry on its way to a disk.
+/// An entry that is being written to disk.
 #[derive(Clone, Copy)]
 pub struct Written {
     index: u64,
@@ -27,10 +26,10 @@ impl From<&Entry> for Written {
     }
 }
 
-/// What a log holds beyond the reach of a power cut.
+/// The durable part of a log.
 #[derive(Default)]
 struct Synced {
-    /// Everything up to here is in a snapshot.
+    /// Last index covered by a snapshot.
     start: u64,
     /// Index → term.
     terms: BTreeMap<u64, u64>,
@@ -42,7 +41,7 @@ impl Synced {
     }
 }
 
-/// What was seen of the protocol.
+/// Observed Raft history.
 #[derive(Default)]
 pub struct RaftOracle {
     leaders: BTreeMap<u64, u64>,
@@ -54,11 +53,11 @@ pub struct RaftOracle {
     committed: BTreeMap<u64, (u64, u64)>,
     /// (term, node) that was checked for completeness.
     checked: (u64, u64),
-    /// Indexes at which somebody appended a configuration entry.
+    /// Indexes of appended configuration changes.
     conf_entries: BTreeSet<u64>,
     /// Applied index → the configuration from there on.
     confs: BTreeMap<u64, ConfState>,
-    /// By member.
+    /// Durable log of each member.
     synced: BTreeMap<u64, Synced>,
     fault: Option<String>,
 }
@@ -85,7 +84,7 @@ impl RaftOracle {
         self.fault.get_or_insert(what);
     }
 
-    /// A node leads, and will remember it: a sole voter that crashes before its own vote is durable has led nobody.
+    /// Records a leader whose vote is durable. A sole voter that crashes before that sync never acted as leader.
     pub fn note_leader(&mut self, node: u64, term: u64, core: &Consensus) {
         if self.checked == (term, node) {
             return;
@@ -95,7 +94,7 @@ impl RaftOracle {
         if first != node {
             return self.fault(format!("two leaders in term {term}: n{first} and n{node}"));
         }
-        // With log matching, the last committed entry stands for all before it.
+        // By log matching, checking the last committed entry covers all earlier entries.
         if let Some((&index, &(committed_term, _))) = self.committed.last_key_value()
             && committed_term < term
             && index > core.view().log_start.index
@@ -108,7 +107,7 @@ impl RaftOracle {
         }
     }
 
-    /// A message leaves.
+    /// Records a sent message.
     pub fn note_sent(&mut self, node: u64, message: &Message) {
         let candidate = match message.get_msg_type() {
             MessageType::MsgRequestVote => node,
@@ -125,64 +124,60 @@ impl RaftOracle {
         }
     }
 
-    /// Entries are about to be appended to a log.
+    /// Records entries that are about to be appended.
     pub fn note_appended(&mut self, entries: &[Entry]) {
         let changes = entries.iter().filter(|entry| entry.get_entry_type() != EntryType::EntryNormal);
         self.conf_entries.extend(changes.map(|entry| entry.index));
     }
 
-    /// These entries are in the log of a process now, the last of those written at their indexes: it knows their terms.
+    /// Checks that a process reports the correct terms for the entries that it last wrote.
     pub fn note_known<'a>(&mut self, node: u64, entries: impl Iterator<Item = &'a Entry>, core: &Consensus) {
         for entry in entries {
             let (index, term) = (entry.index, entry.term);
             if let Some(found) = core.term_at(index).filter(|found| *found != term) {
-                self.fault(format!(
-                    "n{node} wrote entry {index} of term {term}, and takes it for one of {found}"
-                ));
+                self.fault(format!("n{node} wrote entry {index} in term {term}, but reports term {found}"));
             }
         }
     }
 
-    /// An entry left its node or is on a synced disk: from now on it is the only one of its index and term. (One that a sole voter lost
-    /// before its sync, together with the term it elected itself in, was seen by nobody, and another one may come under both.)
+    /// Checks that a sent or synced entry is unique for its index and term. A sole voter can lose an unsynced entry together with its term.
+    /// That entry was never visible, so its index and term can be reused.
     fn note_entry(&mut self, node: u64, entry: Written) {
         let Written { index, term, digest } = entry;
         if *self.entries.entry((index, term)).or_insert(digest) != digest {
-            self.fault(format!(
-                "n{node} has another entry at index {index} of term {term} than somebody else"
-            ));
+            self.fault(format!("n{node} has a conflicting entry at index {index} in term {term}"));
         }
     }
 
-    /// The configuration from this applied index on.
+    /// Records the configuration that takes effect at `index`.
     pub fn note_conf(&mut self, index: u64, conf: &ConfState) {
         self.confs.entry(index).or_insert_with(|| conf.clone());
     }
 
-    /// A log begins here: everything before is in a snapshot, and nothing follows yet.
+    /// Records an empty log that starts after a snapshot.
     pub fn note_begin(&mut self, node: u64, start: LogStart) {
         let terms = BTreeMap::new();
         self.synced.insert(node, Synced { start: start.index, terms });
     }
 
-    /// A process starts from this log: it knows the terms that are in it. All matching of logs rests on them.
+    /// Checks that a started process reports the correct term for each log entry. Log matching depends on this.
     pub fn note_started(&mut self, node: u64, log: &[Written], core: &Consensus) {
         if let Some(entry) = log.iter().find(|entry| core.term_at(entry.index) != Some(entry.term)) {
             let (index, term, found) = (entry.index, entry.term, core.term_at(entry.index));
             self.fault(format!(
-                "n{node} starts with entry {index} of term {term} in its log, and takes it for one of {found:?}"
+                "n{node} starts with entry {index} of term {term}, but reports term {found:?}"
             ));
         }
     }
 
-    /// These entries, in the order of their writing, are synced.
+    /// Records synced entries, in write order.
     pub fn note_synced(&mut self, node: u64, entries: &[Written]) {
         let mut next = 0;
         for &entry in entries {
             self.note_entry(node, entry);
             let terms = &mut self.synced.entry(node).or_default().terms;
             if entry.index != next {
-                // Rule 10: whatever was there from here on is gone.
+                // Rule 10: an append truncates the log from its index.
                 terms.split_off(&entry.index);
             }
             terms.insert(entry.index, entry.term);
@@ -190,15 +185,16 @@ impl RaftOracle {
         }
     }
 
-    /// Only a majority of the voters that counted may have committed this: that of the newest configuration before it, or, if whoever
-    /// counted had not applied that one yet, of the one before. It cannot be an older one: a change is proposed by a leader that has
-    /// applied the one before, goes out with a commit index behind that one, and is written together with it; so whoever has two changes
-    /// in its log has the first one committed, also after a crash, and does not campaign before it has applied it. Majorities of two
-    /// neighbouring configurations have a member in common.
+    /// Checks that a committed entry is synced on a quorum of the newest preceding configuration, or of the previous configuration if the
+    /// leader had not applied the newest.
+    ///
+    /// Older configurations cannot apply. A leader proposes a change only after applying the previous change, and followers write it
+    /// atomically with a commit index that covers the previous change. A member with two changes in its log has therefore durably committed
+    /// the first, and applies it before campaigning. Quorums of adjacent configurations intersect.
     fn check_quorum(&mut self, index: u64, term: u64) {
         let holds = |id: &&u64| self.synced.get(*id).is_some_and(|log| log.holds(index, term));
         let agree = |voters: &[u64]| voters.is_empty() || 2 * voters.iter().filter(holds).count() > voters.len();
-        // A configuration is noted wherever somebody applied, or began, with it: the same one at several indexes.
+        // A configuration can appear at several indexes, because it is also recorded at each startup.
         let mut confs = self.confs.range(..index).rev().map(|(_, conf)| conf);
         let agrees = |conf: &ConfState| agree(&conf.voters) && agree(&conf.voters_outgoing);
         let Some(newest) = confs.next() else { return };
@@ -217,7 +213,7 @@ impl RaftOracle {
         ));
     }
 
-    /// Entries are committed, says this node.
+    /// Records entries that a member considers committed.
     pub fn note_committed(&mut self, node: u64, entries: &[Entry]) {
         for entry in entries {
             let now = (entry.term, digest(entry));
@@ -228,7 +224,7 @@ impl RaftOracle {
             }
             if first != now {
                 self.fault(format!(
-                    "n{node} commits another entry at index {}: of term {}, it was of term {}",
+                    "n{node} commits a conflicting entry at index {}: term {}, previously term {}",
                     entry.index, entry.term, first.0
                 ));
             }
@@ -236,7 +232,7 @@ impl RaftOracle {
     }
 }
 
-/// The two halves, ascending.
+/// Returns the sorted incoming and outgoing voters.
 fn voters_of(conf: &ConfState) -> (Vec<u64>, Vec<u64>) {
     let (mut incoming, mut outgoing) = (conf.voters.clone(), conf.voters_outgoing.clone());
     incoming.sort_unstable();
@@ -244,7 +240,7 @@ fn voters_of(conf: &ConfState) -> (Vec<u64>, Vec<u64>) {
     (incoming, outgoing)
 }
 
-/// A snapshot that does not name its receiver is thrown away there, without a word, and offered again for ever.
+/// Checks that a snapshot's configuration contains its receiver. Otherwise it would be silently discarded and resent indefinitely.
 pub fn check_offer(message: &Message, view: &SnapshotView) -> Result<(), String> {
     let conf = &view.applied.conf_state;
     let mut named = conf
@@ -257,7 +253,7 @@ pub fn check_offer(message: &Message, view: &SnapshotView) -> Result<(), String>
         return Ok(());
     }
     Err(format!(
-        "n{} sends n{} a snapshot of index {} that does not name it",
+        "n{} sends n{} a snapshot at index {} that does not contain the receiver",
         message.from, message.to, view.applied.index
     ))
 }

@@ -1,4 +1,4 @@
-//! Determinism: equal applied index means equal state, on every member and in every life of it (rules 12 and 13).
+//! Checks determinism: the state at an applied index is equal on all members and across restarts (rules 12 and 13).
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,15 @@ use metcd::state::StateReader;
 
 #[derive(Default)]
 pub struct StateOracle {
-    /// Applied index → what the state looks like there, and who saw it first.
+    /// For each applied index, the first member that reached it and its state summary.
     seen: BTreeMap<u64, (u64, Looks)>,
     fault: Option<String>,
     pub compared: u64,
-    /// The highest that was seen.
+    /// Highest observed feature level.
     pub feature_level: u32,
 }
 
-/// Everything that is cheap to look at.
+/// The parts of the state that are cheap to compare.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Looks {
     revision: u64,
@@ -38,7 +38,7 @@ impl StateOracle {
     pub fn note(&mut self, node: u64, applied_index: u64, reader: &StateReader) {
         let (revision, hash) = match reader.hash(None) {
             Ok(found) => found,
-            Err(error) => return self.fault = Some(format!("n{node} cannot tell its hash: {error}")),
+            Err(error) => return self.fault = Some(format!("n{node} cannot compute its hash: {error}")),
         };
         self.feature_level = self.feature_level.max(reader.feature_level());
         let conf = reader.applied().conf_state;

@@ -566,6 +566,7 @@ const OTHER: &[(&str, &str)] = &[
     ("http.allowed_hosts", "other"),
     ("http.ui", "off"),
     ("etcd.progress_interval", "7s"),
+    ("etcd.max_request_bytes", "7KiB"),
     ("server.drain", "7s"),
     ("tls.client.cert", PATH),
     ("tls.client.key", PATH),

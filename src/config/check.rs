@@ -201,6 +201,12 @@ fn warnings(config: &Config, settings: &Settings) -> Vec<String> {
             ));
         }
     }
+    if settings.is_given("etcd.max_request_bytes") && config.etcd.max_request_bytes > config.limits.max_value_bytes {
+        warnings.push(format!(
+            "etcd.max_request_bytes exceeds limits.max_value_bytes, so values are still limited to {} bytes: raise both for larger values",
+            config.limits.max_value_bytes
+        ));
+    }
     if !config.wal.sync {
         warnings.push("wal.sync = false: acknowledged writes can be lost in a power failure; use this setting only for tests".to_owned());
     }

@@ -241,6 +241,8 @@ configuration! {
     etcd: EtcdConfig in "etcd" {
         /// Interval of progress notifications on idle etcd watches that request them. Kubernetes recommends 5 s.
         progress_interval: Duration, default "5s", Duration(ms(100), hours(1));
+        /// Maximum size of a put or transaction in the etcd API (etcd: `--max-request-bytes`). `limits.max_value_bytes` also applies.
+        max_request_bytes: u64, default "1536KiB", Size(KIB, 32 * MIB);
     }
     server: ServerConfig in "server" {
         /// Drain period after SIGTERM. `/readyz` returns 503 while requests are still served, so that load balancers can remove the member.

@@ -152,11 +152,12 @@ where
     let mut begin = BytesMut::new();
     while let Some(piece) = pieces.next().await? {
         begin.extend_from_slice(&piece);
-        let so_far = begin.split().freeze();
+        let so_far = begin.freeze();
         if let Some((message, end)) = wire::decode_first(&so_far, MAX_HEAD_BYTES)? {
             return Ok((message, so_far.slice(end..)));
         }
-        begin.extend_from_slice(&so_far);
+        // Reuse the buffer: copying it for each chunk would take quadratic time.
+        begin = so_far.into();
     }
     Err(ReceiveError::Malformed(WireError("the body ends within the message".into())))
 }

@@ -1,4 +1,4 @@
-//! See [`crate::fuzzing`].
+//! Fuzzing entry points, see [`crate::fuzzing`].
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
@@ -10,7 +10,7 @@ use super::validate;
 use super::wire::{self, Addressing, StreamPosition};
 use crate::consensus::fuzzing::{OWN, PEERS};
 
-/// The messages of a body that the transport would hand to the replica. Sender and receiver are made to fit.
+/// Returns the messages of a body that pass validation, after rewriting their sender and receiver to valid IDs.
 pub(crate) fn received(body: &[u8]) -> Vec<Message> {
     let body = Bytes::copy_from_slice(body);
     let first = wire::decode_first(&body, 1 << 20);
@@ -18,13 +18,13 @@ pub(crate) fn received(body: &[u8]) -> Vec<Message> {
         return Vec::new();
     };
     if let (Some(message), Ok(Some((first, _)))) = (messages.first(), first) {
-        assert_eq!(*message, first, "one message is read as many are");
+        assert_eq!(*message, first, "single and batch decoding must agree");
     }
     encode_again(&messages);
     let mut admitted = Vec::new();
     for mut message in messages {
         let (from, to) = (message.from, message.to);
-        // It must only not panic.
+        // Checks only for panics.
         let _ = validate::check_snapshot(&message, from, to);
         message.from = PEERS[(from % 2) as usize];
         message.to = OWN;
@@ -40,16 +40,16 @@ fn encode_again(messages: &[Message]) {
     for message in messages {
         assert_eq!(wire::encode_into(&mut bytes, message), Ok(()));
     }
-    // As text: of a message that was there twice, the decoder keeps an empty table of unknown fields, which is not equal to none.
+    // Compare as text: if a nested message occurs twice, the decoder keeps an empty table of unknown fields, which differs from no table.
     let text = |messages: &[Message]| format!("{messages:?}");
     assert_eq!(wire::decode_batch(&bytes.into()).as_deref().map(text), Ok(text(messages)));
 }
 
-/// The headers of a peer's request.
+/// Checks that parsed peer headers survive a round trip.
 pub(crate) fn headers(headers: &HeaderMap) {
     if let Some(addressing) = Addressing::parse(headers) {
         let again = HeaderMap::from_iter([(wire::PEER, addressing.header())]);
-        // The address of the sender has a header of its own.
+        // The sender's URL is in a separate header.
         let named = |it: &Addressing<'_>| (it.sender.cluster_id, it.sender.member, it.sender.incarnation, it.to);
         assert_eq!(Addressing::parse(&again).as_ref().map(named), Some(named(&addressing)));
     }

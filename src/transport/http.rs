@@ -1,4 +1,4 @@
-//! The HTTP client of the streams: reqwest, told to send nothing twice and nowhere else than asked: no retries, no redirects, no proxies.
+//! HTTP client for peer traffic: reqwest without retries, redirects or proxies.
 
 use std::collections::HashMap;
 use std::error::Error as _;
@@ -13,24 +13,24 @@ use super::TransportLimits;
 use super::resolve::{self, Resolver};
 use crate::tls::{Counted, Gauge, PeerKeys, Security, TrustError, no_server_config, verdict_of};
 
-/// Kept connections without a request end after this time: shorter than the listener's idle timeout, so that it is this side that closes.
+/// Timeout for idle connections. It is shorter than the listener's idle timeout, so that the client closes first.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A peer that answered in plain text is asked again so much later whether it speaks TLS by now.
+/// Time after which TLS is retried with a peer that responded in plaintext.
 const PLAIN_FOR: Duration = Duration::from_secs(10);
 
-/// Why there is no answer.
+/// A request that got no response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    /// The other end is not who it should be. Nothing was sent.
+    /// The peer's identity could not be verified. The request was not sent.
     #[error(transparent)]
     Untrusted(TrustError),
-    /// Anything else.
+    /// Any other error.
     #[error(transparent)]
     Http(#[from] reqwest::Error),
 }
 
 impl Error {
-    /// Nothing was sent.
+    /// Whether the request was certainly not sent.
     pub(super) fn is_unsent(&self) -> bool {
         match self {
             Error::Untrusted(_) => true,
@@ -39,7 +39,7 @@ impl Error {
     }
 }
 
-/// Cheap to clone; clones share connections.
+/// The peer client. Cheap to clone, and clones share connections.
 #[derive(Clone)]
 pub(super) struct Client(Arc<Inner>);
 
@@ -49,22 +49,22 @@ struct Inner {
     resolver: Resolver,
     security: Security,
     plain: RwLock<reqwest::Client>,
-    /// Only where members know each other by keys.
+    /// Set only if peer TLS is enabled.
     secure: RwLock<Option<Secure>>,
-    /// Those that spoke no TLS when they were last tried, by host and port.
+    /// Peers that did not support TLS at the last attempt, by host and port.
     plain_peers: Mutex<HashMap<String, Counted>>,
 }
 
-/// Connections that were made with the same keys.
+/// A connection pool for one version of the peer keys.
 struct Secure {
     version: u64,
     client: reqwest::Client,
 }
 
 impl Client {
-    /// One that keeps `max_idle` connections to a peer.
+    /// Creates a client that keeps up to `max_idle` idle connections per peer.
     pub(super) fn new(limits: &TransportLimits, max_idle: usize, resolver: Resolver, security: Security) -> reqwest::Result<Client> {
-        // Where a name is known already, the lookup takes nothing away from the connection.
+        // The lookup of a cached name must not use up the connect timeout.
         let connect_timeout = limits.connect_timeout + resolve::TIMEOUT;
         let plain = build(max_idle, connect_timeout, &resolver, &Security::None)?;
         let client = Client(Arc::new(Inner {
@@ -77,18 +77,18 @@ impl Client {
             plain_peers: Mutex::default(),
         }));
         if let Security::ByKeys { keys, .. } = &client.0.security {
-            // What is wrong with it is said now, and not with every message.
+            // Report a TLS configuration error at startup instead of on every message.
             client.secure(keys)?;
         }
         Ok(client)
     }
 
-    /// A request, to be given to [`send`](Self::send).
+    /// Builds a request for [`send`](Self::send).
     pub(super) fn request(&self, method: Method, url: Url) -> RequestBuilder {
         self.plain().request(method, url)
     }
 
-    /// Sends it, in the way that members speak to each other.
+    /// Sends a request with the configured peer security.
     pub(super) async fn send(&self, mut request: Request) -> Result<Response, Error> {
         let Security::ByKeys { keys, plain, .. } = &self.0.security else {
             return Ok(self.plain().execute(request).await?);
@@ -104,12 +104,12 @@ impl Client {
             Err(error) => error,
         };
         match (verdict_of(error.source()), in_plain) {
-            // The handshake failed, so nothing of the request was sent yet.
+            // The handshake failed, so the request was not sent.
             (Some(TrustError::Plain), Some((gauge, copy))) => {
                 self.note_plain(peer, gauge);
                 match copy {
                     Some(copy) => Ok(self.plain().execute(copy).await?),
-                    // A stream: whoever has it begins again.
+                    // A streaming body cannot be cloned. The caller must retry.
                     None => Err(error.into()),
                 }
             }
@@ -124,7 +124,7 @@ impl Client {
         if let Some(secure) = inner.secure.read().as_ref().filter(|secure| secure.version == version) {
             return Ok(secure.client.clone());
         }
-        // What is under way with the old keys is brought to its end.
+        // In-flight requests complete with the old keys.
         let client = build(inner.max_idle, inner.connect_timeout, &inner.resolver, &inner.security)?;
         *inner.secure.write() = Some(Secure {
             version,
@@ -137,7 +137,7 @@ impl Client {
         self.0.plain.read().clone()
     }
 
-    /// Speaks plain text with a peer for a while, and then tries TLS again: until all speak it, members are restarted one by one.
+    /// Uses plaintext for a peer for [`PLAIN_FOR`], then retries TLS. This allows enabling TLS with a rolling restart.
     fn note_plain(&self, peer: String, gauge: &Gauge) {
         if self.0.plain_peers.lock().insert(peer.clone(), gauge.enter()).is_some() {
             return;
@@ -147,7 +147,7 @@ impl Client {
             sleep(PLAIN_FOR).await;
             client.0.plain_peers.lock().remove(&peer);
             let inner = &client.0;
-            // Kept connections end with their client; what is under way on them does not.
+            // Replacing the client closes its idle connections. In-flight requests complete.
             if let Ok(fresh) = build(inner.max_idle, inner.connect_timeout, &inner.resolver, &Security::None) {
                 *inner.plain.write() = fresh;
             }
@@ -158,7 +158,7 @@ impl Client {
 fn build(max_idle: usize, connect_timeout: Duration, resolver: &Resolver, security: &Security) -> reqwest::Result<reqwest::Client> {
     let tls = match security {
         Security::ByKeys { config, .. } => config.as_ref().clone(),
-        // reqwest makes one of its own otherwise, and needs a default of the process for it.
+        // Without a configuration, reqwest builds its own, which needs a process-wide default crypto provider.
         Security::None => no_server_config(),
     };
     reqwest::Client::builder()
@@ -176,7 +176,7 @@ fn build(max_idle: usize, connect_timeout: Duration, resolver: &Resolver, securi
         .build()
 }
 
-/// The same host and port by TLS: a URL without a port has another one then.
+/// Switches the scheme to `https` and preserves the port, including an implicit port.
 fn use_tls(url: &mut Url) {
     let port = url.port_or_known_default();
     // Neither fails for a URL with a host.

@@ -1,6 +1,6 @@
-//! [`PeerServer`]: everything peers say to this node, as a service for [`crate::serve`].
+//! [`PeerServer`], the handler of peer requests, as a service for [`crate::serve`].
 //!
-//! A plain service instead of a router: four paths, and the first of them is the hot path of the whole cluster.
+//! It uses no router, because there are only four paths and `/raft` is the cluster's hot path.
 
 use std::{
     convert::Infallible,
@@ -34,11 +34,11 @@ use crate::{
     serve::{ReadBodyError, read_body},
 };
 
-/// Bodies of `POST /raft/call`.
+/// Maximum body size of `POST /raft/call`.
 const MAX_CALL_BYTES: usize = 1 << 20;
-/// What waits for an answer no longer than this is on its way.
+/// Time without a response after which a peer is notified that this member cannot reach it.
 const UNREACHED_AFTER: Duration = Duration::from_millis(500);
-/// Longest deadline a relayed request may ask for.
+/// Maximum timeout of a relayed request.
 const MAX_CALL_DEADLINE: Duration = Duration::from_secs(600);
 
 type Answer = Response<Full<Bytes>>;
@@ -54,19 +54,19 @@ struct Inner {
     streams: Streams,
     snapshots: Receiver,
     refusals: RefusalLog,
-    /// For answers that ride.
+    /// Source of piggybacked messages.
     transport: Option<Transport>,
 }
 
-/// What comes from somebody who takes this listener for the other one.
+/// Error code for an unknown path, typically from a client that connects to the peer port.
 const UNKNOWN_ROUTE: &str = "unknown_route";
 
-/// A request that gets no `200`.
+/// An error response.
 struct Problem {
     status: StatusCode,
     code: &'static str,
     detail: String,
-    /// With `405`: the method that works.
+    /// The allowed method, for status `405`.
     allow: Option<Method>,
 }
 
@@ -112,8 +112,7 @@ impl From<ReceiveError> for Problem {
 }
 
 impl PeerServer {
-    /// Serves `service` under `identity`. With the transport that sends to the same peers, its control streams may put what they have for
-    /// a peer into the answer to that peer's own request.
+    /// Serves `service` as `identity`. If `transport` is given, its control messages can be piggybacked on responses.
     pub fn new(service: Arc<dyn PeerService>, identity: Identity, limits: TransportLimits, transport: Option<Transport>) -> PeerServer {
         let (streams, snapshots, refusals) = (Streams::default(), Receiver::new(), RefusalLog::default());
         PeerServer(Arc::new(Inner {
@@ -171,7 +170,7 @@ impl Inner {
                 ..Problem::new(
                     StatusCode::METHOD_NOT_ALLOWED,
                     "method_not_allowed",
-                    format!("only {wanted} works here"),
+                    format!("only {wanted} is allowed for this path"),
                 )
             });
         }
@@ -179,11 +178,12 @@ impl Inner {
             Addressing::parse(&head.headers).ok_or_else(|| Problem::invalid("the metcd-peer header is missing or malformed"))?;
         self.check_cluster(&addressing)?;
         if wanted == Method::GET {
-            // 0: whoever listens here.
+            // Receiver 0 matches any member.
             if addressing.to != 0 {
                 self.check_receiver(&addressing)?;
             }
-            // Open to whoever knows the cluster: a founder with an empty directory asks here whether its id is taken.
+            // The cluster ID is sufficient: an initial member with an empty data directory uses this route to check whether its ID is
+            // taken.
             return Ok(self.signed(json_answer(StatusCode::OK, &self.service.members())));
         }
         self.check_sender(&addressing)?;
@@ -240,7 +240,7 @@ impl Inner {
     fn check_sender(&self, addressing: &Addressing<'_>) -> Result<(), Refusal> {
         self.check_receiver(addressing)?;
         if addressing.sender.member == self.identity.member {
-            let detail = format!("member {} is this node itself", addressing.sender.member);
+            let detail = format!("the sender uses this member's ID {}", addressing.sender.member);
             return self.note(
                 addressing,
                 Refusal {
@@ -258,13 +258,13 @@ impl Inner {
         Ok(())
     }
 
-    /// The sender counts on what a later start of this member, or another one of the same number, has acknowledged.
+    /// Rejects the request and stops this member if the sender has seen a later boot, or a different boot with the same count.
     fn check_own_boot(&self, addressing: &Addressing<'_>, headers: &HeaderMap) -> Result<(), Refusal> {
         if !wire::known_boot(headers).is_some_and(|known| self.service.end_if_outdated(known)) {
             return Ok(());
         }
         let detail = format!(
-            "member {} runs on an older copy of its data directory, and stops",
+            "member {} runs on an older copy of its data directory and is stopping",
             self.identity.member
         );
         self.note(addressing, Refusal { code: OUTDATED, detail })
@@ -281,7 +281,7 @@ impl Inner {
         B::Error: Display,
     {
         let position = StreamPosition::parse(headers).map_err(Problem::invalid)?;
-        // A buffer of its own, of the body's size: the entries stay slices of it for as long as raft keeps them.
+        // Use a dedicated buffer of the body's size, because the entries reference it for as long as Raft keeps them.
         let body = read_body(body, self.limits.max_body_bytes).await.map_err(body_problem)?;
         let messages = wire::decode_batch(&body).map_err(Problem::invalid)?;
         for message in &messages {
@@ -302,12 +302,12 @@ impl Inner {
             Delivered::Stale => Err(Problem::new(
                 StatusCode::CONFLICT,
                 "stale_stream",
-                format!("batch {position} is no longer wanted"),
+                format!("batch {position} is stale"),
             )),
         }
     }
 
-    /// The `200` to messages, with what the node has for the sender if that comes soon.
+    /// Builds the `200` response to a batch, with piggybacked messages if they are ready in time.
     async fn answer_messages(&self, from: u64, kind: StreamKind, asks: bool) -> Answer {
         let mut answer = self.answer_with_ride(from, kind, asks).await;
         let fails_for = self.transport.as_ref().and_then(|transport| transport.fails_for(from));
@@ -347,7 +347,7 @@ impl Inner {
     }
 
     fn refuse(&self, problem: &Problem) -> Answer {
-        tracing::debug!(status = problem.status.as_u16(), code = problem.code, detail = %problem.detail, "peer request refused");
+        tracing::debug!(status = problem.status.as_u16(), code = problem.code, detail = %problem.detail, "peer request rejected");
         let Problem {
             status,
             code,
@@ -357,7 +357,7 @@ impl Inner {
         let title = status.canonical_reason().unwrap_or("Error");
         let mut document = json!({ "type": "about:blank", "title": title, "status": status.as_u16(), "detail": detail, "code": code });
         if *code == UNKNOWN_ROUTE {
-            // A client at the wrong port is to know that nothing was done.
+            // Signal to a client at the wrong port that its request had no effect.
             document["outcome"] = "not_applied".into();
         }
         let mut answer = json_answer(*status, &document);
@@ -370,7 +370,7 @@ impl Inner {
         self.signed(answer)
     }
 
-    /// Says who answers, as every answer of the client listener does. What members tell each other all the time goes without.
+    /// Adds the member ID header, as the client listener does. Regular Raft responses omit it.
     fn signed(&self, mut answer: Answer) -> Answer {
         let headers = answer.headers_mut();
         headers.insert(wire::MEMBER, self.identity.member.into());
@@ -384,7 +384,7 @@ fn body_problem<E: Display>(err: ReadBodyError<E>) -> Problem {
         ReadBodyError::TooLarge => Problem::new(
             StatusCode::PAYLOAD_TOO_LARGE,
             "request_too_large",
-            "the body is larger than this member takes",
+            "the request body exceeds this member's size limit",
         ),
         ReadBodyError::Broken(err) => Problem::invalid(err),
     }

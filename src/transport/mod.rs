@@ -1,19 +1,19 @@
-//! Between the members: HTTP POSTs over `reqwest`, a listener of its own, nothing stepped that was not checked.
+//! Peer transport: HTTP POST requests over `reqwest` to a dedicated listener. Every message is validated before Raft steps it.
 //!
-//! Sending: [`Transport`] holds two [streams](stream) per peer, each a bounded queue and a task with connections of its own. *Control*
-//! carries what is small and may overtake (heartbeats, votes, append responses, read indexes); *append* carries what is large and
-//! should stay in order (appends, forwarded proposals). Everything queued goes in one `POST /raft`.
+//! Sending: [`Transport`] has two [streams](stream) per peer, each with a bounded queue, a task and its own connections. The *control*
+//! stream carries small messages that can be reordered (heartbeats, votes, append responses, read indexes). The *append* stream carries
+//! large messages in order (appends, forwarded proposals). Queued messages are batched into one `POST /raft`.
 //!
-//! Receiving: [`PeerServer`] is a service for [`crate::serve`]: checks who speaks to whom, decodes, validates, restores the order of the
-//! append stream ([`window`]) and hands the messages to the node's queue.
+//! Receiving: [`PeerServer`] is a service for [`crate::serve`]. It checks sender and receiver, decodes and validates the messages, restores
+//! the order of the append stream ([`window`]) and queues the messages for the replica.
 //!
 //! *Invariants*
-//! - `send` never blocks. A full queue, a dead or refusing peer: the messages are dropped and the peer is reported unreachable;
-//!   raft retries what still matters.
-//! - A body is sent at most once (rule 17): no retries here, none in `reqwest`, no redirects, no proxies ([`http`]).
-//! - `200` means queued, never persisted. It may carry messages of the receiver, which are checked like those of a request ([`ride`]).
-//! - Only a known sender, the right receiver, the right cluster and a bounded size get through (rule 27).
-//! - A snapshot handed in is reported sent or failed exactly once, on every path (rule 28).
+//! - `send` never blocks. If the queue is full or the peer is down or rejects the sender, messages are dropped and the peer is reported as
+//!   unreachable. Raft retransmits as needed.
+//! - A body is sent at most once (rule 17). There are no retries, redirects or proxies ([`http`]).
+//! - `200` means queued, not persisted. The response can carry piggybacked messages, which are validated like a request ([`ride`]).
+//! - A request is accepted only with a known sender, the correct receiver and cluster, and a bounded size (rule 27).
+//! - The result of each snapshot transfer is reported exactly once (rule 28).
 
 pub(crate) mod fuzzing;
 mod http;
@@ -50,46 +50,46 @@ pub use wire::WireError;
 
 pub use crate::replica::admission::{MEMBER_REMOVED, Peer, Refusal, SenderIdentity};
 
-/// Who this node is to its peers.
+/// Identity that this member presents to its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The cluster.
+    /// Cluster ID.
     pub cluster_id: u64,
-    /// Own id; 0 before one is assigned (then only [`Transport::fetch_members`] works).
+    /// Member ID. It is 0 until an ID is assigned, and only [`Transport::fetch_members`] works until then.
     pub member: u64,
-    /// Of the data directory.
+    /// Identifies the data directory.
     pub incarnation: u64,
-    /// Grows with every start: append streams of an earlier start never mix with this one's.
+    /// Boot ID. It increases with every start and separates the append streams of different boots.
     pub boot: u64,
-    /// Where this node is reached: told with every request, so that a member which does not know it can ask it who it is.
+    /// Advertised peer URL. It is sent with every request, so that a peer that does not know this member can fetch its member table.
     pub peer_url: Arc<str>,
 }
 
-/// Sizes and times. The defaults suit an election timeout of a second.
+/// Size limits and timeouts. The defaults suit an election timeout of one second.
 #[derive(Debug, Clone)]
 pub struct TransportLimits {
-    /// Largest body of `POST /raft` that is taken. Must hold one append (`raft.max_message_bytes`) and one entry
-    /// (`limits.max_request_bytes`, base64 and framing included) at once.
+    /// Maximum body size of `POST /raft`. Must fit one append (`raft.max_message_bytes`) plus one entry (`limits.max_request_bytes`,
+    /// including base64 and framing).
     pub max_body_bytes: usize,
-    /// A batch is closed at this size, but always carries at least one message.
+    /// Maximum batch size. A batch always carries at least one message.
     pub batch_bytes: usize,
-    /// Messages waiting per stream.
+    /// Maximum number of queued messages per stream.
     pub queue_messages: usize,
-    /// Bytes waiting per append stream (a sixteenth of it per control stream); one message always fits.
+    /// Maximum queued bytes per append stream. A control stream gets a sixteenth. One message always fits.
     pub queue_bytes: usize,
-    /// POSTs in flight per append stream.
+    /// Maximum number of in-flight requests per append stream.
     pub append_in_flight: usize,
-    /// Until a connection is given up. A name that is looked up for longer is tried again with what the lookup gave: see [`resolve`].
+    /// Connect timeout. A slower DNS lookup continues, and the next attempt uses its result (see [`resolve`]).
     pub connect_timeout: Duration,
-    /// Until a control POST is given up: about an election timeout, after it the content is worthless.
+    /// Timeout of a control request. Its messages are useless after about one election timeout.
     pub control_timeout: Duration,
-    /// Until an append POST is given up. A stopped peer holds the stream so long.
+    /// Timeout of an append request. A paused peer blocks the stream for this time.
     pub append_timeout: Duration,
-    /// How long the receiver waits for a batch that others overtook.
+    /// Time for which the receiver waits for a missing batch after later batches have arrived.
     pub gap_timeout: Duration,
-    /// A snapshot transfer without any progress for so long is given up, on both sides.
+    /// Time without progress after which either side aborts a snapshot transfer.
     pub snapshot_idle_timeout: Duration,
-    /// From the last byte of a snapshot to the receiver's word that it is verified and durable.
+    /// Timeout from the last byte of a snapshot until the receiver confirms that it is verified and durable.
     pub snapshot_finish_timeout: Duration,
 }
 
@@ -111,52 +111,52 @@ impl Default for TransportLimits {
     }
 }
 
-/// What the transport tells the replica. Implementations only enqueue.
+/// Notifications from the transport to the replica. Implementations must only enqueue.
 pub trait PeerEvents: Send + Sync + 'static {
-    /// Messages to this peer were lost, or it is still not reached: `RawNode::report_unreachable`.
+    /// Messages to the peer were lost, or it is still unreachable. See `RawNode::report_unreachable`.
     fn unreachable(&self, peer: u64);
-    /// `RawNode::report_snapshot`; exactly once for each snapshot handed in.
+    /// Called exactly once per snapshot transfer. See `RawNode::report_snapshot`.
     fn snapshot_sent(&self, peer: u64, ok: bool);
-    /// Checked messages that came in the answer to a request. Dropped if the sender is not admitted or the queue is full.
+    /// Validated messages arrived piggybacked on a response. They are dropped if the sender is not admitted or the queue is full.
     fn answered(&self, sender: &SenderIdentity<'_>, messages: Vec<Message>);
-    /// A peer answers, and says that it has not been able to send to this node for so long; `None` after that: it is.
+    /// The peer reports that it has been unable to reach this member for `age`. `None` means that it has recovered.
     fn unreached(&self, peer: u64, age: Option<Duration>);
-    /// A peer knows this member as removed: the node must stop and say so.
+    /// A peer reports that this member was removed. The member must log this and stop.
     fn removed(&self, detail: String);
-    /// A peer refuses this node (`412`) for another reason. Called each time; the transport logs it once per peer and code.
+    /// A peer rejected this member (`412`) for another reason. Called for each rejection. The transport logs once per peer and code.
     fn refused(&self, peer: u64, code: &str, detail: String);
 }
 
-/// The code of a member that was started from an older copy of its data directory: it says so, and stops.
+/// Error code of a member that is stopping because it was started from an older copy of its data directory.
 const OUTDATED: &str = "member_outdated";
 
-/// The node's queue is full: `429`, and the sender takes this node for unreachable.
+/// The replica's queue is full. The response is `429`, and the sender reports this member as unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the node's queue of peer messages is full")]
+#[error("the member's queue of peer messages is full")]
 pub struct Busy;
 
-/// What the peer listener asks of the node. Cluster id and receiver are checked before any of it.
+/// Interface from the peer listener to the member. The cluster ID and the receiver are checked before each call.
 pub trait PeerService: Send + Sync + 'static {
-    /// Whether the sender is a member with this incarnation. Called for every request: must be cheap.
+    /// Checks that the sender is a member with this incarnation. Called for every request, so it must be cheap.
     fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), Refusal>;
-    /// A member knows of the start `known` of this node: ends it, and returns true, if it runs on an older copy of its data directory.
+    /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that a peer has seen.
     fn end_if_outdated(&self, known: u64) -> bool;
-    /// Enqueues checked messages. A heartbeat's or append's commit is *not* checked against the log here.
+    /// Enqueues validated messages. Their commit indexes have *not* been checked against the log.
     fn step(&self, from: u64, messages: Vec<Message>) -> Result<(), Busy>;
-    /// Carries out a relayed request, if this node leads.
+    /// Executes a relayed request if this member is the leader.
     fn call(&self, request: LeaderRequest, deadline: Duration) -> BoxFuture<'static, Result<LeaderReply, LeaderError>>;
-    /// The members as this node knows them, for `GET /raft/members`.
+    /// Returns the local member table for `GET /raft/members`.
     fn members(&self) -> serde_json::Value;
-    /// Where incoming snapshots are put. Leftovers named `incoming-*.tmp` may be deleted at start.
+    /// Returns the directory for incoming snapshots. Leftover `incoming-*.tmp` files can be deleted at startup.
     fn snapshot_dir(&self) -> PathBuf;
-    /// Verifies a received snapshot from end to end. Runs on a blocking thread; the error is the reason.
+    /// Verifies a complete received snapshot. Runs on a blocking thread.
     fn verify_snapshot(&self, message: &Message, file: &Path) -> Result<(), String>;
-    /// A verified, durable snapshot: enqueue it (and own the file from now on).
+    /// Enqueues a verified, durable snapshot and takes ownership of its file.
     fn snapshot_received(&self, from: u64, message: Message, file: PathBuf) -> Result<(), Busy>;
 }
 
-/// A snapshot as it leaves: pulled on a blocking thread, a few chunks ahead of the network.
+/// Data of an outgoing snapshot. It is read on a blocking thread, a few chunks ahead of the network.
 pub trait SnapshotSource: Send + 'static {
-    /// The next piece, best between 64 KiB and 1 MiB; `None` at the end.
+    /// Returns the next chunk, ideally 64 KiB to 1 MiB, or `None` at the end.
     fn next_chunk(&mut self) -> io::Result<Option<Bytes>>;
 }

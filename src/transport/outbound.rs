@@ -1,4 +1,4 @@
-//! [`Transport`]: everything this node says to its peers.
+//! [`Transport`], the sending side of peer traffic.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -31,15 +31,16 @@ use crate::consensus::is_answer;
 use crate::replica::{LeaderError, LeaderReply, LeaderRequest};
 use crate::tls::Security;
 
-/// How much longer than the deadline a relayed request waits for its answer: the way back.
+/// Time added to the deadline of a relayed request for the response to arrive.
 const CALL_SLACK: Duration = Duration::from_millis(100);
-/// Relayed requests under way at a time, each of which takes a connection; more wait. So a crowd that renews its leases through a follower takes
-/// neither this member's descriptors nor the leader's.
+/// Maximum number of concurrent relayed requests, each of which uses a connection. Further requests wait, so that many lease renewals
+/// through a follower cannot exhaust the file descriptors of either member.
 const MAX_CALLS: usize = 64;
-/// Bodies read from peers by [`Transport::call`] and [`Transport::fetch_members`].
+/// Maximum response size for [`Transport::call`] and [`Transport::fetch_members`].
 const MAX_ANSWER_BYTES: usize = 4 << 20;
 
-/// Sends to the peers. Cheap to clone; the streams end with [`Transport::set_peers`] of an empty list or with the last clone.
+/// Sends messages to peers. Cheap to clone. The streams close when [`Transport::set_peers`] gets an empty list or the last clone is
+/// dropped.
 #[derive(Clone)]
 pub struct Transport(Arc<Inner>);
 
@@ -48,11 +49,11 @@ struct Inner {
     limits: Arc<TransportLimits>,
     events: Arc<dyn PeerEvents>,
     peers: RwLock<HashMap<u64, Arc<PeerHandle>>>,
-    /// Where members are according to the configuration.
+    /// Peer URLs from the configuration.
     listed: RwLock<BTreeMap<u64, String>>,
     resolver: Resolver,
     streams: Arc<AtomicU64>,
-    /// For what is neither message nor stream of messages: relayed requests, snapshots, the member list.
+    /// Client for relayed requests, snapshots and member tables.
     side_client: Client,
     security: Security,
     calls: Semaphore,
@@ -84,40 +85,40 @@ impl Drop for PeerHandle {
     }
 }
 
-/// A reading of one peer's streams.
+/// Metrics of the streams to one peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerMetrics {
-    /// The peer.
+    /// ID of the peer.
     pub peer: u64,
-    /// Its control stream.
+    /// Control stream.
     pub control: StreamMetrics,
-    /// Its append stream.
+    /// Append stream.
     pub append: StreamMetrics,
 }
 
-/// Why the member list of a peer could not be had.
+/// Failure to fetch a peer's member table.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
-    /// The URL is none.
+    /// The URL is invalid.
     #[error("{0} is not a peer URL")]
     BadUrl(String),
-    /// Nobody answered in time.
+    /// No valid response arrived in time.
     #[error("{0}")]
     Unreachable(String),
-    /// It answered something else.
+    /// The peer returned an error.
     #[error("{status} {code}: {detail}")]
     Refused {
         /// HTTP status.
         status: u16,
-        /// The problem's code, e.g. `cluster_mismatch`.
+        /// Problem code, for example `cluster_mismatch`.
         code: String,
-        /// Its sentence.
+        /// Error message.
         detail: String,
     },
 }
 
 impl Transport {
-    /// Makes a transport without peers, whose tasks run on `runtime`.
+    /// Creates a transport without peers. Its tasks run on `runtime`.
     pub fn start(
         identity: Identity,
         limits: TransportLimits,
@@ -142,13 +143,13 @@ impl Transport {
         })))
     }
 
-    /// Where members are according to the configuration: tried while they do not answer where the cluster knows them. To be called before
+    /// Sets the configured peer URLs, which are tried if a registered URL is unreachable. Must be called before
     /// [`set_peers`](Self::set_peers).
     pub fn set_listed(&self, listed: BTreeMap<u64, String>) {
         *self.0.listed.write() = listed;
     }
 
-    /// An admitted peer sent a request.
+    /// Records a request from an admitted peer.
     pub(super) fn note_request(&self, sender: &SenderIdentity<'_>) {
         let peers = self.0.peers.read();
         let Some(handle) = peers.get(&sender.member) else { return };
@@ -158,24 +159,24 @@ impl Transport {
         }
     }
 
-    /// Whether this peer sent a request within this time: that it answers shows only that it is reached.
+    /// Whether the peer sent a request in the last `within`. A response does not prove that the peer can reach this member.
     pub fn is_reached_by(&self, peer: u64, within: Duration) -> bool {
         let peers = self.0.peers.read();
         let since = peers.get(&peer).and_then(|handle| handle.link.request.elapsed());
         since.is_some_and(|since| since <= within)
     }
 
-    /// Where this peer says it is reached, if it has spoken.
+    /// Returns the URL that the peer last advertised, if any.
     pub fn address_named_by(&self, peer: u64) -> Option<String> {
         self.0.peers.read().get(&peer)?.destination.places.named()
     }
 
-    /// Whether this member answers at this address.
+    /// Whether `member` responds at `url`.
     pub async fn is_at(&self, member: u64, url: &str, timeout: Duration) -> bool {
         self.fetch_table(member, url, timeout).await.is_ok()
     }
 
-    /// Replaces the peers. Those that stay at their URL keep their streams, the others' queues are dropped. The own id is skipped.
+    /// Replaces the set of peers, ignoring the local ID. Peers with an unchanged URL keep their streams. All other queues are dropped.
     pub fn set_peers(&self, peers: Vec<Peer>) {
         let mut current = self.0.peers.write();
         current.retain(|id, handle| {
@@ -206,7 +207,7 @@ impl Transport {
         let link = Arc::new(Link::default());
         let stream = |kind| {
             let queue = Arc::new(Queue::new(kind, &inner.limits));
-            // A client each, so that no stream's connections serve another.
+            // Each stream has its own client, so that streams share no connections.
             let client = Client::new(
                 &inner.limits,
                 inner.limits.append_in_flight,
@@ -237,22 +238,22 @@ impl Transport {
         })
     }
 
-    /// Queues messages for their receivers and returns. What cannot be queued is dropped and reported. A snapshot has its own way:
+    /// Queues messages without blocking. Messages that cannot be queued are dropped and reported. Snapshots use
     /// [`send_snapshot`](Self::send_snapshot).
     pub fn send(&self, messages: Vec<Message>) {
         let peers = self.0.peers.read();
-        // Woken after everything is queued, so that a stream finds all of it at once.
+        // Wake the streams after all messages are queued, so that they are sent as one batch.
         let mut wake: [Option<&Arc<Queue>>; 8] = [None; 8];
         let mut waiting = 0;
         for message in messages {
             let (to, kind) = (message.to, message.get_msg_type());
             debug_assert_ne!(kind, MessageType::MsgSnapshot, "snapshots go through send_snapshot");
             let Some(peer) = peers.get(&to) else {
-                // Not (or no longer) a peer with a URL: raft must not wait for it.
+                // The peer has no known URL, so Raft must not wait for it.
                 self.0.events.unreachable(to);
                 continue;
             };
-            // Only what answers: a peer that is merely asked in its own answers is not reached.
+            // Only Raft responses qualify. Piggybacked requests would make an unreachable peer appear reachable.
             let can_ride = is_answer(&message) && peer.link.rides.is_any();
             let queue = peer.stream(StreamKind::of(kind));
             match queue.push(message, can_ride) {
@@ -267,8 +268,8 @@ impl Transport {
         wake.into_iter().flatten().for_each(|queue| queue.wake());
     }
 
-    /// Streams a snapshot to `message.to`. Reported through [`PeerEvents::snapshot_sent`] exactly once; at most one per peer is under
-    /// way, a further one fails at once.
+    /// Streams a snapshot to `message.to` and calls [`PeerEvents::snapshot_sent`] exactly once. Fails immediately if a transfer to that
+    /// peer is in progress.
     pub fn send_snapshot(&self, message: Message, body: Box<dyn SnapshotSource>) {
         let report = Report::new(message.to, self.0.events.clone());
         let Some(peer) = self.0.peers.read().get(&message.to).cloned() else {
@@ -290,16 +291,16 @@ impl Transport {
                     }
                 }
                 Err(snapshot_out::SendError::Failed { status, code, detail }) => {
-                    tracing::debug!(peer = destination.peer, %status, code, detail, "snapshot not taken");
-                    // Once: it is tried again and again.
+                    tracing::debug!(peer = destination.peer, %status, code, detail, "peer rejected a snapshot");
+                    // Warn only once, because Raft keeps retrying.
                     refusals.note(destination.peer, &code, &detail);
                 }
-                Err(err) => tracing::warn!(peer = destination.peer, error = %err, "snapshot not sent"),
+                Err(err) => tracing::warn!(peer = destination.peer, error = %err, "failed to send a snapshot"),
             }
         });
     }
 
-    /// One of [`MAX_CALLS`] places, and what is left of the time.
+    /// Acquires one of [`MAX_CALLS`] permits and returns it with the remaining time.
     async fn place_for_call(&self, deadline: Duration) -> Option<(SemaphorePermit<'_>, Duration)> {
         if let Ok(place) = self.0.calls.try_acquire() {
             return Some((place, deadline));
@@ -309,7 +310,8 @@ impl Transport {
         Some((place, until.saturating_duration_since(Instant::now())))
     }
 
-    /// Has `to` carry out a request, if it leads. `NoLeader`: it never began (not reached, refused). `Timeout`: it may have.
+    /// Relays a request to `to`, which executes it if it is the leader. `NoLeader` means that the request was not started. After `Timeout`,
+    /// the outcome is unknown.
     pub async fn call(&self, to: u64, request: &LeaderRequest, deadline: Duration) -> Result<LeaderReply, LeaderError> {
         let Some(peer) = self.0.peers.read().get(&to).cloned() else {
             return Err(LeaderError::NoLeader);
@@ -333,7 +335,7 @@ impl Transport {
         match response.status() {
             StatusCode::OK => {}
             StatusCode::PRECONDITION_FAILED => {
-                // Refused before it was begun.
+                // The request was rejected before execution.
                 let (code, detail) = read_problem(response).await;
                 self.0.refusals.note(to, &code, &detail);
                 if code == super::MEMBER_REMOVED {
@@ -352,12 +354,12 @@ impl Transport {
         serde_json::from_slice(&body).unwrap_or(Err(LeaderError::Timeout))
     }
 
-    /// `GET /raft/members` of whoever listens at `url`, also before this node is a member.
+    /// Sends `GET /raft/members` to any member at `url`. Works before this member has joined.
     pub async fn fetch_members(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
         self.fetch_table(0, url, timeout).await
     }
 
-    /// The same of this member, and of nobody else who listens there; 0: of anybody.
+    /// Fetches the member table from `member` at `url`. ID 0 matches any member.
     async fn fetch_table(&self, member: u64, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
         let unreachable = |err: http::Error| FetchError::Unreachable(with_sources(&err));
         let client = &self.0.side_client;
@@ -378,16 +380,16 @@ impl Transport {
             });
         }
         let body = read_answer(response).await.map_err(FetchError::Unreachable)?;
-        serde_json::from_slice(&body).map_err(|err| FetchError::Unreachable(format!("its answer is no JSON: {err}")))
+        serde_json::from_slice(&body).map_err(|err| FetchError::Unreachable(format!("the response is not valid JSON: {err}")))
     }
 
-    /// What the streams to this peer have in common, if it is one.
+    /// Returns the state that the streams to a peer share.
     pub(super) fn link(&self, peer: u64) -> Option<Arc<Link>> {
         self.0.peers.read().get(&peer).map(|handle| handle.link.clone())
     }
 
-    /// How long this node has not been able to send to this peer; `None` if it is, or has not tried. A slow link is none that fails: what
-    /// waits for long on one stream may be large, and others arrive meanwhile.
+    /// Returns the duration for which the peer has been unreachable, or `None` if no request is failing or pending. A response on either
+    /// stream resets it, so that a large request on a slow link does not count as a failure.
     pub(super) fn fails_for(&self, peer: u64) -> Option<Duration> {
         let peers = self.0.peers.read();
         let handle = peers.get(&peer)?;
@@ -395,14 +397,14 @@ impl Transport {
         Some(handle.link.answer.elapsed().map_or(fails_for, |since| since.min(fails_for)))
     }
 
-    /// Whom this node sends to, ascending.
+    /// Returns the peer IDs in ascending order.
     pub fn peers(&self) -> Vec<u64> {
         let mut ids: Vec<u64> = self.0.peers.read().keys().copied().collect();
         ids.sort_unstable();
         ids
     }
 
-    /// Connections in plain text between members that else speak TLS, in both directions.
+    /// Returns the number of inbound and outbound plaintext connections in a cluster that otherwise uses TLS.
     pub fn plain_connections(&self) -> usize {
         match &self.0.security {
             Security::ByKeys { plain: Some(plain), .. } => plain.get(),
@@ -410,7 +412,7 @@ impl Transport {
         }
     }
 
-    /// The current figures of all streams, by peer id.
+    /// Returns the metrics of all streams, ordered by peer ID.
     pub fn metrics(&self) -> Vec<PeerMetrics> {
         let of = |(&peer, handle): (&u64, &Arc<PeerHandle>)| PeerMetrics {
             peer,
@@ -423,7 +425,7 @@ impl Transport {
     }
 }
 
-/// `path` under a peer's URL.
+/// Appends `path` to a peer URL.
 pub(super) fn url_of(base: &str, path: &str) -> Result<Url, FetchError> {
     Url::parse(&format!("{}/{path}", base.trim_end_matches('/'))).map_err(|_| FetchError::BadUrl(base.to_owned()))
 }
@@ -433,13 +435,13 @@ async fn read_answer(mut response: reqwest::Response) -> Result<Vec<u8>, String>
     while let Some(chunk) = response.chunk().await.map_err(|err| with_sources(&err))? {
         body.extend_from_slice(&chunk);
         if body.len() > MAX_ANSWER_BYTES {
-            return Err("the answer is too large".into());
+            return Err("the response is too large".into());
         }
     }
     Ok(body)
 }
 
-/// An error with its causes: reqwest's own text stops at "error sending request".
+/// Formats an error with its causes. The message of reqwest is only "error sending request".
 pub fn with_sources(error: &dyn StdError) -> String {
     let mut text = error.to_string();
     let mut next = error.source();

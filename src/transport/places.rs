@@ -1,38 +1,38 @@
-//! Where a peer is tried: at the address that the cluster knows, and at others while that one does not answer.
+//! Address failover for a peer. The registered URL is tried first, then the advertised and the configured URL.
 
 use parking_lot::Mutex;
 use reqwest::Url;
 
 use super::outbound::url_of;
 
-/// The codes of whoever listens at an address that is not the peer's (any more).
+/// Error codes that indicate a different server at the peer's address.
 pub(super) const SOMEBODY_ELSE: [&str; 2] = ["wrong_receiver", "cluster_mismatch"];
 
-/// The addresses of one peer. The one in use stays until it fails.
+/// The addresses of one peer. The current address is used until it fails.
 pub(super) struct Places(Mutex<Inner>);
 
 struct Inner {
-    /// As the cluster knows it.
+    /// Address in the member table.
     known: Place,
-    /// As the peer says of itself.
+    /// Address that the peer advertises.
     named: Option<Place>,
-    /// As the configuration says.
+    /// Address in the configuration.
     listed: Option<Place>,
-    /// The one in use.
+    /// Current address.
     now: Place,
-    /// Counts the changes of place: what failed at an earlier one says nothing about this one.
+    /// Number of address changes. Used to ignore failures at an earlier address.
     turn: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
     base: String,
-    /// Where messages go.
+    /// URL of the `/raft` route.
     url: Url,
 }
 
 impl Place {
-    /// `None`: the text is no URL.
+    /// Returns `None` if `base` is not a URL.
     fn new(base: &str) -> Option<Place> {
         let url = url_of(base, "raft").ok()?;
         Some(Place {
@@ -42,12 +42,12 @@ impl Place {
     }
 }
 
-/// The place of one request.
+/// Identifies the address selection that a request used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Turn(u64);
 
 impl Inner {
-    /// The next one to try after the one in use; the known one comes again after all others.
+    /// Returns the address after the current one, wrapping around to the registered address.
     fn next(&self) -> &Place {
         let all = [Some(&self.known), self.named.as_ref(), self.listed.as_ref()];
         let mut others = all.into_iter().flatten().skip_while(|place| **place != self.now);
@@ -56,7 +56,7 @@ impl Inner {
 }
 
 impl Places {
-    /// Of a peer that the cluster knows under `known`, and the configuration under `listed`. `None`: the former is no URL.
+    /// Creates the list from the registered URL `known` and the configured URL `listed`. Returns `None` if `known` is invalid.
     pub(super) fn new(known: &str, listed: Option<&str>) -> Option<Places> {
         let known = Place::new(known)?;
         Some(Places(Mutex::new(Inner {
@@ -68,24 +68,24 @@ impl Places {
         })))
     }
 
-    /// Where to go now.
+    /// Returns the current address.
     pub(super) fn now(&self) -> (Turn, Url) {
         let inner = self.0.lock();
         (Turn(inner.turn), inner.now.url.clone())
     }
 
-    /// The base URL in use.
+    /// Returns the current base URL.
     pub(super) fn base(&self) -> String {
         self.0.lock().now.base.clone()
     }
 
-    /// Whether there is only one.
+    /// Whether the peer has only one address.
     pub(super) fn is_single(&self) -> bool {
         let inner = self.0.lock();
         *inner.next() == inner.now
     }
 
-    /// The peer was not reached in this turn. Whether another place is to be tried at once: not all have been since the known one.
+    /// Switches to the next address after a failure in `turn`. Returns `true` if it is untried in this cycle and needs no backoff.
     pub(super) fn leave(&self, turn: Turn) -> bool {
         let mut inner = self.0.lock();
         let next = inner.next().clone();
@@ -97,7 +97,7 @@ impl Places {
         inner.now != inner.known
     }
 
-    /// Whether the cluster knows the peer under this address; also if it does so from now on, and it is the one in use.
+    /// Whether `base` is the registered address. If `base` is the current address, it becomes the registered address.
     pub(super) fn is_known_as(&self, base: &str) -> bool {
         let mut inner = self.0.lock();
         if inner.now.base == base {
@@ -106,7 +106,7 @@ impl Places {
         inner.known.base == base
     }
 
-    /// The peer says that it is reached here.
+    /// Records the URL that the peer advertises.
     pub(super) fn note_named(&self, base: &str) {
         let mut inner = self.0.lock();
         if inner.named.as_ref().is_none_or(|named| named.base != base)
@@ -116,7 +116,7 @@ impl Places {
         }
     }
 
-    /// Where the peer says it is reached, if it has spoken.
+    /// Returns the URL that the peer last advertised, if any.
     pub(super) fn named(&self) -> Option<String> {
         self.0.lock().named.as_ref().map(|named| named.base.clone())
     }
@@ -127,14 +127,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_next_place_is_tried_when_one_fails_and_the_one_that_works_stays() {
+    fn addresses_are_tried_in_order_on_failure() {
         let places = Places::new("http://a:1", Some("http://c:1")).unwrap();
         places.note_named("no URL");
         places.note_named("http://b:1");
         let (first, url) = places.now();
         assert_eq!(url.as_str(), "http://a:1/raft");
-        assert!(places.leave(first), "b is to be tried");
-        assert!(!places.leave(first), "the other stream's failure at a says nothing about b");
+        assert!(places.leave(first), "b is tried next");
+        assert!(!places.leave(first), "the other stream's failure at a does not affect b");
         assert_eq!(places.base(), "http://b:1");
         assert!(places.leave(places.now().0));
         assert_eq!(places.base(), "http://c:1");
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn one_place_is_tried_again_and_again() {
+    fn single_address_is_retried() {
         let places = Places::new("http://a:1", Some("http://a:1")).unwrap();
         places.note_named("http://a:1");
         assert!(places.is_single() && !places.leave(places.now().0));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_the_cluster_is_told_of_stays_in_use() {
+    fn newly_registered_address_stays_in_use() {
         let places = Places::new("http://a:1", None).unwrap();
         places.note_named("http://b:1");
         places.leave(places.now().0);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_is_not_named_any_more_is_left_when_it_fails() {
+    fn previously_advertised_address_is_used_until_it_fails() {
         let places = Places::new("http://a:1", None).unwrap();
         places.note_named("http://b:1");
         places.leave(places.now().0);

@@ -1,4 +1,4 @@
-//! What waits to be sent to a peer, in one of its streams; and what is known of whether the peer takes it.
+//! Send queue and health of one stream to a peer.
 
 use std::{
     collections::VecDeque,
@@ -13,21 +13,21 @@ use tokio::{sync::Notify, time::Instant};
 
 use super::TransportLimits;
 
-/// Below this size a stream keeps two POSTs in flight and lets the rest gather: small batches cost processor time, not bandwidth.
+/// Below this queue size, a stream limits itself to two in-flight requests to form larger batches, which saves CPU time.
 const SMALL_BATCH_BYTES: usize = 32 * 1024;
 const SMALL_IN_FLIGHT: usize = 2;
 
 /// The two kinds of stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StreamKind {
-    /// Small messages that may overtake each other.
+    /// Small messages that can be reordered.
     Control,
-    /// Large ones, kept in order.
+    /// Large messages, delivered in order.
     Append,
 }
 
 impl StreamKind {
-    /// Append responses are small and raft tells stale ones: on the control stream they never wait behind a forwarded proposal.
+    /// Append responses use the control stream, so that they never wait behind a forwarded proposal. Raft detects stale responses.
     pub(super) fn of(kind: MessageType) -> StreamKind {
         match kind {
             MessageType::MsgAppend | MessageType::MsgPropose | MessageType::MsgSnapshot => StreamKind::Append,
@@ -62,34 +62,34 @@ pub(super) struct Counters {
     pub(super) failures: AtomicU64,
 }
 
-/// A reading of a stream.
+/// Metrics of a stream.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct StreamMetrics {
     /// Requests sent.
     pub posts: u64,
-    /// Bodies that went in the answer to a request of the peer instead.
+    /// Batches piggybacked on responses.
     pub rides: u64,
-    /// Messages in both.
+    /// Messages sent in requests and responses.
     pub messages: u64,
-    /// Bytes of both.
+    /// Bytes sent in requests and responses.
     pub bytes: u64,
-    /// Messages dropped: queue full, or the peer down.
+    /// Messages dropped because the queue was full or the peer was down.
     pub dropped: u64,
-    /// POSTs that were not answered `200`.
+    /// Requests that did not get status `200`.
     pub failures: u64,
-    /// Messages waiting now.
+    /// Messages currently queued.
     pub queued: usize,
-    /// The peer did not take the last POST.
+    /// The last request failed.
     pub down: bool,
 }
 
-/// The queue. Full, or the peer known to be down: what comes is dropped.
+/// A bounded send queue. New messages are dropped if it is full or the peer is down.
 pub(super) struct Queue {
     pub(super) kind: StreamKind,
     waiting: Mutex<Waiting>,
     pub(super) arrived: Notify,
     pub(super) down: AtomicBool,
-    /// When the oldest POST began that is not answered yet.
+    /// Start time of the oldest in-flight request.
     pub(super) unanswered_since: Mutex<Option<Instant>>,
     pub(super) counters: Counters,
     max_messages: usize,
@@ -105,16 +105,16 @@ struct Waiting {
     closed: bool,
 }
 
-/// What became of a message.
+/// Result of queuing a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pushed {
-    /// Queued; the stream's task must be woken.
+    /// Added to an empty queue. The stream's task must be woken.
     First,
-    /// Queued behind others.
+    /// Added to a non-empty queue.
     Behind,
-    /// No room: report the peer unreachable.
+    /// The queue is full. The peer must be reported as unreachable.
     Full,
-    /// The peer is down and was reported.
+    /// The peer is down and has already been reported.
     Down,
 }
 
@@ -136,7 +136,7 @@ impl Queue {
         }
     }
 
-    /// `can_ride`: a request of the peer waits for an answer, which reaches a peer that this node cannot connect to.
+    /// Queues a message. With `can_ride`, it can be piggybacked on a pending response and is queued even if the peer is down.
     pub(super) fn push(&self, message: Message, can_ride: bool) -> Pushed {
         let bytes = message.compute_size() as usize;
         let mut waiting = self.waiting.lock();
@@ -158,7 +158,7 @@ impl Queue {
         self.arrived.notify_one();
     }
 
-    /// Ends the stream's task.
+    /// Stops the stream's task.
     pub(super) fn close(&self) {
         self.waiting.lock().closed = true;
         self.arrived.notify_one();
@@ -177,7 +177,7 @@ impl Queue {
         }
     }
 
-    /// How long the peer has not taken what was sent: it fails, or is not answered.
+    /// Returns the duration for which requests have been failing or pending.
     pub(super) fn fails_for(&self) -> Option<Duration> {
         let unanswered = *self.unanswered_since.lock();
         let down_since = match self.down.load(Relaxed) {
@@ -188,7 +188,7 @@ impl Queue {
         Some(since.elapsed())
     }
 
-    /// When a peer that is down is to be tried again.
+    /// Returns the time of the next probe if the peer is down.
     pub(super) fn next_try(&self) -> Option<Instant> {
         if !self.down.load(Relaxed) {
             return None;
@@ -196,7 +196,7 @@ impl Queue {
         self.waiting.lock().down_until
     }
 
-    /// What the next POST carries, if `in_flight` allows one.
+    /// Takes the next batch, if `in_flight` allows another request.
     pub(super) fn take(&self, in_flight: usize, limits: &TransportLimits) -> Taken {
         let mut waiting = self.waiting.lock();
         if waiting.closed {
@@ -217,7 +217,7 @@ impl Queue {
             (count, bytes) = (count + 1, bytes + size);
         }
         waiting.bytes = waiting.bytes.saturating_sub(bytes);
-        // The usual case: all of it, without moving a message.
+        // In the common case, take the entire queue without moving messages.
         let messages = if count == waiting.messages.len() {
             std::mem::take(&mut waiting.messages)
         } else {
@@ -226,12 +226,12 @@ impl Queue {
         Taken::Batch { messages, bytes }
     }
 
-    /// What began then has failed.
+    /// Records that a request that started at `began` has failed.
     pub(super) fn mark_down_since(&self, began: Instant) {
         self.waiting.lock().down_since.get_or_insert(began);
     }
 
-    /// Drops what waits, and what comes until `backoff` is over.
+    /// Drops all queued messages, and new messages until `backoff` has passed.
     pub(super) fn go_down(&self, backoff: Duration) {
         let mut waiting = self.waiting.lock();
         self.counters.dropped.fetch_add(waiting.messages.len() as u64, Relaxed);
@@ -243,7 +243,7 @@ impl Queue {
         self.down.store(true, Relaxed);
     }
 
-    /// Gives how long the peer was down, if it was.
+    /// Marks the peer as up and returns its downtime, if any.
     pub(super) fn come_up(&self) -> Option<Duration> {
         if !self.down.swap(false, Relaxed) {
             return None;
@@ -254,7 +254,7 @@ impl Queue {
     }
 }
 
-/// What there is to send.
+/// Result of [`Queue::take`].
 pub(super) enum Taken {
     Batch {
         messages: VecDeque<(Message, usize)>,

@@ -1,6 +1,5 @@
-//! Names of peers to addresses. A lookup that is slow must not look like a peer that is down: it goes on when the connection that asked
-//! for it was given up, and what it gave is there for the next one. Once a name was resolved, a lookup that fails or takes long is
-//! answered with the last known addresses.
+//! DNS resolution for peers. A slow lookup must not make a peer appear down, so it continues after a connect timeout and its result is
+//! cached. If a later lookup is slow or fails, the cached addresses are used.
 
 use std::{
     collections::HashMap,
@@ -18,14 +17,14 @@ use parking_lot::Mutex;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 use tokio::{runtime::Handle, time::timeout};
 
-/// So long a lookup is waited for where older addresses are known.
+/// Time to wait for a lookup if cached addresses exist.
 pub(super) const TIMEOUT: Duration = Duration::from_millis(100);
-/// Names remembered. Unknown peers may name some, too.
+/// Maximum number of cached names. Unknown peers can also supply names.
 const MAX_NAMES: usize = 256;
 
 type Lookup = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
-/// Looks each name up once at a time, however many ask.
+/// A caching resolver that runs at most one lookup per name at a time.
 #[derive(Clone)]
 pub(super) struct Resolver {
     runtime: Handle,
@@ -36,12 +35,12 @@ pub(super) struct Resolver {
 #[derive(Default)]
 struct Known {
     addresses: Vec<SocketAddr>,
-    /// Ends when the lookup does, with its error.
+    /// The lookup in progress. It resolves to its error, if any.
     underway: Option<Shared<BoxFuture<'static, Option<String>>>>,
 }
 
 impl Resolver {
-    /// Asks the system, on threads of `runtime`.
+    /// Uses the system resolver on blocking threads of `runtime`.
     pub(super) fn of_the_system(runtime: Handle) -> Resolver {
         Resolver::new(runtime, |name| Ok((name, 0).to_socket_addrs()?.collect()))
     }
@@ -54,7 +53,7 @@ impl Resolver {
         }
     }
 
-    /// The addresses known before, and the lookup to wait for.
+    /// Returns the cached addresses and the lookup in progress, which is started if necessary.
     fn look_up(&self, name: &str) -> (Vec<SocketAddr>, Shared<BoxFuture<'static, Option<String>>>) {
         let mut names = self.names.lock();
         if names.len() >= MAX_NAMES && !names.contains_key(name) {
@@ -123,14 +122,14 @@ mod tests {
 
     type Answer = io::Result<Vec<SocketAddr>>;
 
-    /// A resolver that answers when, and what, the test says.
+    /// Returns a resolver whose results and timing the test controls.
     fn resolver() -> (Resolver, SyncSender<Answer>, Arc<AtomicUsize>) {
         let (answers, given): (SyncSender<Answer>, Receiver<Answer>) = sync_channel(64);
         let (given, asked) = (Mutex::new(given), Arc::new(AtomicUsize::new(0)));
         let count = asked.clone();
         let resolver = Resolver::new(Handle::current(), move |_| {
             count.fetch_add(1, SeqCst);
-            // The test is over: nobody waits any more.
+            // The channel closes at the end of the test.
             given.lock().recv().unwrap_or_else(|_| Ok(vec![]))
         });
         (resolver, answers, asked)
@@ -141,7 +140,7 @@ mod tests {
         answer.map(Iterator::collect).map_err(|error| error.to_string())
     }
 
-    /// How many lookups have begun, once there are so many: each has a thread, which may come late.
+    /// Waits until `count` lookup threads have started and returns their number.
     async fn begun(asked: &AtomicUsize, count: usize) -> usize {
         while asked.load(SeqCst) < count {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -150,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lookup_is_shared_and_its_last_answer_stands_in_for_one_that_is_slow_or_fails() {
+    async fn lookups_are_shared_and_fall_back_to_the_cache() {
         let (resolver, answers, asked) = resolver();
         let (old, new) = (SocketAddr::from(([10, 0, 0, 1], 0)), SocketAddr::from(([10, 0, 0, 2], 0)));
         answers.send(Err(io::Error::other("no server"))).unwrap();
@@ -159,21 +158,21 @@ mod tests {
         let (first, second, ()) = tokio::join!(ask(&resolver), ask(&resolver), answer);
         assert_eq!((first, second), (Ok(vec![old]), Ok(vec![old])));
         assert_eq!(asked.load(SeqCst), 2);
-        assert_eq!(ask(&resolver).await, Ok(vec![old]), "no answer for a while");
+        assert_eq!(ask(&resolver).await, Ok(vec![old]), "a slow lookup uses the cache");
         assert_eq!(ask(&resolver).await, Ok(vec![old]));
         assert_eq!(begun(&asked, 3).await, 3, "one lookup at a time");
         answers.send(Err(io::Error::other("no server"))).unwrap();
-        assert_eq!(ask(&resolver).await, Ok(vec![old]), "it failed");
+        assert_eq!(ask(&resolver).await, Ok(vec![old]), "a failed lookup uses the cache");
         answers.send(Ok(vec![new])).unwrap();
         while ask(&resolver).await != Ok(vec![new]) {
-            // The one before may have been under way still.
+            // The previous lookup may still have been in progress.
             answers.send(Ok(vec![new])).unwrap();
         }
     }
 
-    /// Three healthy members whose names took longer to look up than a connection may take never had a leader.
+    /// A healthy cluster must elect a leader even if DNS lookups take longer than the connect timeout.
     #[tokio::test]
-    async fn a_slow_lookup_is_no_peer_that_cannot_be_reached() {
+    async fn slow_lookup_does_not_make_a_peer_unreachable() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let (resolver, answers, asked) = resolver();
@@ -184,11 +183,11 @@ mod tests {
         let client = Client::new(&limits, 1, resolver, Security::None).unwrap();
         let url: reqwest::Url = format!("http://peer.test:{port}/").parse().unwrap();
         let send = || client.send(client.request(reqwest::Method::GET, url.clone()).build().unwrap());
-        assert!(send().await.unwrap_err().is_unsent(), "nothing is known yet");
+        assert!(send().await.unwrap_err().is_unsent(), "the name is not cached yet");
         assert!(send().await.unwrap_err().is_unsent());
-        assert_eq!(begun(&asked, 1).await, 1, "the lookup goes on");
+        assert_eq!(begun(&asked, 1).await, 1, "the lookup continues");
         answers.send(Ok(vec![SocketAddr::from(([127, 0, 0, 1], 0))])).unwrap();
-        // Another one is never answered.
+        // Later lookups never complete.
         let connected = async {
             loop {
                 tokio::select! {

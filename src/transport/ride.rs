@@ -1,11 +1,11 @@
-//! The way back: what raft answers travels in the answer of the request it answers.
+//! Piggybacking of Raft responses on HTTP responses. A piggybacked batch is called a *ride*.
 //!
-//! A follower that gets an append acknowledges it a sync later. A request of its own for that would cost both members about as much as
-//! the append did, so the append's request waits a little, and the acknowledgement rides in its `200`. Whoever sent the request checks
-//! the answer's messages as it checks those of a request.
+//! A follower acknowledges an append after one sync. A separate request for the acknowledgement would cost both members about as much as
+//! the append. The append's HTTP response is therefore delayed briefly and carries the acknowledgement. The sender validates these messages
+//! like the messages of a request.
 //!
-//! Per peer and stream one request waits at most: the next one lets it go with an empty answer, so that a sender never has fewer places in
-//! flight than it counts on. After [`TIMEOUT`] it is let go in any case. A ride that nobody waits for becomes a request.
+//! At most one response per peer and stream is delayed. The next request releases it with an empty body, so that the sender's in-flight
+//! window does not shrink. It is also released after [`TIMEOUT`]. If no response is pending, the messages are sent in a request.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use tokio::sync::oneshot;
 
 use super::queue::StreamKind;
 
-/// How long a request waits for what may ride in its answer: several syncs of a fast disk.
+/// Maximum delay of a response. It covers several syncs of a fast disk.
 const TIMEOUT: Duration = Duration::from_millis(20);
 
-/// The requests of one peer that wait for an answer's content, by stream.
+/// The delayed responses to one peer, by stream.
 #[derive(Default)]
 pub(super) struct Rides(Mutex<Places>);
 
@@ -30,7 +30,7 @@ struct Places {
 }
 
 impl Rides {
-    /// Waits for something to answer a request of this stream with. Empty: nothing came.
+    /// Waits for a batch to piggyback on a response of this stream. Returns an empty body if none arrives.
     pub(super) async fn wait(&self, kind: StreamKind) -> Bytes {
         let (place, filled) = oneshot::channel();
         {
@@ -42,18 +42,18 @@ impl Rides {
         }
         match tokio::time::timeout(TIMEOUT, filled).await {
             Ok(Ok(body)) => body,
-            // The next request took its place, or the time is over.
+            // Replaced by the next request, or timed out.
             Ok(Err(_)) | Err(_) => Bytes::new(),
         }
     }
 
-    /// Whether a request seems to wait.
+    /// Whether a response may be waiting.
     pub(super) fn is_any(&self) -> bool {
         let places = self.0.lock();
         places.append.is_some() || places.control.is_some()
     }
 
-    /// Hands a body of messages to a request that waits, given back if none does. Never both: what was taken is not sent otherwise.
+    /// Passes a batch to a waiting response, or returns it if none is waiting. A batch is never sent both ways.
     pub(super) fn give(&self, body: Bytes) -> Result<(), Bytes> {
         let mut body = body;
         loop {
@@ -64,14 +64,14 @@ impl Rides {
             let Some(place) = place else { return Err(body) };
             match place.send(body) {
                 Ok(()) => return Ok(()),
-                // It gave up meanwhile.
+                // That response has timed out.
                 Err(returned) => body = returned,
             }
         }
     }
 }
 
-/// Whether raft answers one of these soon, so that waiting for it may pay.
+/// Whether Raft responds promptly to any of these messages, so that delaying the HTTP response is worthwhile.
 pub(super) fn asks(messages: &[Message]) -> bool {
     messages.iter().any(|message| {
         matches!(
@@ -85,8 +85,8 @@ pub(super) fn asks(messages: &[Message]) -> bool {
     })
 }
 
-/// Whether its answer is to show that the peer is reached, so that it must go by a request: a peer that answers what rode to it would count as
-/// healthy although no request gets there (rule 24).
+/// Whether the message probes reachability and must be sent in a request. If it were piggybacked, the peer's response would make an
+/// unreachable peer appear healthy (rule 24).
 pub(super) fn tries_the_way(message: &Message) -> bool {
     matches!(
         message.get_msg_type(),
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_ride_goes_to_the_request_that_waits_and_otherwise_comes_back() {
+    async fn batch_is_piggybacked_only_if_a_response_is_waiting() {
         let rides = Rides::default();
         assert_eq!(rides.give(Bytes::from_static(b"a")), Err(Bytes::from_static(b"a")));
         let (answer, ()) = tokio::join!(rides.wait(StreamKind::Append), async {
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_next_request_of_a_stream_lets_the_one_before_it_go_empty() {
+    async fn next_request_releases_the_previous_response() {
         let rides = Rides::default();
         let (first, second, other, ()) = tokio::join!(
             rides.wait(StreamKind::Append),
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_waited_long_enough_goes_empty_and_takes_nothing_with_it() {
+    async fn timed_out_response_is_empty_and_consumes_no_batch() {
         let rides = Rides::default();
         assert_eq!(rides.wait(StreamKind::Control).await, Bytes::new());
         assert_eq!(rides.give(Bytes::from_static(b"late")), Err(Bytes::from_static(b"late")));

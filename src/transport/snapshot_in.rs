@@ -1,4 +1,4 @@
-//! Receiving a snapshot: streamed to a file of its own, verified, made durable, handed over. One at a time.
+//! Receiving snapshots, one at a time. Each is streamed to a new file, synced, verified and passed to the replica.
 
 use std::{
     future::Future,
@@ -25,39 +25,39 @@ use super::{
     wire::{self, WireError},
 };
 
-/// The raft message in front of the snapshot: metadata, a few bytes per member.
+/// Maximum size of the Raft message that precedes the data. It holds only metadata, a few bytes per member.
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
-/// The leader sends again as soon as it may; a disk that is full stays so for a while, and is not to be filled up each time.
+/// Time for which snapshots are rejected after the disk was full. The leader retries immediately and would fill the disk each time.
 const FULL_DISK_REST: Duration = Duration::from_secs(10);
 
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
-/// Why a snapshot was not taken.
+/// Failure to receive a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReceiveError {
     #[error("another snapshot is being received")]
     Occupied,
-    #[error("the node's queue of peer messages is full")]
+    #[error("the member's queue of peer messages is full")]
     Busy,
     #[error("malformed: {0}")]
     Malformed(#[from] WireError),
     #[error("invalid: {0}")]
     Invalid(String),
-    #[error("the transfer broke off: {0}")]
+    #[error("the transfer was aborted: {0}")]
     Broken(String),
     #[error("no progress for {0:?}")]
     Stalled(Duration),
-    #[error("it does not verify: {0}")]
+    #[error("snapshot verification failed: {0}")]
     Corrupt(String),
-    #[error("cannot store it: {0}")]
+    #[error("cannot store the snapshot: {0}")]
     Io(#[from] io::Error),
 }
 
 /// Receives one snapshot at a time.
 pub(super) struct Receiver {
     place: Arc<Semaphore>,
-    /// When the disk was last too full for one.
+    /// Time at which a snapshot last failed for lack of disk space.
     full: Mutex<Option<Instant>>,
 }
 
@@ -69,7 +69,7 @@ impl Receiver {
         }
     }
 
-    /// Takes a snapshot that `from` sends to `to`. Nothing is left on disk if it fails or is cancelled.
+    /// Receives a snapshot that `from` sends to `to`. The file is removed on failure or cancellation.
     pub(super) async fn receive<B>(
         &self,
         service: &Arc<dyn PeerService>,
@@ -99,11 +99,11 @@ impl Receiver {
         }
         written?;
         let service = service.clone();
-        // From here on it goes to its end also if the sender goes away and this future is dropped: the place and the file go along.
+        // The closure owns the permit and the file, so it completes even if the sender disconnects and this future is dropped.
         let accept = move || {
             let _place = place;
             service.verify_snapshot(&message, incoming.path()).map_err(ReceiveError::Corrupt)?;
-            // The name must survive a power cut as well: the node acts on the file once it has it.
+            // The directory entry must be durable before the replica uses the file.
             std::fs::File::open(&directory)?.sync_all()?;
             service
                 .snapshot_received(from, message, incoming.path().to_owned())
@@ -117,7 +117,7 @@ impl Receiver {
     }
 }
 
-/// The body's data, piece by piece, none of them long in coming.
+/// Reads the body in chunks, with an idle timeout.
 struct Pieces<B> {
     body: B,
     idle_timeout: Duration,
@@ -143,7 +143,7 @@ async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Result<T
     timeout(limit, future).await.map_err(|_| ReceiveError::Stalled(limit))
 }
 
-/// The message in front, and what came with it of the snapshot itself.
+/// Reads the leading Raft message and returns it with the snapshot data that followed in the same chunk.
 async fn read_head<B>(pieces: &mut Pieces<B>) -> Result<(Message, Bytes), ReceiveError>
 where
     B: HttpBody<Data = Bytes> + Unpin,
@@ -180,14 +180,14 @@ where
     Ok(())
 }
 
-/// A file that is removed unless it is kept.
+/// A file that is removed on drop unless `keep` is set.
 struct Incoming {
     path: PathBuf,
     keep: bool,
 }
 
 impl Incoming {
-    /// A name nobody else uses in this process; a leftover of an earlier one is overwritten.
+    /// Chooses a name that is unique in this process. A leftover file of an earlier process is overwritten.
     fn new(directory: &Path, from: u64, snapshot_index: u64) -> Incoming {
         let name = format!("incoming-{from}-{snapshot_index}-{}.tmp", NEXT_FILE.fetch_add(1, Relaxed));
         Incoming {

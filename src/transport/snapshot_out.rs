@@ -1,4 +1,4 @@
-//! Sending a snapshot: the raft message in front, then the chunks as they come from a blocking thread, a few ahead of the network.
+//! Sending snapshots. The body is the Raft message followed by chunks that a blocking thread reads ahead of the network.
 
 use std::{
     io,
@@ -30,7 +30,7 @@ use super::{
 /// Chunks read ahead of the network.
 const READ_AHEAD: usize = 4;
 
-/// The promise to report one snapshot exactly once: kept by [`sent`](Self::sent), or as a failure when dropped.
+/// Guard that reports a transfer exactly once: as a success in [`sent`](Self::sent), or as a failure on drop.
 pub(super) struct Report {
     peer: u64,
     events: Option<Arc<dyn PeerEvents>>,
@@ -59,7 +59,7 @@ impl Drop for Report {
     }
 }
 
-/// Holds a peer's only place for a snapshot under way.
+/// Guard that limits a peer to one snapshot transfer at a time.
 pub(super) struct Underway(Arc<Mutex<bool>>);
 
 impl Underway {
@@ -76,10 +76,10 @@ impl Drop for Underway {
     }
 }
 
-/// Why a snapshot did not arrive.
+/// Failure to send a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SendError {
-    #[error("refused ({code}): {detail}")]
+    #[error("rejected ({code}): {detail}")]
     Refused { code: String, detail: String },
     #[error("{status} {code}: {detail}")]
     Failed { status: StatusCode, code: String, detail: String },
@@ -91,7 +91,7 @@ pub(super) enum SendError {
     Encode(#[from] WireError),
 }
 
-/// Sends, and waits until the receiver has verified it and made it durable.
+/// Sends a snapshot and waits until the receiver has verified it and made it durable.
 pub(super) async fn send(
     client: &Client,
     destination: &Destination,
@@ -123,7 +123,7 @@ pub(super) async fn send(
     }
 }
 
-/// The body. The blocking thread ends when the stream is dropped, at the latest with the chunk it is reading.
+/// Builds the body stream. If it is dropped, the blocking thread exits after its current chunk.
 fn stream_of(
     head: Bytes,
     mut source: Box<dyn SnapshotSource>,
@@ -149,11 +149,11 @@ fn stream_of(
     })
 }
 
-/// How far the network has pulled.
+/// Number of chunks that the connection has consumed.
 #[derive(Default)]
 struct Progress(AtomicU64);
 
-/// The body is out; only the answer is missing.
+/// The body is sent and the response is pending.
 const FINISHED: u64 = u64::MAX;
 
 impl Progress {
@@ -161,7 +161,7 @@ impl Progress {
         self.0.store(if finished { FINISHED } else { self.0.load(Relaxed) + 1 }, Relaxed);
     }
 
-    /// Returns when nothing has moved for too long.
+    /// Returns when the transfer has made no progress within its timeout.
     async fn stall(&self, limits: &TransportLimits) -> SendError {
         let mut seen = 0;
         let mut since = Instant::now();

@@ -1,4 +1,4 @@
-//! One direction to one peer for one kind of message: the task that posts what is in its queue.
+//! An outbound stream: the task that sends one queue of messages to one peer.
 
 use std::{
     collections::{HashSet, VecDeque},
@@ -30,20 +30,19 @@ use super::{
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
-/// A peer that restarts is back sooner.
+/// Downtime after which a warning is logged. A normal restart takes less time.
 const WARN_AFTER: Duration = Duration::from_secs(5);
 
-/// The peer as its streams address it.
+/// Addressing information that the streams to a peer share.
 #[derive(Clone)]
 pub(super) struct Destination {
     pub(super) peer: u64,
     pub(super) places: Arc<Places>,
-    /// Who speaks to whom.
+    /// Headers that identify the sender and the receiver.
     addressing: HeaderMap,
-    /// Counts the streams of this node. The peer outlives the streams to it, which are new with each address, and takes no stream that is older
-    /// than the last.
+    /// Process-wide epoch counter. Streams are recreated when an address changes, and the peer rejects an epoch below its latest.
     streams: Arc<AtomicU64>,
-    /// The newest start of the peer that is known; 0 for none.
+    /// Latest known boot ID of the peer, or 0.
     known_boot: Arc<AtomicU64>,
     pub(super) identity: Identity,
 }
@@ -60,7 +59,7 @@ impl Destination {
         }
     }
 
-    /// For a stream that begins: later than all before it.
+    /// Returns an epoch above all earlier epochs.
     fn next_epoch(&self) -> u64 {
         self.streams.fetch_add(1, Relaxed)
     }
@@ -69,7 +68,7 @@ impl Destination {
         self.known_boot.store(boot, Relaxed);
     }
 
-    /// The headers of every request: who speaks to whom, and to which start of it at least.
+    /// Returns the headers of every request: sender, receiver and the receiver's latest known boot ID.
     pub(super) fn headers(&self) -> HeaderMap {
         let mut headers = self.addressing.clone();
         let known_boot = self.known_boot.load(Relaxed);
@@ -80,7 +79,7 @@ impl Destination {
     }
 }
 
-/// Messages that came in the answer to a POST, and who says so.
+/// Piggybacked messages and the response headers that identify their sender.
 struct Answer {
     headers: HeaderMap,
     body: Bytes,
@@ -88,8 +87,8 @@ struct Answer {
 
 /// The task of a stream.
 ///
-/// Once its peer is down it tries by itself to reach it, with an empty batch where nothing waits: what a follower has for its leader may
-/// ride in answers for ever, and the two would not notice that the way there is closed, nor that it is open again.
+/// While the peer is down, the task probes it with empty batches. A follower can piggyback all its messages indefinitely, so without probes
+/// neither side would detect the failure or recovery of this direction.
 pub(super) struct PeerStream {
     queue: Arc<Queue>,
     client: Client,
@@ -101,23 +100,23 @@ pub(super) struct PeerStream {
     backoff: Duration,
     refusals: Arc<RefusalLog>,
     link: Arc<Link>,
-    /// That the peer is down was said at a level that people read.
+    /// A warning was logged for the current outage.
     warned: bool,
-    /// What the peer said last of its own attempts.
+    /// The peer last reported that it cannot reach this member.
     is_unreached: bool,
 }
 
-/// What the streams to a peer have in common.
+/// State that the streams to a peer share.
 #[derive(Default)]
 pub(super) struct Link {
     pub(super) rides: Rides,
-    /// The peer answered a POST, on either stream.
+    /// Last response from the peer on either stream.
     pub(super) answer: Last,
-    /// It sent a request. That it answers shows only that it is reached.
+    /// Last request from the peer. Only a request proves that the peer can reach this member.
     pub(super) request: Last,
 }
 
-/// When something last happened.
+/// Time of the last occurrence of an event.
 #[derive(Default)]
 pub(super) struct Last(Mutex<Option<Instant>>);
 
@@ -126,25 +125,25 @@ impl Last {
         *self.0.lock() = Some(Instant::now());
     }
 
-    /// How long ago that was; `None`: never.
+    /// Returns the time since the event, or `None` if it has not occurred.
     pub(super) fn elapsed(&self) -> Option<Duration> {
         self.0.lock().map(|at| at.elapsed())
     }
 }
 
-/// How a POST ended.
+/// Result of a request.
 enum Outcome {
-    /// What came back with it: usually nothing, or the messages that answer those sent.
+    /// The peer queued the messages. The response can carry piggybacked messages.
     Queued {
         answer: Option<Answer>,
-        /// How long the peer has not been able to send to this node.
+        /// Duration for which the peer has been unable to reach this member.
         unreached: Option<Duration>,
     },
     /// The receiver's queue is full.
     Busy,
-    /// It is there, and says no.
+    /// The peer rejected the sender.
     Refused { code: String, detail: String },
-    /// It is not there, or not well.
+    /// The peer is unreachable or returned an unexpected error.
     Failed(String),
 }
 
@@ -174,7 +173,7 @@ impl PeerStream {
         }
     }
 
-    /// Posts until the queue is closed.
+    /// Sends batches until the queue is closed.
     pub(super) async fn run(mut self) {
         let timeout = match self.queue.kind {
             StreamKind::Control => self.limits.control_timeout,
@@ -183,7 +182,7 @@ impl PeerStream {
         let mut in_flight = FuturesUnordered::new();
         let mut started: VecDeque<(u64, Instant, Turn)> = VecDeque::new();
         let mut post_id = 0;
-        // One timer for the stream, pushed on only when it fires: a timer per POST would cost more than the rest of the bookkeeping.
+        // One timer per stream, reset only when it fires. A timer per request would cost more than all other bookkeeping.
         let mut watchdog = pin!(sleep(timeout));
         let mut probe = pin!(sleep(timeout));
         loop {
@@ -204,7 +203,7 @@ impl PeerStream {
                 Taken::Nothing => {}
             }
             *self.queue.unanswered_since.lock() = started.front().map(|(_, at, _)| *at);
-            // While one is under way its end decides.
+            // An in-flight request makes a probe unnecessary.
             let next_try = self.queue.next_try().filter(|_| in_flight.is_empty());
             if let Some(at) = next_try
                 && probe.deadline() != at
@@ -234,7 +233,7 @@ impl PeerStream {
                         in_flight.clear();
                         started.clear();
                         self.queue.mark_down_since(oldest);
-                        self.settle(self.epoch, turn, Outcome::Failed(format!("no answer within {timeout:?}")));
+                        self.settle(self.epoch, turn, Outcome::Failed(format!("no response within {timeout:?}")));
                         watchdog.as_mut().reset(Instant::now() + timeout);
                     } else {
                         let oldest = started.front().map_or_else(Instant::now, |(_, at, _)| *at);
@@ -245,7 +244,7 @@ impl PeerStream {
         }
     }
 
-    /// What counts as in flight for the next batch: one that can ride takes no place.
+    /// Returns the in-flight count that limits the next batch. A batch that can be piggybacked needs no slot.
     fn in_flight_for_queue(&self, posts: usize) -> usize {
         if self.queue.kind == StreamKind::Control && self.link.rides.is_any() {
             0
@@ -254,7 +253,7 @@ impl PeerStream {
         }
     }
 
-    /// Sends a body in the answer to a request of the peer, if one waits and it may; otherwise it is given back.
+    /// Piggybacks a batch on a pending response. Returns the batch if it must be sent in a request.
     fn ride(&self, body: Bytes, messages: &VecDeque<(Message, usize)>) -> Option<Bytes> {
         if self.queue.kind != StreamKind::Control || messages.iter().any(|(message, _)| tries_the_way(message)) {
             return Some(body);
@@ -270,7 +269,7 @@ impl PeerStream {
         let mut body = Vec::with_capacity(bytes + 5 * messages.len());
         for (message, _) in messages {
             if let Err(err) = encode_into(&mut body, message) {
-                tracing::error!(peer = self.destination.peer, error = %err, "a raft message cannot be encoded");
+                tracing::error!(peer = self.destination.peer, error = %err, "failed to encode a Raft message");
                 self.events.unreachable(self.destination.peer);
                 return None;
             }
@@ -279,7 +278,7 @@ impl PeerStream {
             tracing::error!(
                 peer = self.destination.peer,
                 bytes = body.len(),
-                "a raft message is larger than a peer takes"
+                "Raft message exceeds the peer's size limit"
             );
             self.events.unreachable(self.destination.peer);
             return None;
@@ -312,14 +311,14 @@ impl PeerStream {
         (turn, request)
     }
 
-    /// The messages of an answer, checked as those of a request are (rule 27).
+    /// Validates piggybacked messages like the messages of a request, and delivers them (rule 27).
     fn take_answer(&self, answer: Answer) {
         let Destination { peer, identity, .. } = &self.destination;
         let sender = Addressing::parse(&answer.headers).filter(|addressing| {
             (addressing.sender.cluster_id, addressing.sender.member, addressing.to) == (identity.cluster_id, *peer, identity.member)
         });
         let checked = sender
-            .ok_or_else(|| "it does not say that it is from this peer to this member".to_owned())
+            .ok_or_else(|| "the response is not addressed from the expected peer to this member".to_owned())
             .and_then(|addressing| {
                 let messages = decode_batch(&answer.body).map_err(|err| err.to_string())?;
                 messages
@@ -346,7 +345,7 @@ impl PeerStream {
                 peer = self.destination.peer,
                 url = self.destination.places.base(),
                 ?was_down,
-                "the peer is reached again"
+                "peer is reachable again"
             );
         }
     }
@@ -357,7 +356,7 @@ impl PeerStream {
             self.backoff = FIRST_BACKOFF;
             self.come_up();
             self.link.answer.note();
-            // Nearly always it has nothing to say, and has not had before.
+            // Skip the notification in the common case of a healthy link.
             if unreached.is_some() || self.is_unreached {
                 self.is_unreached = unreached.is_some();
                 self.events.unreached(peer, unreached);
@@ -368,14 +367,14 @@ impl PeerStream {
             return;
         }
         self.queue.counters.failures.fetch_add(1, Relaxed);
-        // Whatever was lost, the receiver must not wait for it. What was sent before the last new beginning asks for no other.
+        // Start a new epoch, so that the receiver does not wait for the lost batch. A failure in an older epoch needs no reset.
         if epoch == self.epoch {
             self.epoch = self.destination.next_epoch();
             self.seq = 0;
         }
         match outcome {
             Outcome::Queued { .. } => {}
-            // It is there.
+            // A busy peer is reachable.
             Outcome::Busy => self.come_up(),
             Outcome::Refused { code, detail } if SOMEBODY_ELSE.contains(&&*code) && !self.destination.places.is_single() => {
                 self.fail(turn, &format!("{code}: {detail}"));
@@ -394,8 +393,8 @@ impl PeerStream {
         self.events.unreachable(peer);
     }
 
-    /// The peer was not reached in this turn. A connection may break without meaning anything: it is tried there once more. Then the next place
-    /// is, at once, and all of them again after a while.
+    /// Handles a failed request. The first failure may be transient, so the address is retried once. The other addresses are then tried
+    /// immediately, and the cycle repeats after a backoff.
     fn fail(&mut self, turn: Turn, reason: &str) {
         let peer = self.destination.peer;
         let url = self.destination.places.base();
@@ -415,13 +414,14 @@ impl PeerStream {
                 peer,
                 url,
                 reason,
-                "the peer cannot be reached: is it running, is the port open, is this its address? If not, start it with --advertise-peer-url and the right one: it is found then"
+                "peer is unreachable. Check that it is running and its port is open. If its address changed, start it with the \
+                 new --advertise-peer-url"
             );
         }
     }
 }
 
-/// One POST. Never repeated.
+/// Sends one request without retries.
 async fn post(id: u64, epoch: u64, client: Client, request: Request, max_answer_bytes: usize) -> (u64, u64, Outcome) {
     let outcome = match client.send(request).await {
         Ok(response) if response.status() == StatusCode::OK => read_messages(response, max_answer_bytes).await,
@@ -440,7 +440,7 @@ async fn post(id: u64, epoch: u64, client: Client, request: Request, max_answer_
     (id, epoch, outcome)
 }
 
-/// The messages that came with a `200`.
+/// Reads the piggybacked messages of a `200` response.
 async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> Outcome {
     let unreached = wire::unreached(response.headers());
     let queued = |answer| Outcome::Queued { answer, unreached };
@@ -452,9 +452,9 @@ async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> Out
     loop {
         match response.chunk().await {
             Ok(Some(chunk)) if body.len() + chunk.len() <= max_bytes => body.extend_from_slice(&chunk),
-            Ok(Some(_)) => return Outcome::Failed(format!("its answer is larger than {max_bytes} bytes")),
+            Ok(Some(_)) => return Outcome::Failed(format!("the response is larger than {max_bytes} bytes")),
             Ok(None) => break,
-            // What was sent is queued there; the answer is lost, as any message may be.
+            // The peer has queued the batch. Losing the response body is ordinary message loss.
             Err(_) => return queued(None),
         }
     }
@@ -464,7 +464,7 @@ async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> Out
     }))
 }
 
-/// Code and detail of a problem document, as far as there is one. At most 64 KiB are read.
+/// Returns the code and detail of a problem document, or empty strings. Stops reading after 64 KiB.
 pub(super) async fn read_problem(mut response: reqwest::Response) -> (String, String) {
     let mut body = Vec::new();
     while let Ok(Some(chunk)) = response.chunk().await {
@@ -478,18 +478,18 @@ pub(super) async fn read_problem(mut response: reqwest::Response) -> (String, St
     (text("code"), text("detail"))
 }
 
-/// Logs each refusal once.
+/// Logs each rejection once per peer and code.
 #[derive(Default)]
 pub(super) struct RefusalLog(Mutex<HashSet<(u64, String)>>);
 
-/// Refusals remembered; beyond that nothing more is logged, so that unknown peers cannot fill the memory or the log.
+/// Maximum number of logged rejections, so that unknown peers cannot exhaust memory or flood the log.
 const MAX_REFUSALS: usize = 256;
 
 impl RefusalLog {
     pub(super) fn note(&self, peer: u64, code: &str, detail: &str) {
         let mut seen = self.0.lock();
         if seen.len() < MAX_REFUSALS && seen.insert((peer, code.to_owned())) {
-            tracing::warn!(peer, code, detail, "refused between peers");
+            tracing::warn!(peer, code, detail, "request between peers was rejected");
         }
     }
 }

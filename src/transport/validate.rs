@@ -1,16 +1,16 @@
-//! What can be said about a message before raft sees it: raft 0.7 steps messages from anybody and panics on several that cannot be
-//! (an empty proposal, a read index without its context, ...).
+//! Stateless validation of messages. raft-rs 0.7 accepts any sender and panics on some malformed messages, such as an empty proposal or a
+//! ReadIndex request without a context.
 //!
-//! What only the log can tell, a commit or heartbeat beyond the last index, is checked by the consensus before it steps.
+//! The consensus layer runs the checks that need the log, for example for a commit index beyond the last index.
 
 use raft::eraftpb::{Entry, Message, MessageType};
 
-/// No index or term of a real cluster comes near it; far below overflow in raft's own arithmetic.
+/// Limit for indexes and terms. It is far above real values and prevents overflow in raft-rs.
 const MAX_PLAUSIBLE: u64 = 1 << 60;
-/// A read index context is a member, a boot and a counter.
+/// Size limit for a context. A ReadIndex context holds a member ID, a boot ID and a counter.
 const MAX_CONTEXT_BYTES: usize = 1024;
 
-/// Checks a message that came from `from` for `to` in `POST /raft`. The error is the reason.
+/// Validates a message that `from` sent to `to` in `POST /raft`.
 pub(super) fn check(message: &Message, from: u64, to: u64) -> Result<(), String> {
     if message.from != from || message.to != to {
         return Err(format!(
@@ -37,7 +37,7 @@ pub(super) fn check(message: &Message, from: u64, to: u64) -> Result<(), String>
             };
             needs(
                 !entry.data.is_empty() && entry.data.len() <= MAX_CONTEXT_BYTES,
-                "a read index with an odd context",
+                "a read index with an invalid context",
             )
         }
         MessageType::MsgAppendResponse
@@ -50,7 +50,7 @@ pub(super) fn check(message: &Message, from: u64, to: u64) -> Result<(), String>
         | MessageType::MsgTransferLeader
         | MessageType::MsgTimeoutNow => {
             needs_term(message)?;
-            needs(message.entries.is_empty(), "entries where none belong")?;
+            needs(message.entries.is_empty(), "unexpected entries")?;
             needs(message.context.len() <= MAX_CONTEXT_BYTES, "an oversized context")
         }
         MessageType::MsgSnapshot => Err("a snapshot outside /raft/snapshot".into()),
@@ -62,11 +62,11 @@ pub(super) fn check(message: &Message, from: u64, to: u64) -> Result<(), String>
     }?;
     needs(
         kind == MessageType::MsgSnapshot || message.get_snapshot().data.is_empty(),
-        "snapshot data where none belongs",
+        "unexpected snapshot data",
     )
 }
 
-/// Checks the message in front of a snapshot stream.
+/// Validates the message that precedes a snapshot stream.
 pub(super) fn check_snapshot(message: &Message, from: u64, to: u64) -> Result<(), String> {
     if message.from != from || message.to != to {
         return Err(format!(
@@ -76,7 +76,7 @@ pub(super) fn check_snapshot(message: &Message, from: u64, to: u64) -> Result<()
     }
     needs(
         message.get_msg_type() == MessageType::MsgSnapshot,
-        "no snapshot message in front of the snapshot",
+        "the stream does not start with a snapshot message",
     )?;
     check_numbers(message)?;
     needs_term(message)?;
@@ -85,7 +85,7 @@ pub(super) fn check_snapshot(message: &Message, from: u64, to: u64) -> Result<()
         plausible(metadata.index) && plausible(metadata.term),
         "implausible snapshot metadata",
     )?;
-    needs(metadata.index > 0 && metadata.term > 0, "a snapshot of nothing")?;
+    needs(metadata.index > 0 && metadata.term > 0, "a snapshot with index or term 0")?;
     needs(!metadata.get_conf_state().voters.is_empty(), "a snapshot without voters")?;
     needs(
         message.entries.is_empty() && message.get_snapshot().data.is_empty(),
@@ -97,7 +97,7 @@ fn needs(holds: bool, otherwise: &str) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise.into()) }
 }
 
-/// Term 0 means "local" to raft; from outside it would bypass every check of terms.
+/// Raft treats term 0 as a local message and skips all term checks.
 fn needs_term(message: &Message) -> Result<(), String> {
     needs(message.term > 0, "a message without a term")
 }
@@ -121,7 +121,7 @@ fn check_numbers(message: &Message) -> Result<(), String> {
     needs(all.into_iter().all(|&number| plausible(number)), "an implausible number")
 }
 
-/// The entries follow the message's index without a gap, and their terms never fall nor exceed the message's.
+/// Checks that the entries follow the message's index without gaps, and that their terms neither decrease nor exceed its term.
 fn check_entries(message: &Message) -> Result<(), String> {
     let mut last = (message.index, message.log_term);
     for Entry { index, term, .. } in message.entries.iter() {
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_that_panic_raft_are_refused() {
+    fn messages_that_panic_raft_are_rejected() {
         for kind in [MessageType::MsgPropose, MessageType::MsgReadIndex, MessageType::MsgReadIndexResp] {
             assert!(check(&message(kind), 1, 2).is_err(), "{kind:?} without entries");
         }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn local_and_snapshot_messages_are_refused() {
+    fn local_and_snapshot_messages_are_rejected() {
         use MessageType::{MsgBeat, MsgCheckQuorum, MsgHup, MsgSnapStatus, MsgSnapshot, MsgUnreachable};
         for kind in [MsgHup, MsgBeat, MsgUnreachable, MsgSnapStatus, MsgCheckQuorum, MsgSnapshot] {
             assert!(check(&message(kind), 1, 2).is_err(), "{kind:?}");
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn term_zero_and_absurd_numbers_are_refused() {
+    fn term_zero_and_implausible_numbers_are_rejected() {
         let mut vote = message(MessageType::MsgRequestVote);
         vote.term = 0;
         assert!(check(&vote, 1, 2).is_err());
@@ -196,14 +196,14 @@ mod tests {
         (behind_the_log.index, behind_the_log.commit) = (8, 8);
         assert!(
             check(&behind_the_log, 1, 2).is_err(),
-            "raft takes term 0 for a match, and panics on the commit"
+            "raft-rs treats term 0 as a match and panics on the commit"
         );
         behind_the_log.log_term = 3;
         assert_eq!(check(&behind_the_log, 1, 2), Ok(()));
     }
 
     #[test]
-    fn entries_must_follow_each_other() {
+    fn entries_must_be_consecutive() {
         let append = |entries: &[(u64, u64)]| {
             let mut append = message(MessageType::MsgAppend);
             (append.index, append.log_term) = (7, 3);

@@ -1,7 +1,7 @@
-//! The receiving end of append streams: batches travel over several connections and are stepped in the order they were sent.
+//! Reordering window for append streams. Batches arrive over several connections and are stepped in send order.
 //!
-//! A batch ahead of its turn is held; when the missing one does not come within the gap timeout it is given up and the rest is
-//! stepped: to raft that is one lost message, which it answers by probing. Older epochs and duplicates are dropped.
+//! An early batch is buffered. If the missing batch does not arrive within the gap timeout, it is skipped. Raft treats that as message loss
+//! and recovers by probing. Duplicates and batches of older epochs are dropped.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -18,19 +18,19 @@ use super::{
     wire::{Epoch, StreamPosition},
 };
 
-/// Batches held at a time; a sender has fewer in flight.
+/// Maximum number of buffered batches. It exceeds a sender's in-flight limit.
 const MAX_HELD: usize = 16;
 
-/// What became of a batch.
+/// Result of delivering a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Delivered {
-    /// Stepped, in its turn or after the gap before it was given up.
+    /// Stepped in order or after a skipped gap.
     Stepped,
-    /// Of an older epoch, or seen before: dropped.
+    /// Dropped as a duplicate or as part of an older epoch.
     Stale,
 }
 
-/// All streams, by sender. Bounded by the membership: only admitted senders come here.
+/// Streams by sender. The map is bounded because only admitted senders reach it.
 #[derive(Default)]
 pub(super) struct Streams(Mutex<HashMap<u64, Arc<Stream>>>);
 
@@ -49,7 +49,7 @@ pub(super) struct Stream {
 
 #[derive(Default)]
 struct State {
-    /// `None` before the first batch: that one says where the stream stands.
+    /// `None` until the first batch sets the position of the stream.
     epoch: Option<Epoch>,
     next: u64,
     held: BTreeMap<u64, Held>,
@@ -67,8 +67,8 @@ enum Arrival {
 }
 
 impl Stream {
-    /// Hands a batch to `step` when its turn has come. Returns once that is decided; `Busy` if a queue was full for this batch, or for
-    /// one it made room for, or if too much is held.
+    /// Passes a batch to `step` in sequence order and waits for the result. Returns `Busy` if the buffer is full, or if `step` rejects this
+    /// batch or a batch that it unblocked.
     pub(super) async fn deliver<F>(
         &self,
         position: StreamPosition,
@@ -115,7 +115,7 @@ impl Stream {
     }
 }
 
-/// Bounds of a stream.
+/// Limits of a stream.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct WindowLimits {
     pub(super) gap_timeout: Duration,
@@ -152,7 +152,7 @@ impl State {
         if self.epoch.is_some_and(|epoch| epoch >= position.epoch) {
             return;
         }
-        // This side may have restarted in the middle of a stream: then the first batch heard of is as good as any.
+        // After a receiver restart in the middle of a stream, resume at the first batch that arrives.
         let in_the_middle = self.epoch.is_none() && position.seq > MAX_HELD as u64;
         self.next = if in_the_middle { position.seq } else { 1 };
         self.epoch = Some(position.epoch);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn batches_that_overtake_each_other_are_stepped_in_order() {
+    async fn reordered_batches_are_stepped_in_order() {
         let stream = Stream::default();
         let (outcomes, stepped) = deliver_all(&stream, PATIENT, &[at(0, 1), at(0, 4), at(0, 3), at(0, 2), at(0, 5)]).await;
         assert_eq!(stepped, [1, 2, 3, 4, 5]);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_gap_that_stays_is_given_up_and_a_late_batch_dropped() {
+    async fn gap_is_skipped_after_the_timeout_and_the_late_batch_dropped() {
         let stream = Stream::default();
         let (_, stepped) = deliver_all(&stream, HASTY, &[at(0, 1), at(0, 3), at(0, 4), at(0, 6)]).await;
         assert_eq!(stepped, [1, 3, 4, 6]);
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_new_epoch_begins_at_one_and_ends_the_old() {
+    async fn new_epoch_starts_at_one_and_supersedes_the_old() {
         let stream = Stream::default();
         deliver_all(&stream, HASTY, &[at(3, 1), at(3, 2)]).await;
         let (outcomes, stepped) = deliver_all(&stream, PATIENT, &[at(4, 2), at(3, 3), at(4, 1)]).await;
@@ -269,14 +269,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_receiver_that_restarted_takes_a_stream_up_where_it_is() {
+    async fn restarted_receiver_resumes_at_the_current_position() {
         let (outcomes, stepped) = deliver_all(&Stream::default(), PATIENT, &[at(2, 77), at(2, 78), at(2, 76)]).await;
         assert_eq!(stepped, [77, 78]);
         assert_eq!(outcomes[2], Ok(Delivered::Stale));
     }
 
     #[tokio::test]
-    async fn what_is_held_is_bounded() {
+    async fn reorder_buffer_is_bounded() {
         let stream = Stream::default();
         deliver_all(&stream, HASTY, &[at(0, 1)]).await;
         let ahead: Vec<_> = (3..20).map(|seq| at(0, seq)).collect();

@@ -1,8 +1,8 @@
-//! What travels in `POST /raft`: raft messages as length-delimited protobuf, and who sends them as one header.
+//! Wire format of `POST /raft`: length-delimited protobuf messages, and headers that identify the sender.
 //!
-//! Decoding takes arbitrary bytes. Before the protobuf library sees a message, [`scan`] walks its framing: every length must fit into
-//! what is there (the library would allocate first), groups are refused (the schema has none), and what few bytes could blow up in
-//! memory (entries, unknown fields) is counted.
+//! The decoder is safe for arbitrary input. [`scan`] checks the framing before the protobuf library parses a message. Each length must fit
+//! the input, because the library allocates first. Groups are rejected, because the schema has none. Entries and unknown fields are
+//! limited, because they need far more space in memory than on the wire.
 
 use std::{fmt, time::Duration};
 
@@ -13,36 +13,36 @@ use raft::eraftpb::Message;
 
 use super::{Identity, SenderIdentity};
 
-/// Names cluster, sender, its incarnation and the receiver; one header instead of four, because each costs on every message.
+/// Cluster ID, sender, incarnation and receiver. They share one header to reduce the cost per request.
 pub(super) const PEER: HeaderName = HeaderName::from_static("metcd-peer");
-/// Where the sender is reached. A header of its own, so that members which do not know it yet still understand the other one.
+/// The sender's advertised URL. It is a separate header so that releases without it can still parse [`PEER`].
 pub(super) const PEER_URL: HeaderName = HeaderName::from_static("metcd-peer-url");
-/// The newest start of the receiver that the sender knows of. Left out if it knows of none.
+/// The receiver's latest boot ID known to the sender. Omitted if unknown.
 pub(super) const RECEIVER_BOOT: HeaderName = HeaderName::from_static("metcd-receiver-boot");
-/// Who answers, for people.
+/// ID of the responding member, for diagnostics.
 pub(super) const MEMBER: HeaderName = HeaderName::from_static("metcd-member");
-/// In an answer: for how long, in milliseconds, its sender has not been able to send to whom it answers. Left out if it is.
+/// Response header: milliseconds for which the responder has been unable to reach the requester. Omitted on a healthy link.
 pub(super) const UNREACHED_MS: HeaderName = HeaderName::from_static("metcd-unreached-ms");
-/// Place of an append batch in its stream.
+/// Position of an append batch in its stream.
 pub(super) const STREAM: HeaderName = HeaderName::from_static("metcd-stream");
-/// How long the sender of a relayed request waits, in milliseconds.
+/// Timeout of a relayed request in milliseconds.
 pub(super) const DEADLINE_MS: HeaderName = HeaderName::from_static("metcd-deadline-ms");
 
-/// Entries of one body; an entry takes about 150 bytes of memory however small it is on the wire.
+/// Maximum number of entries per body. Even an empty entry needs about 150 bytes of memory.
 const MAX_ENTRIES: usize = 1 << 18;
-/// Messages of one body.
+/// Maximum number of messages per body.
 const MAX_MESSAGES: usize = 1 << 16;
-/// Fields this build does not know, in one body. Newer members may add some.
+/// Maximum number of unknown fields per body. Newer releases can add fields.
 const MAX_UNKNOWN_FIELDS: usize = 1 << 16;
 
-/// The headers' content: the sender and the receiver it means (0: whoever listens there).
+/// Sender and intended receiver of a request. Receiver 0 matches any member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Addressing<'a> {
     pub(super) sender: SenderIdentity<'a>,
     pub(super) to: u64,
 }
 
-/// The headers of every request of `own` to `to`.
+/// Returns the headers of every request from `own` to `to`.
 pub(super) fn own_headers(own: &Identity, to: u64) -> HeaderMap {
     let addressing = Addressing::new(own, to);
     let mut headers = HeaderMap::from_iter([(PEER, addressing.header())]);
@@ -52,12 +52,12 @@ pub(super) fn own_headers(own: &Identity, to: u64) -> HeaderMap {
     headers
 }
 
-/// What the sender knows of the receiver's starts: `None` if nothing, or nothing that this node understands.
+/// Parses [`RECEIVER_BOOT`]. Returns `None` if the header is missing or invalid.
 pub(super) fn known_boot(headers: &HeaderMap) -> Option<u64> {
     headers.get(RECEIVER_BOOT)?.to_str().ok()?.parse().ok()
 }
 
-/// How long the sender of an answer has not been able to send to this node.
+/// Parses [`UNREACHED_MS`].
 pub(super) fn unreached(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(UNREACHED_MS)?.to_str().ok()?;
     text.parse().ok().map(Duration::from_millis)
@@ -107,14 +107,14 @@ impl<'a> Addressing<'a> {
     }
 }
 
-/// One stream of append batches: a sender's boot, and how often it began anew since. Later ones are greater.
+/// Identifies a sequence of append batches by the sender's boot ID and reset count. Later epochs compare greater.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Epoch {
     pub(super) boot: u64,
     pub(super) count: u64,
 }
 
-/// The place of a batch: `seq` counts from 1 within the epoch.
+/// Position of a batch. `seq` starts at 1 in each epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct StreamPosition {
     pub(super) epoch: Epoch,
@@ -132,7 +132,7 @@ impl StreamPosition {
         HeaderValue::try_from(self.to_string()).unwrap_or(HeaderValue::from_static(""))
     }
 
-    /// `Ok(None)`: the header is absent, so the batch belongs to no stream.
+    /// Returns `Ok(None)` if the header is absent, which marks an unordered batch.
     pub(super) fn parse(headers: &HeaderMap) -> Result<Option<StreamPosition>, WireError> {
         let Some(value) = headers.get(STREAM) else { return Ok(None) };
         let malformed = || WireError("the stream header is malformed".into());
@@ -148,12 +148,12 @@ impl StreamPosition {
     }
 }
 
-/// Bytes that are no batch of messages, with the reason.
+/// An encoding or decoding error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct WireError(pub String);
 
-/// Appends `message` with its length in front. The length is exact: [`protobuf`] counts before it writes.
+/// Appends `message` with a length prefix. [`protobuf`] computes the exact size before writing.
 pub(super) fn encode_into(buffer: &mut Vec<u8>, message: &Message) -> Result<(), WireError> {
     let size = message.compute_size();
     buffer.reserve(size as usize + 5);
@@ -164,7 +164,7 @@ pub(super) fn encode_into(buffer: &mut Vec<u8>, message: &Message) -> Result<(),
         .map_err(|err| WireError(err.to_string()))
 }
 
-/// All messages of a body. The byte fields of the entries are slices of `body`, which should therefore hold nothing else.
+/// Decodes all messages of a body. The entries reference `body`, so its buffer should hold no other data.
 pub(super) fn decode_batch(body: &Bytes) -> Result<Vec<Message>, WireError> {
     let mut budget = Budget::default();
     let mut messages = Vec::new();
@@ -180,7 +180,7 @@ pub(super) fn decode_batch(body: &Bytes) -> Result<Vec<Message>, WireError> {
     Ok(messages)
 }
 
-/// The first message of a body that goes on with something else, and where that begins. `Ok(None)`: not all of it is there yet.
+/// Decodes the first message of a body and returns the offset after it. Returns `Ok(None)` if the message is incomplete.
 pub(super) fn decode_first(body: &Bytes, max_bytes: usize) -> Result<Option<(Message, usize)>, WireError> {
     let mut cursor = Cursor { bytes: body, at: 0 };
     let Some(length) = cursor.varint() else {
@@ -206,10 +206,10 @@ fn decode_one(body: &Bytes, at: usize, budget: &mut Budget) -> Result<(Message, 
 }
 
 fn truncated() -> WireError {
-    WireError("a message is cut short".into())
+    WireError("a message is truncated".into())
 }
 
-/// What one body may still contain.
+/// Remaining limits for one body.
 struct Budget {
     entries: usize,
     unknown: usize,
@@ -224,7 +224,7 @@ impl Default for Budget {
     }
 }
 
-/// The messages of the raft schema that nest.
+/// Nested message types of the Raft schema.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Level {
     Message,
@@ -290,7 +290,7 @@ fn scan(bytes: &[u8], level: Level, budget: &mut Budget) -> Result<(), WireError
     Ok(())
 }
 
-/// Reads protobuf framing without ever going past the end.
+/// A bounds-checked reader for protobuf framing.
 struct Cursor<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -355,30 +355,30 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_comes_back_as_it_was() {
+    fn batch_round_trips() {
         let messages = [message(5, 3), message(8, 0), message(8, 1)];
         assert_eq!(decode_batch(&batch(&messages)), Ok(messages.to_vec()));
         assert_eq!(decode_batch(&Bytes::new()), Ok(vec![]));
     }
 
     #[test]
-    fn groups_are_refused() {
-        // A mebibyte of "a group begins", behind its length.
+    fn groups_are_rejected() {
+        // A length prefix followed by 1 MiB of start-group tags.
         let body = [&[0x80, 0x80, 0x40][..], &[0x0b; 1 << 20]].concat();
         assert_eq!(decode_batch(&body.into()), Err(WireError("wire type 3".into())));
     }
 
     #[test]
-    fn more_entries_than_memory_is_meant_for_are_refused() {
+    fn too_many_entries_are_rejected() {
         // An empty entry is two bytes on the wire.
         let inner = [0x3a, 0].repeat(MAX_ENTRIES + 1);
-        assert_eq!(inner.len(), 2 + (0x20 << 14), "the length in front");
+        assert_eq!(inner.len(), 2 + (0x20 << 14), "the length prefix must match");
         let body = [&[0x82, 0x80, 0x20][..], &inner].concat();
         assert_eq!(decode_batch(&body.into()), Err(WireError("too many entries".into())));
     }
 
     #[test]
-    fn the_first_message_is_found_as_soon_as_it_is_whole() {
+    fn first_message_is_decoded_as_soon_as_it_is_complete() {
         let whole = batch(&[message(5, 2)]);
         for cut in 0..whole.len() {
             assert_eq!(decode_first(&whole.slice(..cut), 1 << 20), Ok(None), "cut at {cut}");
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn headers_come_back_as_they_were() {
+    fn headers_round_trip() {
         let own = Identity {
             cluster_id: 0xfeed,
             member: 3,

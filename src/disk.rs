@@ -1,19 +1,19 @@
-//! Files that are really there after a power cut, and the space that is left for them.
+//! Durable file operations and disk space checks.
 //!
-//! A name is durable only after an fsync of the directory that holds it (rule 4), so everything that creates or renames goes through here.
+//! A file name is durable only after an fsync of its directory (rule 4), so all creations and renames use this module.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// What a snapshot leaves free for the log.
+/// Disk space that snapshots leave free for the log.
 const HEADROOM_BYTES: u64 = 8 << 20;
 
-/// Bytes written between two looks at what is free; far less than [`HEADROOM_BYTES`].
+/// Bytes written between free space checks. Much smaller than [`HEADROOM_BYTES`].
 const HEADROOM_INTERVAL: u64 = 1 << 20;
 
-/// Makes a directory and those above it, for this user only, and each one's name durable.
+/// Durably creates a directory and its missing parents with mode 0700.
 pub fn create_dir_durably(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let missing: Vec<&Path> = path.ancestors().take_while(|ancestor| !ancestor.is_dir()).collect();
@@ -29,7 +29,7 @@ pub fn create_dir_durably(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// fsyncs a directory: the names in it are durable.
+/// Syncs a directory, which makes its entries durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
@@ -47,8 +47,8 @@ pub fn write_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     file.finish()
 }
 
-/// The lock of a file that has been taken. It ends when this is dropped; a closed file alone keeps it while a child process that is being started
-/// still has a copy.
+/// A file lock that is released explicitly on drop. Closing the file is not enough, because a forked child can still hold a copy of the
+/// descriptor.
 #[derive(Debug)]
 pub struct Locked(pub File);
 
@@ -58,8 +58,8 @@ impl Drop for Locked {
     }
 }
 
-/// A file that gets its name, and replaces what had it, when it is whole and on the disk. Dropped before that it leaves nothing behind; what a
-/// crash leaves, the next one of the same name overwrites.
+/// A temporary file that atomically replaces its target when finished. It is removed if dropped earlier. A file left by a crash is
+/// overwritten by the next attempt.
 #[derive(Debug)]
 pub struct NewFile {
     file: File,
@@ -69,13 +69,13 @@ pub struct NewFile {
 }
 
 impl NewFile {
-    /// Begins the file that will be at `path`.
+    /// Creates the temporary file for `path`.
     pub fn create(path: &Path) -> io::Result<NewFile> {
         let options = OpenOptions::new().write(true).create(true).truncate(true).clone();
         NewFile::create_as(path, temporary_name(path), &options)
     }
 
-    /// The same, under another name beside it, and opened so.
+    /// Like [`create`](Self::create), with explicit open options and a temporary path in the same directory.
     pub fn create_as(path: &Path, temporary: PathBuf, options: &OpenOptions) -> io::Result<NewFile> {
         Ok(NewFile {
             file: options.open(&temporary)?,
@@ -85,22 +85,22 @@ impl NewFile {
         })
     }
 
-    /// The file itself.
+    /// Returns the open file.
     pub fn file(&self) -> &File {
         &self.file
     }
 
-    /// Where it will be.
+    /// Returns the final path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Where it is until it is finished.
+    /// Returns the temporary path.
     pub fn temporary(&self) -> &Path {
         &self.temporary
     }
 
-    /// Makes it durable, under its name.
+    /// Syncs the file and durably renames it to its final path.
     pub fn finish(mut self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.temporary, &self.path)?;
@@ -122,25 +122,25 @@ impl Write for NewFile {
 impl Drop for NewFile {
     fn drop(&mut self) {
         if !self.is_finished {
-            // The error that is reported is the one that happened first.
+            // Ignore cleanup errors, so that the original error is reported.
             let _ = fs::remove_file(&self.temporary);
         }
     }
 }
 
-/// What a [`NewFile`] is called until it is finished.
+/// Returns the temporary path of a [`NewFile`].
 pub fn temporary_name(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".tmp");
     PathBuf::from(name)
 }
 
-/// What a disk has, in bytes.
+/// Disk space in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// This user may still fill it.
+    /// Space available to this user.
     pub free: u64,
-    /// With what is taken.
+    /// Total capacity.
     pub total: u64,
 }
 
@@ -153,32 +153,32 @@ pub fn space(path: &Path) -> io::Result<Space> {
     })
 }
 
-/// Bytes on the disk that holds `path` which this user may still fill.
+/// Returns the bytes available to this user on the disk that holds `path`.
 pub fn free_bytes(path: &Path) -> io::Result<u64> {
     space(path).map(|space| space.free)
 }
 
-/// Watches what is left of a disk while something large is written to it. What ends the last block ends the log as well, and with it the
-/// member: a snapshot can be written later.
+/// Monitors free space during a large write. A full disk would make log writes fail and stop the member, whereas a snapshot can be retried
+/// later.
 pub struct Headroom {
     path: PathBuf,
     unchecked: u64,
 }
 
 impl Headroom {
-    /// For a file in this directory, or that file.
+    /// Monitors the disk that holds `path`.
     pub fn new(path: &Path) -> Self {
         Headroom {
             path: path.to_owned(),
-            // A file of less than an interval is written in any case: it may be what gives room back.
+            // Files smaller than the interval are never checked, because a small snapshot can free disk space.
             unchecked: 0,
         }
     }
 
-    /// So many bytes are about to be written.
+    /// Accounts for `bytes` that are about to be written.
     ///
     /// # Errors
-    /// `StorageFull` if less than [`HEADROOM_BYTES`] are left now.
+    /// Returns `StorageFull` if less than [`HEADROOM_BYTES`] are free.
     pub fn check(&mut self, bytes: usize) -> io::Result<()> {
         self.check_by(bytes, free_bytes)
     }
@@ -193,7 +193,7 @@ impl Headroom {
         if free >= HEADROOM_BYTES {
             return Ok(());
         }
-        let what = format!("{free} bytes are free, and {HEADROOM_BYTES} are left to the log");
+        let what = format!("{free} bytes are free, and {HEADROOM_BYTES} are reserved for the log");
         Err(io::Error::new(io::ErrorKind::StorageFull, what))
     }
 }
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_are_made_with_those_above_and_for_this_user_only() {
+    fn directories_are_created_recursively_with_mode_0700() {
         use std::os::unix::fs::PermissionsExt;
         let root = tempfile::tempdir().expect("tempdir");
         let path = root.path().join("a/b/c");
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_ends_though_a_child_process_has_a_copy_of_the_file() {
+    fn lock_is_released_despite_a_duplicated_descriptor() {
         let root = tempfile::tempdir().expect("tempdir");
         let path = root.path().join("LOCK");
         let take = || {
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_replaced_whole_and_nothing_is_left_over() {
+    fn atomic_write_leaves_no_temporary_file() {
         let root = tempfile::tempdir().expect("tempdir");
         let path = root.path().join("f");
         write_atomically(&path, b"a long first content").expect("write");
@@ -240,21 +240,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_large_ends_before_it_takes_the_room_of_the_log() {
+    fn large_write_fails_before_it_uses_the_space_of_the_log() {
         let interval = HEADROOM_INTERVAL as usize;
         let mut headroom = Headroom::new(Path::new("/nowhere"));
         let mut check = |bytes, free| headroom.check_by(bytes, |_| free).map_err(|error| error.kind());
         assert_eq!(check(interval - 1, Ok(0)), Ok(()), "a small file is written on any disk");
         assert_eq!(check(1, Ok(HEADROOM_BYTES)), Ok(()));
-        assert_eq!(check(interval - 1, Ok(0)), Ok(()), "not looked at again so soon");
+        assert_eq!(check(interval - 1, Ok(0)), Ok(()), "no check within the interval");
         assert_eq!(check(1, Ok(HEADROOM_BYTES - 1)), Err(io::ErrorKind::StorageFull));
-        assert_eq!(check(interval, Ok(HEADROOM_BYTES)), Ok(()), "there is room again");
+        assert_eq!(check(interval, Ok(HEADROOM_BYTES)), Ok(()), "space is available again");
         let unknown = io::Error::from(io::ErrorKind::PermissionDenied);
         assert_eq!(check(3 * interval, Err(unknown)), Err(io::ErrorKind::PermissionDenied));
     }
 
     #[test]
-    fn headroom_is_that_of_the_disk_that_holds_the_file() {
+    fn headroom_checks_the_disk_of_the_file() {
         let root = tempfile::tempdir().expect("tempdir");
         let missing = root.path().join("missing");
         let is_roomy = free_bytes(root.path()).expect("free") >= 2 * HEADROOM_BYTES;

@@ -1,9 +1,8 @@
-//! The decoders of everything that comes from outside, each as a function of arbitrary bytes, for the fuzzers in `fuzz/` and for
-//! `tests/fuzz_corpora.rs`, which replays what they kept. No part of the interface: nothing else calls this, and a release has it only with the feature `fuzzing`.
+//! Fuzz targets for all decoders of external input, used by `fuzz/` and `tests/fuzz_corpora.rs`. Not part of the public API. Release builds
+//! include this module only with the feature `fuzzing`.
 //!
-//! A target returns whatever it is given; a panic is a finding. So is a decoder that does not understand what it has written itself:
-//! targets assert that where they can. What a checksum guards is tried twice, as it comes and with a checksum that fits, because no fuzzer
-//! guesses one.
+//! A target must not panic on any input. Where possible, targets also assert that decoded values round-trip. Input protected by a checksum
+//! is tried both unchanged and with a valid checksum, because a fuzzer cannot guess it.
 
 use std::fmt::Debug;
 
@@ -12,10 +11,10 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::replica::admission::MemberTable;
 use crate::replica::{LeaderError, LeaderReply, LeaderRequest};
 
-/// A target: its name, which is that of its corpus under `fuzz/corpus/`, and the function.
+/// Name and function of a target. The name is also its directory under `fuzz/corpus/`.
 pub type Target = (&'static str, fn(&[u8]));
 
-/// All of them.
+/// All targets.
 pub const TARGETS: &[Target] = &[
     ("peer_messages", peer_messages),
     ("wal_records", crate::wal::fuzzing::wal_records),
@@ -27,7 +26,7 @@ pub const TARGETS: &[Target] = &[
     ("config_file", crate::config::fuzzing::config_file),
 ];
 
-/// Runs one target by its name; `false` if there is none.
+/// Runs the named target. Returns `false` for an unknown name.
 pub fn run(name: &str, data: &[u8]) -> bool {
     match TARGETS.iter().find(|(known, _)| *known == name) {
         Some((_, target)) => {
@@ -38,13 +37,13 @@ pub fn run(name: &str, data: &[u8]) -> bool {
     }
 }
 
-/// The body of a `POST /raft`: decoded, checked as the transport does, then stepped by a member.
+/// Decodes and validates the body of a `POST /raft`, then steps a member with its messages.
 fn peer_messages(data: &[u8]) {
     let Some((&role, body)) = data.split_first() else { return };
     crate::consensus::fuzzing::step_all(role, crate::transport::fuzzing::received(body));
 }
 
-/// A body that is JSON: of a client, whatever it speaks, or of a peer that asks the leader, is answered by it, or tells of the members it knows.
+/// Parses client request bodies, leader requests and responses, and member tables.
 fn json_bodies(data: &[u8]) {
     crate::http::fuzzing::json_bodies(data);
     crate::etcd::fuzzing::messages(data);
@@ -53,7 +52,7 @@ fn json_bodies(data: &[u8]) {
     read_again::<MemberTable>(data);
 }
 
-/// What one member writes, another one reads.
+/// Checks that a peer message round-trips.
 fn read_again<T: Serialize + DeserializeOwned + PartialEq + Debug>(data: &[u8]) {
     if let Ok(read) = serde_json::from_slice::<T>(data) {
         let again = serde_json::to_vec(&read).and_then(|written| serde_json::from_slice(&written));

@@ -1,32 +1,32 @@
 //! metcd: an HTTP key-value server replicated by Raft.
 //!
-//! This crate is the program's inside; `src/main.rs` is two lines over [`cli`]. `ARCHITECTURE.md` follows a PUT and a GET through it and says
-//! what must always hold; each module begins with its own invariants. In reading order:
+//! This crate contains the implementation, and `src/main.rs` only calls [`cli`]. `ARCHITECTURE.md` describes the request paths and global
+//! invariants. Each module documents its own invariants. In reading order:
 //!
-//! | Module | What it is |
+//! | Module | Purpose |
 //! |---|---|
-//! | [`cli`] | arguments in, exit code out: the server, the client commands, the tools |
-//! | [`config`], [`datadir`], [`telemetry`] | what a member needs first: one checked configuration, one locked directory, logs |
-//! | [`server`] | a member from start to stop: recover, bind, wire, run, shut down. The wiring is one function |
-//! | [`serve`], [`http`] | connections, then the client API; the one place that knows status codes |
-//! | [`etcd`] | the same keys for clients of etcd v3 |
-//! | [`api`] | what can be asked of a member, in whatever protocol |
-//! | [`node`] | the handle that front ends hold: propose, read barrier, requests to the leader |
-//! | [`runtime`] | carries out what the replica decides: a task on the thread of the peers, and threads for log, state machine and checkpoints |
-//! | [`replica`] | PURE: a member as a value: events in, jobs out; every decision is made here |
-//! | [`consensus`] | PURE: the protocol as a value over raft-rs, inputs in and effects out |
-//! | [`wal`] | the durable log with its fence |
-//! | [`recovery`] | how log and state are made to agree: at a start, from a backup, from what is left of a cluster |
-//! | [`transport`] | between the members: streams, windows, snapshot streams, every message checked first |
-//! | [`state`] | PURE: the replicated state machine: revisions, leases, sessions, idempotency, members, watches |
-//! | [`store`] | ordered byte-keyed engines behind the state machine: memory, sled, RocksDB |
-//! | [`snapshot`] | the state as a stream of checksummed bytes, and as files whose names are commit points |
-//! | [`disk`] | files that are really there after a power cut |
-//! | [`client`] | the Rust client, which the command line uses |
-//! | [`tls`] | certificates, and connections that are made with them |
-//! | [`text`] | what people wrote, as UTF-8, however it was saved |
+//! | [`cli`] | command line: server, client commands and tools |
+//! | [`config`], [`datadir`], [`telemetry`] | configuration, data directory and logging |
+//! | [`server`] | member lifecycle: recovery, listeners, wiring and shutdown |
+//! | [`serve`], [`http`] | connection handling and the HTTP API |
+//! | [`etcd`] | etcd v3 API |
+//! | [`api`] | protocol-independent requests and authorization |
+//! | [`node`] | handle for proposals, read barriers and requests to the leader |
+//! | [`runtime`] | executes the replica's jobs, with threads for the log, state machine and checkpoints |
+//! | [`replica`] | PURE. Sans-I/O replica that turns events into jobs |
+//! | [`consensus`] | PURE. Sans-I/O Raft protocol based on raft-rs |
+//! | [`wal`] | write-ahead log and its durability record |
+//! | [`recovery`] | reconciles log and state at startup, on restore and after quorum loss |
+//! | [`transport`] | peer streams, flow control, snapshot transfer and message validation |
+//! | [`state`] | PURE. Replicated state machine with revisions, leases, sessions, idempotency, members and watches |
+//! | [`store`] | ordered storage engines (memory, sled, RocksDB) |
+//! | [`snapshot`] | checksummed snapshot streams and files |
+//! | [`disk`] | durable file operations |
+//! | [`client`] | Rust client, used by the command line |
+//! | [`tls`] | certificates and outgoing TLS connections |
+//! | [`text`] | conversion of text input to UTF-8 |
 
-// Here and not in Cargo.toml, because tests may: that is how they fail.
+// Set here instead of in Cargo.toml, so that tests can use `unwrap` and `expect`.
 #![cfg_attr(not(test), warn(clippy::expect_used, clippy::unwrap_used))]
 
 #[macro_use]

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-/// Many threads allocate small values of many sizes; the system allocator keeps more and waits more.
+/// With many small allocations on many threads, the system allocator retains more memory and has more contention.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,5 +1,5 @@
-//! The URL of a member: `http://host:port` or `https://host:port` and nothing more, whether it comes from a configuration, a request or the command line. Each of
-//! them says in its own words what is to be written instead.
+//! Validation of member URLs (`http://host:port` or `https://host:port`) from the configuration, requests and the command line. Callers add
+//! a remedy to the error.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -7,39 +7,39 @@ use std::net::IpAddr;
 use http::Uri;
 use http::uri::Authority;
 
-/// What is wrong with a URL, as the end of a sentence about it.
+/// Reason for rejecting a URL. The message is meant to follow the URL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Flaw {
-    /// It cannot be read.
+    /// The URL cannot be parsed.
     #[error("is not a URL")]
     Unreadable,
-    /// Another scheme, or none.
+    /// The scheme is missing or unsupported.
     #[error("is not an http URL")]
     Scheme,
     /// `user:password@`.
     #[error("has user information")]
     User,
-    /// Nothing before the port.
+    /// The host is empty.
     #[error("has no host")]
     NoHost,
-    /// A colon with nothing behind it, or no colon where one is needed.
+    /// The port is empty or a required port is missing.
     #[error("has no port")]
     NoPort,
-    /// Nobody listens there.
-    #[error("has port 0, and not one from 1 to 65535")]
+    /// The port is 0.
+    #[error("has port 0 instead of a port from 1 to 65535")]
     PortZero,
-    /// Too large, or no number.
+    /// The port is too large or not a number.
     #[error("has a port that is not a number from 1 to 65535")]
     Port,
     /// A path, a query or a fragment.
     #[error("has more than host and port")]
     More,
     /// `0.0.0.0`, `[::]` or `*`.
-    #[error("has a wildcard for a host, which others cannot reach")]
+    #[error("has a wildcard host, which is not reachable")]
     Wildcard,
 }
 
-/// A URL that was checked; displayed as it is to be written.
+/// A validated URL. `Display` prints the normalized form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberUrl {
     is_secure: bool,
@@ -47,10 +47,10 @@ pub struct MemberUrl {
 }
 
 impl MemberUrl {
-    /// Reads a URL with or without a port.
+    /// Parses a URL with an optional port.
     ///
     /// # Errors
-    /// Anything but [`Flaw::Wildcard`].
+    /// Returns any [`Flaw`] except [`Flaw::Wildcard`].
     pub fn parse(text: &str) -> Result<Self, Flaw> {
         let uri: Uri = text.parse().map_err(|_| Flaw::Unreadable)?;
         let is_secure = match uri.scheme_str() {
@@ -79,27 +79,27 @@ impl MemberUrl {
         }
     }
 
-    /// The same, if others can connect to it.
+    /// Checks that the URL can be advertised.
     ///
     /// # Errors
-    /// [`Flaw::Wildcard`].
+    /// Returns [`Flaw::Wildcard`] for a wildcard host.
     pub fn reachable(self) -> Result<Self, Flaw> {
         let is_wildcard = self.authority.host() == "*" || self.ip().is_some_and(|ip| ip.to_canonical().is_unspecified());
         if is_wildcard { Err(Flaw::Wildcard) } else { Ok(self) }
     }
 
-    /// As members name each other: whether they speak TLS is not the URL's to say, so that it stays the same when that is turned on or off.
+    /// Normalizes the scheme to `http`, so that a peer URL does not change when TLS is enabled or disabled.
     #[must_use]
     pub fn of_peer(self) -> Self {
         Self { is_secure: false, ..self }
     }
 
-    /// The port that was written.
+    /// Returns the explicit port, if any.
     pub fn port(&self) -> Option<u16> {
         self.authority.port_u16()
     }
 
-    /// Whether it leads to the machine itself, wherever it is read.
+    /// Whether the host is `localhost` or a loopback address.
     pub fn is_loopback(&self) -> bool {
         self.authority.host() == "localhost" || self.ip().is_some_and(|ip| ip.is_loopback())
     }
@@ -116,7 +116,7 @@ impl fmt::Display for MemberUrl {
     }
 }
 
-/// A URL as an error may show it: what stands before an `@` is a password.
+/// Redacts the user information of a URL for error messages.
 pub fn without_password(url: &str) -> String {
     let Some((before, host)) = url.rsplit_once('@') else {
         return url.to_owned();
@@ -161,13 +161,13 @@ mod tests {
     }
 
     #[test]
-    fn peers_have_one_address_whatever_they_speak() {
+    fn peer_url_ignores_the_scheme() {
         let named = |text: &str| MemberUrl::parse(text).map(|url| url.of_peer().to_string());
         assert_eq!(named("https://a:1"), named("http://a:1"));
     }
 
     #[test]
-    fn a_wildcard_is_no_address_for_others() {
+    fn wildcard_hosts_are_rejected() {
         let reachable = |text: &str| MemberUrl::parse(text).and_then(MemberUrl::reachable).map(|_| ());
         for text in ["http://0.0.0.0:1", "http://[::]:1", "http://[::ffff:0.0.0.0]:1", "http://*:1"] {
             assert_eq!(reachable(text), Err(Flaw::Wildcard), "{text}");
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn loopback_is_known_in_every_form() {
+    fn loopback_hosts_are_detected() {
         let is_loopback = |text: &str| MemberUrl::parse(text).is_ok_and(|url| url.is_loopback());
         for text in ["http://localhost:1", "http://127.0.0.2:1", "http://[::1]"] {
             assert!(is_loopback(text), "{text}");

@@ -1,10 +1,10 @@
-//! Known bugs that can be put back in, one at a time, to prove that the simulation finds them. Only with the feature `mutants`, which a
-//! release build refuses; without it `mutant!` is the constant `false`.
+//! Fault injection for mutation testing. Each mutant is a bug that the simulation must detect. The feature `mutants` cannot be used in
+//! release builds. Without it, `mutant!` is the constant `false`.
 
 #[cfg(all(feature = "mutants", not(debug_assertions)))]
-compile_error!("the feature `mutants` puts bugs in: it is for the simulation only, never for a release build");
+compile_error!("the feature `mutants` injects bugs for the simulation and must not be used in a release build");
 
-/// Whether a bug is switched on in this thread.
+/// Whether a mutant is enabled on this thread.
 #[cfg(feature = "mutants")]
 macro_rules! mutant {
     ($name:ident) => {
@@ -12,7 +12,7 @@ macro_rules! mutant {
     };
 }
 
-/// Whether a bug is switched on: never, in this build.
+/// Always `false` without the feature `mutants`.
 #[cfg(not(feature = "mutants"))]
 macro_rules! mutant {
     ($name:ident) => {
@@ -29,42 +29,42 @@ mod switch {
 
     macro_rules! mutants {
         ($($(#[$doc:meta])* $name:ident,)*) => {
-            /// The bugs.
+            /// An injectable bug.
             #[derive(Debug, Clone, Copy, PartialEq, Eq)]
             pub enum Mutant { $($(#[$doc])* $name,)* }
-            /// All of them.
+            /// All mutants.
             pub const ALL: &[Mutant] = &[$(Mutant::$name,)*];
         };
     }
 
     mutants! {
-        /// Votes and acknowledgements leave before the sync.
+        /// Votes and acknowledgements are sent before the sync.
         SendBeforeSync,
-        /// The own log counts as durable before the sync.
+        /// The local log counts as durable before the sync.
         CountBeforeSync,
         /// Term and vote are not written.
         DropHardState,
-        /// A vote is forgotten at a restart.
+        /// A vote is lost on restart.
         ForgetVote,
         /// A ReadIndex context is used again.
         ReuseReadContext,
         /// A read does not wait until its index is applied.
         ReadBeforeApplied,
-        /// A read is answered without asking a quorum.
+        /// A read is served without confirmation from a quorum.
         ReadWithoutQuorum,
-        /// A new leader answers reads before anything is committed in its term.
+        /// A new leader serves reads before it has committed an entry in its term.
         ReadInAnyTerm,
-        /// What is proposed again gets a new sequence.
+        /// A retried proposal gets a new sequence number.
         NewSequence,
-        /// A command that was handed over is reported as never applied.
+        /// A command that was already proposed is reported as not applied.
         CancelAfterHandOver,
-        /// The session does not recognise what was applied.
+        /// Sessions do not detect duplicate proposals.
         ApplyTwice,
-        /// The idempotency table does not recognise a request.
+        /// The idempotency table does not detect duplicate requests.
         ForgetIdempotency,
-        /// Nor does it only a delete.
+        /// The idempotency table does not detect duplicate deletes.
         DeleteAgain,
-        /// Nor only a transaction.
+        /// The idempotency table does not detect duplicate transactions.
         TxnAgain,
         /// A snapshot lacks the sessions.
         SnapshotWithoutSessions,
@@ -78,51 +78,51 @@ mod switch {
         TwoRevisions,
         /// A watch delivers a revision twice.
         WatchTwice,
-        /// A watch leaves a revision out.
+        /// A watch skips a revision.
         WatchSkips,
-        /// The end of a lease holds in any term.
+        /// A lease expiry is applied regardless of its term.
         ExpireInAnyTerm,
-        /// A follower ends leases by its own clock, which hears of no renewal.
+        /// A follower expires leases, although it does not see renewals.
         ExpireOnFollowers,
-        /// The leap of a clock counts as time that has passed.
+        /// A clock jump counts as elapsed time.
         TrustLeaps,
-        /// A new leader does not give leases their full ttl.
+        /// A new leader does not reset leases to their full TTL.
         ShortLeases,
-        /// A lease whose end is proposed is renewed.
+        /// A lease is renewed after its expiry was proposed.
         RenewExpiring,
-        /// A renewal is answered and does not count.
+        /// A renewal is acknowledged but has no effect.
         RenewNothing,
         /// A configuration change takes effect when it is appended.
         ConfAtAppend,
-        /// A failed `If-Match` writes all the same.
+        /// A write is applied although `If-Match` failed.
         IgnoreConditions,
-        /// The second key of a range delete stays.
+        /// A range delete skips its second key.
         DeleteLess,
-        /// A committed entry is applied before it is committed: at append.
+        /// An entry is applied when it is appended, before it is committed.
         ApplyAtAppend,
-        /// The log is cut two entries behind what is durable elsewhere.
+        /// The log is compacted two entries beyond the durable state.
         CompactTooFar,
-        /// The log begins anew before the snapshot is adopted.
+        /// The log is reset before the snapshot is adopted.
         ClearLogFirst,
-        /// Put back: a snapshot is installed in front of entries that are on their way to the state machine.
+        /// Regression: a snapshot installation overtakes entries queued for apply.
         InstallInFront,
-        /// What lies below a session's low-water mark counts as new.
+        /// Sequence numbers below a session's low-water mark are treated as new.
         ForgetLowWater,
         /// After a restart learners count as voters.
         LearnerVotes,
-        /// Put back: a snapshot from before a member was added is offered to it.
+        /// Regression: a member is offered a snapshot from before it was added.
         OldOffer,
-        /// Put back: a configuration change takes effect before it is durable that it is committed.
+        /// Regression: a configuration change takes effect before its commit index is durable.
         LazyConfCommit,
-        /// Put back: whoever knows of a removal tells the removed member, needed or not.
+        /// Regression: any member notifies a removed member, even if the quorum still needs it.
         TellEarly,
-        /// Put back: the terms of a log are noted twice at a start where its end spans several.
+        /// Regression: terms are recorded twice at startup if the log tail spans several terms.
         NoteTermsTwice,
-        /// Put back: a removed leader goes on.
+        /// Regression: a removed leader does not step down.
         RemovedLeader,
-        /// Put back: the end of a wholly applied log is not known at start.
+        /// Regression: the last index of a fully applied log is unknown at startup.
         ForgetLogEnd,
-        /// Put back: a learner seems dead just after each check of the quorum.
+        /// Regression: a learner appears inactive right after each quorum check.
         ForgetHeard,
     }
 
@@ -130,12 +130,12 @@ mod switch {
         static ON: Cell<Option<Mutant>> = const { Cell::new(None) };
     }
 
-    /// Switches one on (or all off) in this thread.
+    /// Enables one mutant on this thread. `None` disables it.
     pub fn switch(mutant: Option<Mutant>) {
         ON.set(mutant);
     }
 
-    /// Whether it is on.
+    /// Whether `mutant` is enabled on this thread.
     pub fn is_on(mutant: Mutant) -> bool {
         ON.get() == Some(mutant)
     }

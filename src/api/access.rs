@@ -194,10 +194,12 @@ impl Access {
         let reader = self.node.reader();
         if !reader.has_users() {
             return match &self.awaits_users {
-                Some(awaits_users) if awaits_users.load(Ordering::Relaxed) => {
-                    Err(Refusal::NotReady("this cluster requires authentication, and this member has not loaded the users yet; in a new cluster, start \
-                     all initial members".to_owned()).into())
-                }
+                Some(awaits_users) if awaits_users.load(Ordering::Relaxed) => Err(Refusal::NotReady(
+                    "this cluster requires authentication, and this member has not loaded the users yet; in a new cluster, start \
+                     all initial members"
+                        .to_owned(),
+                )
+                .into()),
                 Some(_) | None => Ok(None),
             };
         }

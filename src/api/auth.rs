@@ -302,7 +302,11 @@ impl Api {
             Some(user) => user,
             None => match self.oneself(context).await? {
                 Some(user) => user.name,
-                None => return Err(Refusal::Invalid("`user` is required, because the request is not authenticated as a user".to_owned()).into()),
+                None => {
+                    return Err(
+                        Refusal::Invalid("`user` is required, because the request is not authenticated as a user".to_owned()).into(),
+                    );
+                }
             },
         };
         let create = CreateToken {

@@ -103,10 +103,14 @@ pub(super) fn check_put(put: &Put, limits: &LimitsConfig) -> Result<(), Refusal>
         return Err(Refusal::ValueTooLarge { max });
     }
     if put.keep_value && !put.value.is_empty() {
-        return Err(Refusal::Invalid("a put that keeps the current value must not specify a value".to_owned()));
+        return Err(Refusal::Invalid(
+            "a put that keeps the current value must not specify a value".to_owned(),
+        ));
     }
     if put.keep_lease && (put.lease != 0 || put.ttl_ms != 0) {
-        return Err(Refusal::Invalid("a put that keeps the current lease must not specify a lease or TTL".to_owned()));
+        return Err(Refusal::Invalid(
+            "a put that keeps the current lease must not specify a lease or TTL".to_owned(),
+        ));
     }
     Ok(())
 }

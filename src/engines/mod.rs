@@ -1,5 +1,5 @@
-//! What sled and RocksDB leave undone in their own files, for the log and the store alike: each would call a directory damaged that a kill or a power
-//! cut has left as it must be expected to.
+//! Crash recovery workarounds for sled and RocksDB, shared by the log and the store. Without them, both engines report corruption for
+//! states that a kill or power failure can legitimately leave.
 
 #[cfg(feature = "rocksdb")]
 pub mod rocksdb;

@@ -1,28 +1,28 @@
-//! RocksDB's manifest.
+//! Repairs a torn write at the end of the RocksDB manifest.
 //!
-//! What is in a database says its manifest, a file to which RocksDB appends a record for each change and syncs it. A power cut may leave the last
-//! record in parts on the disk. RocksDB then calls the whole database damaged, although nothing counts on a record that was never synced.
+//! RocksDB appends and syncs a manifest record for each change of its file set. A power failure can tear the last record. RocksDB then
+//! reports the entire database as corrupted, although nothing depends on an unsynced record.
 
 use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::Path;
 
 const BLOCK_BYTES: usize = 32 << 10;
-/// What a disk writes whole or not at all.
+/// Unit of atomic disk writes.
 const SECTOR_BYTES: usize = 512;
-/// Checksum (u32), length (u16) and type (u8), before each piece of a record.
+/// Header of a record fragment: checksum (u32), length (u16) and type (u8).
 const HEADER_BYTES: usize = 7;
 const FULL: u8 = 1;
 const FIRST: u8 = 2;
 const LAST: u8 = 4;
-/// More than is written between two syncs. What is damaged further from the end was synced once, and is left to RocksDB to refuse.
+/// Upper bound on the bytes written between syncs. Invalid data further from the end is real corruption, which RocksDB must report.
 const TAIL_BYTES: usize = 64 << 10;
 
-/// Cuts off what a power cut has left of the manifest's last records, before RocksDB opens `dir`. Whoever opens it then looks whether what it holds
-/// reaches as far as what was known to be durable: a disk may also damage what was.
+/// Truncates torn records at the end of the manifest before RocksDB opens `dir`. The caller must then check that the database contains all
+/// data known to be durable, because corruption can resemble a torn write.
 ///
 /// # Errors
-/// The manifest cannot be read or written. A directory without one is new.
+/// Fails if the manifest cannot be read or written. A missing manifest is not an error.
 pub fn cut_torn_manifest(dir: &Path) -> io::Result<()> {
     let current = match fs::read_to_string(dir.join("CURRENT")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -30,27 +30,27 @@ pub fn cut_torn_manifest(dir: &Path) -> io::Result<()> {
     };
     let path = dir.join(current.trim_end());
     let content = match fs::read(&path) {
-        // That is for RocksDB to say.
+        // RocksDB reports a missing manifest.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         content => content?,
     };
-    let (whole, damage) = whole_bytes(&content);
+    let (whole, damage) = valid_bytes(&content);
     let torn = content.len() - whole;
-    if torn == 0 || torn > TAIL_BYTES || whole == 0 || is_damage(&content, damage) {
+    if torn == 0 || torn > TAIL_BYTES || whole == 0 || is_corruption(&content, damage) {
         return Ok(());
     }
-    tracing::info!(path = %path.display(), bytes = torn, "cut off a record that was not written to its end");
+    tracing::info!(path = %path.display(), bytes = torn, "truncated a torn record at the end of the RocksDB manifest");
     let file = OpenOptions::new().write(true).open(&path)?;
     file.set_len(whole as u64)?;
     file.sync_all()
 }
 
-/// Whether what was durable is damaged, and no write was torn: whole records follow, and no sector before them is blank, as one is that the disk did
-/// not get. Without what is damaged RocksDB would open, and delete the tables that only it names.
-fn is_damage(content: &[u8], damage: usize) -> bool {
+/// Distinguishes corruption from a torn write: valid records follow, and no unwritten (zeroed) sector precedes them. Truncating in that
+/// case would make RocksDB delete the tables that only the lost records reference.
+fn is_corruption(content: &[u8], damage: usize) -> bool {
     let begins_record = |at: &usize| {
-        let found = content.get(*at..).and_then(|rest| piece(rest, BLOCK_BYTES - at % BLOCK_BYTES));
-        found.is_some_and(|piece| [FULL, FIRST].contains(&piece.kind))
+        let found = content.get(*at..).and_then(|rest| fragment(rest, BLOCK_BYTES - at % BLOCK_BYTES));
+        found.is_some_and(|fragment| [FULL, FIRST].contains(&fragment.kind))
     };
     let Some(next) = (damage + 1..content.len()).find(begins_record) else {
         return false;
@@ -66,8 +66,8 @@ fn is_damage(content: &[u8], damage: usize) -> bool {
     true
 }
 
-/// How far a file goes in whole records, and where what follows cannot be read any more.
-fn whole_bytes(content: &[u8]) -> (usize, usize) {
+/// Returns the end of the last complete record and the offset of the first invalid fragment.
+fn valid_bytes(content: &[u8]) -> (usize, usize) {
     let (mut at, mut whole) = (0, 0);
     loop {
         let left_in_block = BLOCK_BYTES - at % BLOCK_BYTES;
@@ -75,7 +75,7 @@ fn whole_bytes(content: &[u8]) -> (usize, usize) {
             at += left_in_block;
             continue;
         }
-        let Some(kind) = piece(content.get(at..).unwrap_or_default(), left_in_block) else {
+        let Some(kind) = fragment(content.get(at..).unwrap_or_default(), left_in_block) else {
             return (whole, at);
         };
         at += HEADER_BYTES + kind.bytes;
@@ -85,13 +85,13 @@ fn whole_bytes(content: &[u8]) -> (usize, usize) {
     }
 }
 
-struct Piece {
+struct Fragment {
     kind: u8,
     bytes: usize,
 }
 
-/// The piece of a record with which `rest` begins, if its checksum fits.
-fn piece(rest: &[u8], left_in_block: usize) -> Option<Piece> {
+/// Parses the record fragment at the start of `rest`, if its checksum is valid.
+fn fragment(rest: &[u8], left_in_block: usize) -> Option<Fragment> {
     let (checksum, rest) = rest.split_first_chunk::<4>()?;
     let (length, rest) = rest.split_first_chunk::<2>()?;
     let bytes = usize::from(u16::from_le_bytes(*length));
@@ -100,9 +100,9 @@ fn piece(rest: &[u8], left_in_block: usize) -> Option<Piece> {
         return None;
     }
     let crc = crc32c::crc32c(rest.get(..1 + bytes)?);
-    // RocksDB stores it so, because a checksum over checksums is a weak one.
+    // RocksDB masks stored CRCs, because a CRC over data that contains CRCs is weak.
     let masked = crc.rotate_right(15).wrapping_add(0xa282_ead8);
-    (masked == u32::from_le_bytes(*checksum)).then_some(Piece { kind, bytes })
+    (masked == u32::from_le_bytes(*checksum)).then_some(Fragment { kind, bytes })
 }
 
 #[cfg(test)]
@@ -115,10 +115,10 @@ mod tests {
 
     fn open(dir: &Path) -> Result<::rocksdb::DB, ::rocksdb::Error> {
         cut_torn_manifest(dir).unwrap();
-        open_as_it_is(dir)
+        open_unrepaired(dir)
     }
 
-    fn open_as_it_is(dir: &Path) -> Result<::rocksdb::DB, ::rocksdb::Error> {
+    fn open_unrepaired(dir: &Path) -> Result<::rocksdb::DB, ::rocksdb::Error> {
         let mut options = ::rocksdb::Options::default();
         options.create_if_missing(true);
         ::rocksdb::DB::open(&options, dir)
@@ -148,7 +148,7 @@ mod tests {
         drop(db);
         let (old, new) = (records(&before).len(), records(&after));
         assert!(old < new.len());
-        assert_eq!(whole_bytes(&new).0, new.len(), "the checksums are understood");
+        assert_eq!(valid_bytes(&new).0, new.len(), "the checksums are understood");
         let mut refused = 0;
         for at in old..new.len() {
             let blank = vec![0; new.len() - at];
@@ -161,16 +161,16 @@ mod tests {
                     fs::write(torn.join(fs::read_to_string(torn.join("CURRENT")).unwrap().trim_end()), &content).unwrap();
                 };
                 tear();
-                refused += u32::from(open_as_it_is(&torn).is_err());
+                refused += u32::from(open_unrepaired(&torn).is_err());
                 tear();
                 let db = open(&torn).unwrap_or_else(|error| panic!("torn at {at} of {old}..{}: {error}", new.len()));
                 assert_eq!(db.get(b"a").unwrap().as_deref(), Some(&[1; 100][..]));
             }
         }
-        assert!(refused > 0, "RocksDB can do without this");
+        assert!(refused > 0, "RocksDB no longer needs this workaround");
     }
 
-    /// A record of one piece.
+    /// Encodes an unfragmented record.
     fn record(content: &[u8]) -> Vec<u8> {
         let checked = [&[FULL], content].concat();
         let masked = crc32c::crc32c(&checked).rotate_right(15).wrapping_add(0xa282_ead8);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_before_a_whole_record_is_left_to_rocksdb() {
+    fn corruption_before_a_valid_record_is_left_to_rocksdb() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("CURRENT"), "MANIFEST-000001\n").unwrap();
         let whole = [record(&[1; 10]), record(&[2; 20]), record(&[3; 30])].concat();
@@ -190,12 +190,12 @@ mod tests {
             fs::write(dir.path().join("MANIFEST-000001"), &damaged).unwrap();
             cut_torn_manifest(dir.path()).unwrap();
             let left = if at < third { &damaged[..] } else { &whole[..third] };
-            assert_eq!(records(dir.path()), left, "damaged at {at}");
+            assert_eq!(records(dir.path()), left, "corrupted at {at}");
         }
     }
 
     #[test]
-    fn records_written_together_of_which_the_disk_lacks_the_first_sector_are_cut_off() {
+    fn records_after_an_unwritten_sector_are_truncated() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("CURRENT"), "MANIFEST-000001\n").unwrap();
         let durable = record(&[1; 400]);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_far_from_the_end_is_left_to_rocksdb() {
+    fn corruption_far_from_the_end_is_left_to_rocksdb() {
         let dir = tempfile::tempdir().unwrap();
         let mut content = vec![7; 3 * TAIL_BYTES];
         fs::write(dir.path().join("CURRENT"), "MANIFEST-000001\n").unwrap();

@@ -1,17 +1,14 @@
-//! sled's own files, and its lock.
+//! Opens sled, handling leftover files and a lingering lock.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// sled's threads may hold the lock of a database that was closed in this process for so long.
+/// Time for which sled's background threads may still hold the lock of a closed database.
 const LOCKED_FOR: Duration = Duration::from_secs(5);
 
 /// Opens the database in `dir` with this configuration.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "only while a member starts, with an end, on a thread that does nothing else"
-)]
+#[expect(clippy::disallowed_methods, reason = "bounded wait at startup, on a dedicated thread")]
 pub fn open(config: ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
     remove_unfinished_snapshots(dir)?;
     let config = config.path(dir);
@@ -26,14 +23,13 @@ pub fn open(config: ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
     }
 }
 
-/// How the name of a snapshot of sled's page table ends while it is written.
+/// Suffix of a sled page table snapshot that is being written.
 const UNFINISHED: &str = ".generating";
 
-/// Removes what a start that was cut off, by a kill or a full disk, left of a snapshot of sled's page table.
+/// Removes incomplete page table snapshots left by a kill or a full disk during startup.
 ///
-/// sled 0.34 writes one whenever it opens, and then takes the file with the highest name for the newest, the unfinished one among them: it would
-/// call the whole directory damaged. The snapshot before is there until the next one has its name, and only saves reading the log from its
-/// beginning. A directory that is not there yet has none.
+/// sled 0.34 writes a snapshot on every open. It later selects the file with the highest name, even an incomplete file, and then reports
+/// corruption. Removal is safe, because the previous snapshot is kept until the rename and snapshots only shorten log replay.
 fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -44,7 +40,7 @@ fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if name.starts_with("snap.") && name.ends_with(UNFINISHED) {
             fs::remove_file(&path)?;
-            tracing::info!(path = %path.display(), "removed what an earlier start had left unfinished");
+            tracing::info!(path = %path.display(), "removed an incomplete file left by an interrupted start");
         }
     }
     Ok(())
@@ -55,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_unfinished_goes() {
+    fn only_incomplete_snapshots_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         remove_unfinished_snapshots(&dir.path().join("missing")).unwrap();
         for name in ["snap.00000000000000AF", "snap.00000000000000B0.generating", "db", "conf"] {

@@ -57,12 +57,12 @@ fn of_refusal(refusal: &Refusal) -> String {
         Refusal::TxnTooDeep { max } => format!("transactions can be nested at most {max} levels deep"),
         Refusal::PutTwice { list, key } => format!("`{}` puts the key `{}` twice", name(*list), shown(key)),
         Refusal::PutAndDeleted { list, key } => format!("`{}` puts and deletes the key `{}`", name(*list), shown(key)),
-        Refusal::AnswerTooLarge { max } => format!(
-            "the response would exceed {max} bytes: use a lower `limit` or `keys_only`, or list the keys with GET /v1/kv"
-        ),
-        Refusal::TooManyKeys { max } => format!(
-            "the ranges of this transaction contain more than {max} keys: use narrower ranges, or GET /v1/kv"
-        ),
+        Refusal::AnswerTooLarge { max } => {
+            format!("the response would exceed {max} bytes: use a lower `limit` or `keys_only`, or list the keys with GET /v1/kv")
+        }
+        Refusal::TooManyKeys { max } => {
+            format!("the ranges of this transaction contain more than {max} keys: use narrower ranges, or GET /v1/kv")
+        }
         Refusal::FutureRevision { current } => format!("the requested revision is in the future: the current revision is {current}"),
         Refusal::Compacted { compacted_revision } => format!(
             "history before revision {compacted_revision} is compacted. Read at {compacted_revision} or later. To resume a watch, \
@@ -74,12 +74,15 @@ fn of_refusal(refusal: &Refusal) -> String {
         }
         Refusal::IdempotencyTableFull => "too many idempotency keys are stored (`idempotency.max_entries`): retry later".to_owned(),
         Refusal::QueueFull => "the proposal queue is full (`raft.proposal_queue`): retry later".to_owned(),
-        Refusal::TooManySignIns => {
-            "too many password checks are pending: retry later, or authenticate with a token".to_owned()
+        Refusal::TooManySignIns => "too many password checks are pending: retry later, or authenticate with a token".to_owned(),
+        Refusal::TooManyWatchers { max } => {
+            format!("this member has reached its limit of {max} watches and long polls (`limits.max_watchers`)")
         }
-        Refusal::TooManyWatchers { max } => format!("this member has reached its limit of {max} watches and long polls (`limits.max_watchers`)"),
-        Refusal::NoLeader => "no leader accepted the request before the timeout. If `GET /status` shows a `leader`, increase `?timeout=`. Otherwise \
-         check that a majority of the members is running. Reads with `?consistency=serializable` need no leader".to_owned(),
+        Refusal::NoLeader => {
+            "no leader accepted the request before the timeout. If `GET /status` shows a `leader`, increase `?timeout=`. Otherwise \
+         check that a majority of the members is running. Reads with `?consistency=serializable` need no leader"
+                .to_owned()
+        }
         Refusal::ShuttingDown => "this member is shutting down".to_owned(),
         Refusal::Timeout(late) => of_late(*late).to_owned(),
         Refusal::Internal => "internal error: see the server log for the cause".to_owned(),
@@ -88,9 +91,14 @@ fn of_refusal(refusal: &Refusal) -> String {
 
 fn of_users(refusal: &AuthRefusal) -> String {
     match refusal {
-        AuthRefusal::NoCredentials => "authentication is required: use `curl -u NAME` with a password or token, or send `Authorization: Bearer TOKEN` \
-         (`METCD_TOKEN` for `metcd`)".to_owned(),
-        AuthRefusal::WrongCredentials => "the token or password is not valid: it is incorrect, expired or revoked, or belongs to another user".to_owned(),
+        AuthRefusal::NoCredentials => {
+            "authentication is required: use `curl -u NAME` with a password or token, or send `Authorization: Bearer TOKEN` \
+         (`METCD_TOKEN` for `metcd`)"
+                .to_owned()
+        }
+        AuthRefusal::WrongCredentials => {
+            "the token or password is not valid: it is incorrect, expired or revoked, or belongs to another user".to_owned()
+        }
         AuthRefusal::Denied(needed) => format!("permission denied: the request requires {}", of_needed(needed)),
         AuthRefusal::NoSuchUser(name) => format!("user `{}` not found", shown(name.as_bytes())),
         AuthRefusal::NoSuchRole(name) => format!("role `{}` not found", shown(name.as_bytes())),
@@ -99,7 +107,8 @@ fn of_users(refusal: &AuthRefusal) -> String {
         AuthRefusal::Changed { current: None } => "precondition failed: the user or role does not exist".to_owned(),
         AuthRefusal::LastAdmin => {
             "at least one user must have the role `root` and a password or a token without expiry: create one first (`POST \
-             /v1/auth/tokens`)".to_owned()
+             /v1/auth/tokens`)"
+                .to_owned()
         }
         AuthRefusal::Invalid(detail) => (*detail).to_owned(),
     }

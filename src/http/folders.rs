@@ -20,7 +20,9 @@ pub(super) fn query(range: RangeQuery, prefix: Option<Vec<u8>>, delimiter: Vec<u
     }
     let is_prefix = range.span == crate::api::KeySpan::prefix(prefix.as_deref().unwrap_or_default());
     if !is_prefix {
-        return Err(invalid("`delimiter` can be used with `prefix`, but not with `start` or `end`".to_owned()));
+        return Err(invalid(
+            "`delimiter` can be used with `prefix`, but not with `start` or `end`".to_owned(),
+        ));
     }
     Ok(FolderQuery {
         range,

@@ -108,9 +108,7 @@ pub(super) async fn get(call: &mut Call<'_>) -> Reply {
     let raw = call.params.flag("raw")?;
     call.params.finish()?;
     if wait.is_some() && revision.is_some() {
-        return Err(invalid(
-            "`wait` and `revision` exclude each other".to_owned(),
-        ));
+        return Err(invalid("`wait` and `revision` exclude each other".to_owned()));
     }
     if wait.is_none() && after.is_some() {
         return Err(invalid("`after` requires `wait`".to_owned()));

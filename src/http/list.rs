@@ -62,7 +62,9 @@ pub(super) async fn list(call: &mut Call<'_>) -> Reply {
         .transpose()?;
     let form = negotiate(call.headers(), Form::Json, Form::Ndjson);
     if form == Form::Ndjson && folders.is_some() {
-        return Err(invalid("`delimiter` is not supported with NDJSON: request `application/json`".to_owned()));
+        return Err(invalid(
+            "`delimiter` is not supported with NDJSON: request `application/json`".to_owned(),
+        ));
     }
     if form == Form::Ndjson {
         query.with_count = query.count_only || (limit.is_some() && counted.is_none());
@@ -241,9 +243,7 @@ pub(super) async fn delete_range(call: &mut Call<'_>) -> Reply {
     let (start, end) = (call.params.bytes("start"), call.params.bytes("end"));
     span::refuse_bare_start(start.as_deref(), end.as_deref())?;
     if call.params.is_bare("prefix") {
-        return Err(invalid(
-            "`prefix` has no value; to delete all keys, use `prefix=`".to_owned(),
-        ));
+        return Err(invalid("`prefix` has no value; to delete all keys, use `prefix=`".to_owned()));
     }
     call.params.finish()?;
     let Some(span) = span else {

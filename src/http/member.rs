@@ -126,7 +126,9 @@ pub(super) async fn replace(call: &mut Call<'_>) -> Reply {
         ));
     }
     if add.id == Some(replace.remove) {
-        return Err(invalid("`add.id` must differ from `remove`: member IDs are never reused".to_owned()));
+        return Err(invalid(
+            "`add.id` must differ from `remove`: member IDs are never reused".to_owned(),
+        ));
     }
     let replaced = call.app.api.replace_member(&context, replace.remove, add).await?;
     let status = match replaced.progress {
@@ -152,7 +154,9 @@ pub(super) async fn update(call: &mut Call<'_>) -> Reply {
     call.params.finish()?;
     let update: UpdateJson = call.read_json(context.deadline).await?;
     if update.peer_url.is_none() && update.client_url.is_none() && update.name.is_none() {
-        return Err(invalid("at least one of `peer_url`, `client_url` and `name` is required".to_owned()));
+        return Err(invalid(
+            "at least one of `peer_url`, `client_url` and `name` is required".to_owned(),
+        ));
     }
     let update = MemberUpdate {
         id,

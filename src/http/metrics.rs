@@ -138,7 +138,12 @@ fn encode_build(app: &App, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fm
 }
 
 fn encode_requests(metrics: &Metrics, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    let mut family = encoder.encode_descriptor("http_requests", "Number of HTTP requests, by route and status", None, MetricType::Counter)?;
+    let mut family = encoder.encode_descriptor(
+        "http_requests",
+        "Number of HTTP requests, by route and status",
+        None,
+        MetricType::Counter,
+    )?;
     for route in Route::ALL {
         for (status, count) in STATUSES.iter().zip(&metrics.0[route as usize].by_status) {
             let count = count.load(Ordering::Relaxed);
@@ -206,9 +211,11 @@ fn encode_peers(status: &Status, encoder: &mut DescriptorEncoder<'_>) -> Result<
     let status = &status.node;
     let progress = status.peers.iter().filter(|peer| peer.id != status.id);
     let of_peers: [Figure<'_>; 3] = [
-        ("peer_match_index", "Highest log index replicated to a peer (leader only)", &|peer| {
-            peer.match_index
-        }),
+        (
+            "peer_match_index",
+            "Highest log index replicated to a peer (leader only)",
+            &|peer| peer.match_index,
+        ),
         (
             "peer_lag_entries",
             "Number of log entries missing on a peer (leader only)",
@@ -233,12 +240,9 @@ fn encode_queues(queues: &[PeerMetrics], encoder: &mut DescriptorEncoder<'_>) ->
     /// Name, help, whether it is a counter, and its value.
     type Figure = (&'static str, &'static str, bool, fn(&StreamMetrics) -> u64);
     let figures: [Figure; 4] = [
-        (
-            "peer_queue_messages",
-            "Number of messages queued for a peer",
-            false,
-            |stream| stream.queued as u64,
-        ),
+        ("peer_queue_messages", "Number of messages queued for a peer", false, |stream| {
+            stream.queued as u64
+        }),
         ("peer_sent_bytes", "Bytes of messages sent to a peer", true, |stream| stream.bytes),
         (
             "peer_dropped_messages",
@@ -302,7 +306,11 @@ impl Scrape {
         vec![
             ("raft_term", "Current term", status.term),
             ("raft_leader", "ID of the current leader, 0 if unknown", status.leader.unwrap_or(0)),
-            ("raft_is_leader", "1 if this member is the leader", u64::from(status.role == Role::Leader)),
+            (
+                "raft_is_leader",
+                "1 if this member is the leader",
+                u64::from(status.role == Role::Leader),
+            ),
             ("raft_commit_index", "Commit index", status.commit_index),
             ("raft_applied_index", "Applied index", status.applied_index),
             ("raft_last_index", "Last index in the log", status.last_index),
@@ -374,11 +382,7 @@ impl Scrape {
                 "Number of leader changes seen, including the loss of the leader",
                 figures.leader_changes,
             ),
-            (
-                "wal_syncs",
-                "Number of syncs of the write-ahead log",
-                self.status.node.wal_syncs,
-            ),
+            ("wal_syncs", "Number of syncs of the write-ahead log", self.status.node.wal_syncs),
             (
                 "wal_entries",
                 "Number of entries appended to the write-ahead log",
@@ -394,7 +398,11 @@ impl Scrape {
                 "Number of log lines dropped because the log disk or pipe was too slow",
                 app.log.as_ref().map_or(0, |log| log.dropped_lines()),
             ),
-            ("connections_accepted", "Number of accepted client connections", connections.accepted),
+            (
+                "connections_accepted",
+                "Number of accepted client connections",
+                connections.accepted,
+            ),
             (
                 "connections_turned_away",
                 "Number of connections rejected with 429 at the connection limit",

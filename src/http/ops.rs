@@ -258,7 +258,8 @@ pub(super) async fn set_log_filter(call: &mut Call<'_>) -> Reply {
     }
     call.app.api.may_change_log(&call.caller)?;
     let log = log_control(call)?;
-    log.set_filter(filter).map_err(|why| invalid(format!("invalid log filter: {why}")))?;
+    log.set_filter(filter)
+        .map_err(|why| invalid(format!("invalid log filter: {why}")))?;
     tracing::info!(filter, "log filter changed");
     Ok(respond::with_body(StatusCode::OK, respond::TEXT, format!("{}\n", log.filter())))
 }

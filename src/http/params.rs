@@ -166,7 +166,12 @@ impl Params {
 }
 
 fn decode(raw: &str, what: &str, broken: fn(String) -> Problem) -> Result<Vec<u8>, ApiError> {
-    percent::decode(raw.as_bytes()).ok_or_else(|| broken(format!("invalid percent escape in `{what}` of the query: use `%25` for a percent sign")).into())
+    percent::decode(raw.as_bytes()).ok_or_else(|| {
+        broken(format!(
+            "invalid percent escape in `{what}` of the query: use `%25` for a percent sign"
+        ))
+        .into()
+    })
 }
 
 /// Truncates a name and replaces control characters, for use in a message.

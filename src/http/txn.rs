@@ -209,7 +209,11 @@ fn compare(compare: CompareJson) -> Result<Compare, ApiError> {
     let (number, value) = match (target, compare.value, compare.value_base64) {
         (CompareTarget::Value, Some(ScalarJson::Text(text)), None) => (0, text.into_bytes()),
         (CompareTarget::Value, None, base64 @ Some(_)) => (0, bytes_of("value", None, base64)?),
-        (CompareTarget::Value, _, _) => return Err(invalid("exactly one of `value` (a string) and `value_base64` is required".to_owned())),
+        (CompareTarget::Value, _, _) => {
+            return Err(invalid(
+                "exactly one of `value` (a string) and `value_base64` is required".to_owned(),
+            ));
+        }
         (_, Some(scalar), None) => (number_of("value", &scalar, lease)?, Vec::new()),
         _ => return Err(invalid("`value` must be a number".to_owned())),
     };
@@ -234,9 +238,7 @@ fn compare(compare: CompareJson) -> Result<Compare, ApiError> {
 fn number_of(name: &str, scalar: &ScalarJson, lease: bool) -> Result<u64, ApiError> {
     match scalar {
         ScalarJson::Number(number) => Ok(*number),
-        ScalarJson::Text(text) if lease => {
-            decimal(text.as_bytes()).ok_or_else(|| invalid(format!("`{name}` must be a decimal lease ID")))
-        }
+        ScalarJson::Text(text) if lease => decimal(text.as_bytes()).ok_or_else(|| invalid(format!("`{name}` must be a decimal lease ID"))),
         ScalarJson::Text(_) => Err(invalid(format!("`{name}` must be a number"))),
     }
 }

@@ -13,7 +13,7 @@ use super::command::KeySpan;
 /// Split threshold of a block, including deleted keys.
 pub(super) const MAX_KEYS: u64 = 256;
 /// Keys per block after a split.
-pub(super) const PIECE_KEYS: u64 = 128;
+pub(super) const SPLIT_KEYS: u64 = 128;
 /// Split threshold of a group, in blocks.
 const MAX_GROUP: usize = 512;
 /// Blocks per group after a split.
@@ -58,8 +58,8 @@ pub(super) struct Place(usize, usize);
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Change {
     pub(super) place: Place,
-    pub(super) born: u64,
-    pub(super) gone: u64,
+    pub(super) created: u64,
+    pub(super) deleted: u64,
 }
 
 /// The blocks that are fully contained in a range.
@@ -73,7 +73,7 @@ pub(super) struct Inner {
 
 /// Position at which a scan continues.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum ScanSkip {
     /// Continue at the current key.
     Here,
     /// Skip empty blocks up to this block boundary.
@@ -181,11 +181,11 @@ impl Blocks {
     }
 
     /// Returns where a scan at `key` must continue to find the next key that was live at `revision`.
-    pub(super) fn way_on(&self, key: &[u8], revision: u64, is_descending: bool) -> Way {
+    pub(super) fn skip_empty(&self, key: &[u8], revision: u64, is_descending: bool) -> ScanSkip {
         let here = self.place_of(key);
         let is_dead = |place| self.get(place).is_some_and(|block| block.is_empty_at(revision));
         if !is_dead(here) {
-            return Way::Here;
+            return ScanSkip::Here;
         }
         let mut place = here;
         while is_dead(place) {
@@ -193,12 +193,12 @@ impl Blocks {
                 false => self.next(place),
                 true => match self.previous(place) {
                     Some(previous) => previous,
-                    None => return Way::Over,
+                    None => return ScanSkip::Over,
                 },
             };
         }
         let border = if is_descending { self.next(place) } else { place };
-        self.get(border).map_or(Way::Over, |block| Way::From(block.start.clone()))
+        self.get(border).map_or(ScanSkip::Over, |block| ScanSkip::From(block.start.clone()))
     }
 
     /// Applies creations and deletions. Returns the new upper bound on the block's stored keys.
@@ -206,10 +206,10 @@ impl Blocks {
         let Place(group, at) = change.place;
         let Some(group) = self.groups.get_mut(group) else { return 0 };
         let Some(block) = group.blocks.get_mut(at) else { return 0 };
-        let taken = |keys: u64| (keys + change.born).saturating_sub(change.gone);
+        let taken = |keys: u64| (keys + change.created).saturating_sub(change.deleted);
         (group.keys, block.keys) = (taken(group.keys), taken(block.keys));
-        block.stored += change.born;
-        if change.gone > 0 {
+        block.stored += change.created;
+        if change.deleted > 0 {
             block.emptied = revision;
         }
         block.stored
@@ -241,7 +241,7 @@ impl Blocks {
         let (mut blocks, mut joined, mut stored) = (0, 0, u64::MAX);
         for block in self.iter() {
             let more = block.stored_after(collected);
-            let fits = stored.saturating_add(more) <= PIECE_KEYS;
+            let fits = stored.saturating_add(more) <= SPLIT_KEYS;
             (blocks, joined) = (blocks + 1, joined + usize::from(!fits));
             stored = if fits { stored + more } else { more };
         }
@@ -252,7 +252,7 @@ impl Blocks {
         for block in self.iter() {
             let stored = block.stored_after(collected);
             match all.last_mut() {
-                Some(last) if last.stored + stored <= PIECE_KEYS => {
+                Some(last) if last.stored + stored <= SPLIT_KEYS => {
                     last.keys += block.keys;
                     last.stored += stored;
                     last.emptied = last.emptied.max(block.emptied);
@@ -316,21 +316,21 @@ mod tests {
     #[test]
     fn scans_skip_empty_blocks() {
         let blocks = every_tenth(|n| u64::from(n == 5 || n == 900));
-        let border = |n| Way::From(key(n).into());
+        let border = |n| ScanSkip::From(key(n).into());
         for (at, up, down) in [
-            (20, border(50), Way::Over),
-            (55, Way::Here, Way::Here),
+            (20, border(50), ScanSkip::Over),
+            (55, ScanSkip::Here, ScanSkip::Here),
             (100, border(9000), border(60)),
-            (9999, Way::Over, border(9010)),
+            (9999, ScanSkip::Over, border(9010)),
         ] {
             assert_eq!(
-                (blocks.way_on(&key(at), 7, false), blocks.way_on(&key(at), 7, true)),
+                (blocks.skip_empty(&key(at), 7, false), blocks.skip_empty(&key(at), 7, true)),
                 (up, down),
                 "{at}"
             );
             assert_eq!(
-                blocks.way_on(&key(at), 6, false),
-                Way::Here,
+                blocks.skip_empty(&key(at), 6, false),
+                ScanSkip::Here,
                 "the block may have had keys before revision 7"
             );
         }
@@ -344,9 +344,9 @@ mod tests {
         ) {
             let mut blocks = every_tenth(|_| 10);
             let mut keys = vec![1u64; 10_000];
-            for (at, born) in births {
-                blocks.take(Change { place: blocks.place_of(&key(at)), born, gone: 0 }, 1);
-                keys[usize::from(at)] += born;
+            for (at, created) in births {
+                blocks.take(Change { place: blocks.place_of(&key(at)), created, deleted: 0 }, 1);
+                keys[usize::from(at)] += created;
             }
             let places: BTreeSet<Place> = cut.into_iter().map(|at| blocks.place_of(&key(at))).collect();
             let cuts = places.into_iter().map(|place| {

@@ -13,7 +13,7 @@ use parking_lot::RwLock;
 use prost::Message;
 
 use super::StateError;
-use super::blocks::{Block, Blocks, Change, Inner, MAX_KEYS, PIECE_KEYS, Place, Way};
+use super::blocks::{Block, Blocks, Change, Inner, MAX_KEYS, Place, SPLIT_KEYS, ScanSkip};
 use super::command::KeySpan;
 use super::key::{IndexSpan, unescape};
 use super::kv::{self, AsOf};
@@ -48,14 +48,14 @@ struct Sums {
     blocks: Blocks,
     /// The newest revision included.
     revision: u64,
-    copied: Copied,
+    copied: Checkpoint,
     /// Revision up to which garbage had been collected at the last merge.
     joined: u64,
 }
 
 /// Metadata of the stored checkpoint.
 #[derive(Clone, Copy, Default)]
-struct Copied {
+struct Checkpoint {
     revision: u64,
     /// [`MetaRecord::written_bytes`] at the time of the checkpoint.
     written_bytes: u64,
@@ -116,7 +116,7 @@ impl Counts {
         if let Some((len, copy)) = usable
             && copy.blocks.first().is_some_and(|first| first.start.is_empty())
         {
-            let copied = Copied {
+            let copied = Checkpoint {
                 revision: copy.revision,
                 written_bytes: copy.written_bytes,
                 len,
@@ -128,7 +128,7 @@ impl Counts {
         }
         let blocks = Blocks::new(cut(store, &KeySpan::prefix(b""), meta.revision)?);
         let keys = blocks.keys();
-        let counts = Counts::of(blocks, meta.revision, Copied::default());
+        let counts = Counts::of(blocks, meta.revision, Checkpoint::default());
         if keys > 0 && store.keeps_records() {
             tracing::info!(keys, "rebuilt the key counts with a full scan and saved them for later starts");
             counts.copy(store, meta)?;
@@ -136,7 +136,7 @@ impl Counts {
         Ok(counts)
     }
 
-    fn of(blocks: Blocks, revision: u64, copied: Copied) -> Counts {
+    fn of(blocks: Blocks, revision: u64, copied: Checkpoint) -> Counts {
         Counts(RwLock::new(Sums {
             blocks,
             revision,
@@ -196,8 +196,8 @@ impl Counts {
     }
 
     /// Returns where a scan at `key` must continue to find the next key that was live at revision `at`.
-    pub(super) fn way_on(&self, key: &[u8], at: u64, is_descending: bool) -> Way {
-        self.0.read().blocks.way_on(key, at, is_descending)
+    pub(super) fn skip_empty(&self, key: &[u8], at: u64, is_descending: bool) -> ScanSkip {
+        self.0.read().blocks.skip_empty(key, at, is_descending)
     }
 
     // ---- maintenance
@@ -230,13 +230,15 @@ impl Counts {
         let mut changes: Vec<Change> = Vec::new();
         let blocks = &self.0.read().blocks;
         for life in lives {
-            let (born, gone) = (u64::from(life.begins), u64::from(!life.begins));
+            let (created, deleted) = (u64::from(life.begins), u64::from(!life.begins));
             match changes.last_mut() {
-                Some(last) if blocks.holds(last.place, &life.key) => (last.born, last.gone) = (last.born + born, last.gone + gone),
+                Some(last) if blocks.holds(last.place, &life.key) => {
+                    (last.created, last.deleted) = (last.created + created, last.deleted + deleted)
+                }
                 _ => changes.push(Change {
                     place: blocks.place_of(&life.key),
-                    born,
-                    gone,
+                    created,
+                    deleted,
                 }),
             }
         }
@@ -293,7 +295,7 @@ impl Counts {
             blocks: self.0.read().blocks.iter().map(BlockRecord::from).collect(),
         };
         let encoded = record.encode_to_vec();
-        let copied = Copied {
+        let copied = Checkpoint {
             revision: meta.revision,
             written_bytes: meta.written_bytes,
             len: encoded.len() as u64,
@@ -314,7 +316,7 @@ fn cut(store: &dyn KvStore, span: &KeySpan, emptied: u64) -> Result<Vec<Block>, 
         stored: 0,
         emptied,
     };
-    let mut block_at_hand = block(&span.start);
+    let mut current_block = block(&span.start);
     let mut blocks = Vec::new();
     let mut is_damaged = false;
     let newest = AsOf {
@@ -323,18 +325,18 @@ fn cut(store: &dyn KvStore, span: &KeySpan, emptied: u64) -> Result<Vec<Block>, 
         counts: None,
     };
     kv::walk(newest, IndexSpan::new(span, None, false), false, &mut |user, version| {
-        if block_at_hand.stored == PIECE_KEYS {
+        if current_block.stored == SPLIT_KEYS {
             let Some(start) = unescape(user) else {
                 is_damaged = true;
                 return ControlFlow::Break(());
             };
-            blocks.push(std::mem::replace(&mut block_at_hand, block(&start)));
+            blocks.push(std::mem::replace(&mut current_block, block(&start)));
         }
-        block_at_hand.stored += 1;
-        block_at_hand.keys += u64::from(!version.is_tombstone);
+        current_block.stored += 1;
+        current_block.keys += u64::from(!version.is_tombstone);
         ControlFlow::Continue(())
     })?;
-    blocks.push(block_at_hand);
+    blocks.push(current_block);
     if is_damaged { Err(kv::corrupt_index()) } else { Ok(blocks) }
 }
 

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use super::apply::RowEvent;
 use super::command::KeySpan;
 use super::row::Row;
-use super::watch::{Passing, Shareable, Taken};
+use super::watch::{CachedBatch, EventOptions, Shareable};
 
 /// Maximum row bytes in the ring. One revision always fits. Cached events and encodings can add about three times this size.
 const RING_BYTES: usize = 16 << 20;
@@ -25,8 +25,8 @@ const RING_REVISIONS: usize = 16_384;
 /// Maximum number of revisions recorded per group.
 const GROUP_REVISIONS: usize = 512;
 /// Limits of the batch cache, in batches and bytes. Cached encodings are not counted.
-const TAKEN: usize = 64;
-const TAKEN_BYTES: usize = 4 << 20;
+const CACHED_BATCHES: usize = 64;
+const CACHED_BYTES: usize = 4 << 20;
 /// Minimum size at which a cached batch is reused although newer events exist.
 const ENOUGH_CHANGES: usize = 32;
 const ENOUGH_BYTES: usize = 32 << 10;
@@ -89,7 +89,7 @@ pub(super) struct Hub {
     head: u64,
     ring: VecDeque<Arc<Shareable>>,
     ring_bytes: usize,
-    taken: VecDeque<(Arc<Group>, Taken)>,
+    taken: VecDeque<(Arc<Group>, CachedBatch)>,
     taken_bytes: usize,
     singles: BTreeMap<Bytes, Arc<Group>>,
     prefixes: BTreeMap<Bytes, Arc<Group>>,
@@ -207,28 +207,28 @@ impl Hub {
     }
 
     /// Caches a batch for the other watchers of the group.
-    pub(super) fn keep(&mut self, group: &Arc<Group>, taken: Taken) {
-        if taken.bytes > TAKEN_BYTES {
+    pub(super) fn keep(&mut self, group: &Arc<Group>, taken: CachedBatch) {
+        if taken.bytes > CACHED_BYTES {
             return;
         }
         self.taken_bytes += taken.bytes;
         self.taken.push_back((group.clone(), taken));
-        while self.taken.len() > TAKEN || self.taken_bytes > TAKEN_BYTES {
+        while self.taken.len() > CACHED_BATCHES || self.taken_bytes > CACHED_BYTES {
             let Some((_, oldest)) = self.taken.pop_front() else { break };
             self.taken_bytes -= oldest.bytes;
         }
     }
 
     /// Returns a cached batch of the group that starts after revision `after`.
-    pub(super) fn taken(&self, group: &Arc<Group>, state: &GroupState, after: u64, filter: Passing) -> Option<&Taken> {
-        let is_meant = |(of, taken): &&(Arc<Group>, Taken)| taken.after == after && taken.filter == filter && Arc::ptr_eq(of, group);
+    pub(super) fn taken(&self, group: &Arc<Group>, state: &GroupState, after: u64, filter: EventOptions) -> Option<&CachedBatch> {
+        let is_meant = |(of, taken): &&(Arc<Group>, CachedBatch)| taken.after == after && taken.filter == filter && Arc::ptr_eq(of, group);
         let (_, taken) = self.taken.iter().rev().find(is_meant)?;
         let is_all = state.revisions.back().is_none_or(|last| *last <= taken.until);
         let is_enough = taken.changes.len() >= ENOUGH_CHANGES || taken.bytes >= ENOUGH_BYTES;
         (is_all || is_enough).then_some(taken)
     }
 
-    fn forget_taken(&mut self, is_gone: impl Fn(&Arc<Group>) -> bool) {
+    fn evict_batches(&mut self, is_gone: impl Fn(&Arc<Group>) -> bool) {
         self.taken.retain(|(group, _)| !is_gone(group));
         self.taken_bytes = self.taken.iter().map(|(_, taken)| taken.bytes).sum();
     }
@@ -238,7 +238,7 @@ impl Hub {
         self.head = head;
         self.ring.clear();
         self.ring_bytes = 0;
-        self.forget_taken(|_| true);
+        self.evict_batches(|_| true);
         let groups: Vec<_> = self
             .singles
             .values()
@@ -294,7 +294,7 @@ impl Hub {
         if !is_last {
             return;
         }
-        self.forget_taken(|left| Arc::ptr_eq(left, group));
+        self.evict_batches(|left| Arc::ptr_eq(left, group));
         match Kind::of(&group.span) {
             Kind::Single => drop(self.singles.remove(&group.span.start)),
             Kind::Prefix(length) => {

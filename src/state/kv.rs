@@ -4,7 +4,7 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use super::StateError;
-use super::blocks::Way;
+use super::blocks::ScanSkip;
 use super::counts::Counts;
 use super::key::{IndexSpan, REVISION_LEN, as_bound, descending, escaped, last_of, push_escaped, row_key, split_index_key, unescape};
 use super::row::Version;
@@ -15,7 +15,7 @@ const STEP: usize = 1000;
 /// Number of versions of one key to scan before skipping the rest with a seek.
 const RUN: usize = 16;
 /// Number of records without a live key after which a scan tries to skip empty blocks.
-const BARREN: usize = 256;
+const SKIP_AFTER: usize = 256;
 
 pub(super) fn corrupt_index() -> StateError {
     StateError::Corrupt("a record of the key index cannot be decoded".into())
@@ -75,7 +75,7 @@ pub(super) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending: bool, vi
         at,
         is_descending,
         wants_dead: counts.is_none(),
-        barren: 0,
+        dead_records: 0,
         user: Vec::new(),
         run: 0,
         is_decided: true,
@@ -94,7 +94,7 @@ pub(super) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending: bool, vi
             &mut |index_key, record| {
                 seen += 1;
                 let flow = walk.see(index_key, record, visit);
-                if flow.is_continue() && (seen >= STEP || walk.barren >= BARREN) {
+                if flow.is_continue() && (seen >= STEP || walk.dead_records >= SKIP_AFTER) {
                     walk.resume = Resume::Behind(index_key.to_vec());
                     return ControlFlow::Break(());
                 }
@@ -105,16 +105,16 @@ pub(super) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending: bool, vi
             return Err(error);
         }
         let resume = std::mem::replace(&mut walk.resume, Resume::Done);
-        if matches!(resume, Resume::Behind(_) | Resume::From(_)) && walk.barren >= BARREN {
-            walk.barren = 0;
+        if matches!(resume, Resume::Behind(_) | Resume::From(_)) && walk.dead_records >= SKIP_AFTER {
+            walk.dead_records = 0;
             let way = match counts {
-                Some(counts) => counts.way_on(&unescape(&walk.user).ok_or_else(corrupt_index)?, at, is_descending),
-                None => Way::Here,
+                Some(counts) => counts.skip_empty(&unescape(&walk.user).ok_or_else(corrupt_index)?, at, is_descending),
+                None => ScanSkip::Here,
             };
             match way {
-                Way::Here => {}
-                Way::Over => return Ok(()),
-                Way::From(border) => {
+                ScanSkip::Here => {}
+                ScanSkip::Over => return Ok(()),
+                ScanSkip::From(border) => {
                     // The current key is in an empty block.
                     (walk.candidate, walk.is_decided) = (None, true);
                     match is_descending {
@@ -164,7 +164,7 @@ struct Walk {
     is_descending: bool,
     wants_dead: bool,
     /// Records since the last key that was visited.
-    barren: usize,
+    dead_records: usize,
     /// The current escaped key.
     user: Vec<u8>,
     /// Number of its versions scanned so far.
@@ -193,7 +193,7 @@ impl Walk {
             self.run = 0;
             self.is_decided = false;
         }
-        (self.run, self.barren) = (self.run + 1, self.barren + 1);
+        (self.run, self.dead_records) = (self.run + 1, self.dead_records + 1);
         if !self.is_decided && revision <= self.at {
             let Some(version) = Version::decode_index(revision, record) else {
                 self.error = Some(corrupt_index());
@@ -229,7 +229,7 @@ impl Walk {
     fn deliver_candidate(&mut self, visit: &mut Visit<'_>) -> ControlFlow<()> {
         match self.candidate.take() {
             Some(version) if !version.is_tombstone || self.wants_dead => {
-                self.barren = 0;
+                self.dead_records = 0;
                 visit(&self.user, version)
             }
             Some(_) | None => ControlFlow::Continue(()),

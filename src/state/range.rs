@@ -1,4 +1,4 @@
-//! Reading many keys: lists, what they take, and transactions that only read.
+//! Range reads and read-only transactions.
 
 use bytes::Bytes;
 
@@ -13,14 +13,14 @@ use super::reader::{ReadError, StateReader};
 use super::row::{Version, key_value, share};
 use super::txn::{self, Bounds, Stop};
 
-/// A list.
+/// Parameters of a range read.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RangeQuery {
-    /// Which keys.
+    /// The key range.
     pub span: KeySpan,
-    /// `None`: the current revision.
+    /// Revision to read at, or `None` for the current revision.
     pub revision: Option<u64>,
-    /// At most so many key-values in the answer.
+    /// Maximum number of key-values returned.
     pub limit: usize,
     /// Continue after this key (in the direction of the order).
     pub after: Option<Vec<u8>>,
@@ -28,20 +28,20 @@ pub struct RangeQuery {
     pub descending: bool,
     /// Leave the values empty, and do not read them.
     pub keys_only: bool,
-    /// No key-values at all, only the count.
+    /// Return only the count.
     pub count_only: bool,
-    /// Count all keys of the span. If false, `count` is the number of key-values returned.
+    /// Count all keys in the range. If false, `count` is the number of key-values returned.
     pub with_count: bool,
-    /// Stop when the key-values returned exceed so many bytes (at least one is returned).
+    /// Maximum total size of the key-values. At least one is always returned.
     pub max_bytes: usize,
-    /// What they are ordered by. `after` goes with the order of keys only.
+    /// Sort field. `after` is supported only when sorting by key.
     pub sort_by: SortBy,
-    /// Only these: picked before the limit cuts, and counted with the others.
+    /// Revision filter. It is applied before the limit and does not affect `count`.
     pub filter: Option<RevisionFilter>,
 }
 
 impl RangeQuery {
-    /// All of a span as it is now, in the order of keys.
+    /// Creates a query for the entire range at the current revision, in key order.
     pub fn of(span: KeySpan) -> RangeQuery {
         RangeQuery {
             span,
@@ -59,23 +59,23 @@ impl RangeQuery {
     }
 }
 
-/// Its answer.
+/// Result of a [`RangeQuery`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct RangePage {
-    /// The revision it was read at.
+    /// The revision of the read.
     pub revision: u64,
     /// The key-values.
     pub kvs: Vec<KeyValue>,
-    /// Keys in the whole span (see `with_count`).
+    /// Number of keys in the entire range (see `with_count`).
     pub count: u64,
-    /// There are more after the last one.
+    /// Whether more keys follow.
     pub more: bool,
-    /// `max_bytes` left some out.
+    /// Whether `max_bytes` truncated the page.
     pub is_cut: bool,
 }
 
 impl StateReader {
-    /// A list. May read much: call it from a blocking thread when the backend is on disk or the span is large.
+    /// Reads a key range. Call it on a blocking thread if the backend is on disk or the range is large.
     pub fn range(&self, query: &RangeQuery) -> Result<RangePage, ReadError> {
         let pin = self.pin(query.revision)?;
         let page = self.read_range(query, pin.revision);
@@ -124,12 +124,12 @@ impl StateReader {
         })
     }
 
-    /// How many live keys a span has.
+    /// Counts the live keys of a range.
     pub(super) fn count(&self, span: &KeySpan, at: u64) -> Result<u64, StateError> {
         self.shared.counts.count_within(&*self.shared.store, span, at, u64::MAX)
     }
 
-    /// Looks at all versions of the span, to pick and order them.
+    /// Scans the entire range in order to filter and sort it.
     fn read_chosen(&self, query: &RangeQuery, at: u64) -> Result<RangePage, ReadError> {
         let nothing = Changed::new();
         let keys = self.keys_at(at, &nothing);
@@ -167,7 +167,7 @@ impl StateReader {
         })
     }
 
-    /// What a txn that only reads comes to, with the revision it was read at.
+    /// Executes a read-only transaction. Returns the revision of the read and the result.
     pub fn read_txn(&self, txn: &Txn) -> Result<(u64, Result<Success, Refusal>), ReadError> {
         let pin = self.pin(None)?;
         let result = self.read_txn_at(txn, pin.revision);
@@ -188,7 +188,7 @@ impl StateReader {
         txn::check_revisions(&operations, self.compacted_revision(), at)?;
         txn::check_reads(keys, &operations, &mut bounds)?;
         let responses = txn::read(keys, &path)?;
-        // What a get of a past revision looked at may have been compacted, and removed, meanwhile.
+        // Check again, because a past revision may have been compacted and collected during the read.
         txn::check_revisions(&operations, self.compacted_revision(), at)?;
         Ok(Success::Txn {
             succeeded: path.succeeded,
@@ -224,7 +224,7 @@ impl StateReader {
     }
 }
 
-/// How many of these fit into an answer of so many bytes: at least one.
+/// Returns how many leading items fit into `max_bytes`. The first item always fits.
 fn fitting(sizes: impl Iterator<Item = u64>, max_bytes: usize) -> usize {
     let mut bytes = 0u64;
     let fits = |(n, size): &(usize, u64)| {

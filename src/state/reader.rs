@@ -1,4 +1,4 @@
-//! The reading side of the state: shared, cheap to clone, never holding a lock against the writer.
+//! Read access to the state. The handle is cheap to clone, and reads do not block the writer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,24 +16,24 @@ use super::watch::{WatchFilter, Watcher};
 use super::{Applied, StateError};
 use crate::store::StoreError;
 
-/// Why a read has no answer.
+/// Error of a read.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The revision is below the compacted one (410).
     #[error("history before revision {compacted_revision} is compacted")]
     Compacted {
-        /// What is compacted.
+        /// The oldest available revision.
         compacted_revision: u64,
     },
-    /// The revision is not there yet (400).
-    #[error("revision {revision} is in the future, the current one is {current}")]
+    /// The revision does not exist yet (400).
+    #[error("revision {revision} is in the future: the current revision is {current}")]
     FutureRevision {
-        /// The revision asked for.
+        /// The requested revision.
         revision: u64,
         /// The current revision.
         current: u64,
     },
-    /// The member's own failure.
+    /// A local failure.
     #[error(transparent)]
     State(#[from] StateError),
 }
@@ -44,34 +44,34 @@ impl From<StoreError> for ReadError {
     }
 }
 
-/// What the member table says of an id.
+/// Status of an ID in the member table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Admission {
-    /// The table is empty: this node is not in a cluster yet.
+    /// The table is empty, because this member has not joined a cluster yet.
     Uninitialized,
-    /// A member; incarnation 0 is not bound to a data directory yet.
+    /// A current member.
     Member {
-        /// Its data directory.
+        /// Identifies the member's data directory. 0 if none is registered yet.
         incarnation: u64,
     },
-    /// Was removed.
+    /// A removed member.
     Removed,
-    /// Never was a member.
+    /// The ID has never been used.
     Unknown,
 }
 
 /// A lease as seen by readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// Id.
+    /// Lease ID.
     pub id: u64,
-    /// Granted time to live, ms.
+    /// Granted TTL in milliseconds.
     pub ttl_ms: u64,
     /// Belongs to a single key (`?ttl=`).
     pub owned: bool,
 }
 
-/// The reading side.
+/// A read handle for the state.
 #[derive(Clone)]
 pub struct StateReader {
     pub(super) shared: Arc<Shared>,
@@ -91,12 +91,12 @@ impl StateReader {
         self.shared.revision()
     }
 
-    /// History below this revision is gone.
+    /// The oldest revision that can be read.
     pub fn compacted_revision(&self) -> u64 {
         self.shared.compacted_revision()
     }
 
-    /// Where the state stands in the log.
+    /// Returns the applied log position.
     pub fn applied(&self) -> Applied {
         self.shared.with(|published| Applied {
             index: published.meta.applied_index,
@@ -124,7 +124,7 @@ impl StateReader {
         }
     }
 
-    /// One key, now or at a revision; with the revision it was read at.
+    /// Reads a key at the given or current revision. Also returns the revision of the read.
     pub fn get(&self, key: &[u8], revision: Option<u64>) -> Result<(u64, Option<KeyValue>), ReadError> {
         let store = &*self.shared.store;
         let mut scratch = Vec::with_capacity(key.len() + 16);
@@ -138,7 +138,7 @@ impl StateReader {
             });
             self.shared.check_epoch(epoch)?;
             let (version, row) = read?;
-            // Compacted, perhaps removed, while it was read: the current revision is another one by now.
+            // The revision was compacted during the read, so records may be missing. Retry at the new current revision.
             if !self.shared.is_readable(at) {
                 match revision {
                     None => continue,
@@ -168,7 +168,7 @@ impl StateReader {
         }
     }
 
-    /// The revision to read at, if it can be read.
+    /// Resolves the requested revision and checks that it is available.
     fn readable_revision(&self, wanted: Option<u64>) -> Result<u64, ReadError> {
         let current = self.revision();
         let revision = wanted.unwrap_or(current);
@@ -196,7 +196,7 @@ impl StateReader {
         }
     }
 
-    /// One lease.
+    /// Looks up a lease.
     pub fn lease(&self, id: u64) -> Option<LeaseInfo> {
         let lease = self.shared.with(|published| published.leases.get(id))?;
         Some(LeaseInfo {
@@ -206,12 +206,12 @@ impl StateReader {
         })
     }
 
-    /// How many leases there are.
+    /// Returns the number of leases.
     pub fn lease_count(&self) -> usize {
         self.shared.with(|published| published.leases.len())
     }
 
-    /// All leases, by id.
+    /// Returns all leases, ordered by ID.
     pub fn leases(&self) -> Vec<LeaseInfo> {
         let leases = self.shared.with(|published| published.leases.clone());
         leases.all()
@@ -223,27 +223,27 @@ impl StateReader {
         Ok(leases.keys(id))
     }
 
-    /// The members, by id.
+    /// Returns all members, ordered by ID.
     pub fn members(&self) -> Vec<MemberRecord> {
         self.shared.with(|published| published.members.present.values().cloned().collect())
     }
 
-    /// The newest boot id of each member that has proposed anything since it was started.
+    /// Returns the newest boot ID seen in each member's proposals.
     pub fn boots(&self) -> Arc<BTreeMap<u64, u64>> {
         self.shared.with(|published| published.boots.clone())
     }
 
-    /// Whether this id was a member once and was removed.
+    /// Whether this ID belongs to a removed member.
     pub fn is_removed(&self, id: u64) -> bool {
         self.shared.with(|published| published.members.removed.contains(&id))
     }
 
-    /// The ids that were members once and were removed, ascending.
+    /// Returns the IDs of removed members in ascending order.
     pub fn removed(&self) -> Vec<u64> {
         self.shared.with(|published| published.members.removed.iter().copied().collect())
     }
 
-    /// What the member table says of a sender; cheap, asked for every request of a peer.
+    /// Looks up a sender in the member table. Called for every peer request, so it must be cheap.
     pub fn admission(&self, id: u64) -> Admission {
         self.shared.with(|published| {
             if published.members.present.is_empty() {
@@ -260,57 +260,57 @@ impl StateReader {
         })
     }
 
-    /// The cluster's id.
+    /// The cluster ID.
     pub fn cluster_id(&self) -> u64 {
         self.shared.with(|published| published.meta.cluster_id)
     }
 
-    /// Cluster time in milliseconds: the highest stamp applied. A leader counts on from here by its monotonic clock.
+    /// Cluster time in milliseconds: the highest applied stamp. The leader advances it with its monotonic clock.
     pub fn cluster_time_ms(&self) -> u64 {
         self.shared.with(|published| published.meta.cluster_time_ms)
     }
 
-    /// The cluster's feature level: nothing above it may be proposed.
+    /// The cluster's feature level. Commands of a higher level must not be proposed.
     pub fn feature_level(&self) -> u32 {
         self.shared.with(|published| published.meta.feature_level)
     }
 
-    /// Whether the cluster has it as soon as members have said what they have who start for the first time.
+    /// Whether all members that have already advertised a feature level support `feature_level`.
     pub fn soon_has(&self, feature_level: u32) -> bool {
         self.shared.with(|published| published.members.soon_have(feature_level))
     }
 
-    /// Logical bytes of live keys and values and history, counted in replicated state: what `limits.max_store_bytes` is compared with.
+    /// Logical size of the live keys and history, which `limits.max_store_bytes` limits. It is part of the replicated state.
     ///
-    /// Every version of a key that is not compacted counts its key, its value and 64 bytes; deletions count as versions.
+    /// Each retained version, including a tombstone, counts as its key and value plus 64 bytes.
     pub fn logical_bytes(&self) -> u64 {
         self.shared.with(|published| published.meta.logical_bytes())
     }
 
-    /// When the current revision was last noted (cluster time in milliseconds), and which it was.
+    /// Returns the latest sample: cluster time in milliseconds and the revision at that time.
     pub fn last_sample(&self) -> Option<(u64, u64)> {
         self.shared.with(|published| published.samples.last())
     }
 
-    /// The newest revision known to have been current at cluster time `stamp_ms` or before: compacting at it keeps all that was
-    /// readable since. `None` if nothing is known of that time.
+    /// Returns the newest revision sampled at or before cluster time `stamp_ms`, if any. Compacting at this revision retains all history
+    /// since that time.
     pub fn revision_before(&self, stamp_ms: u64) -> Option<u64> {
         self.shared.with(|published| published.samples.revision_before(stamp_ms))
     }
 
-    /// Cluster time (ms) at which the oldest idempotency record was made: what eviction looks at. `None` if there is none.
+    /// Returns the creation time (cluster time in milliseconds) of the oldest idempotency record. Used for eviction.
     pub fn oldest_idempotency_stamp(&self) -> Option<u64> {
         self.shared.with(|published| published.idempotency.oldest_ms)
     }
 
-    /// Whether the answer to this `Idempotency-Key` is recorded. An error of the store counts as no: the state machine meets it, too.
+    /// Whether a response is stored for this `Idempotency-Key`. Store errors yield `false`, because apply will report them.
     pub fn has_answer(&self, key: &str, caller: Option<CallerId>) -> bool {
         let owner = self.has_users().then(|| caller.unwrap_or_default());
         let is_there = |key: &str| {
             let record = self.shared.store.get(crate::store::Table::Idempotency, key.as_bytes());
             record.is_ok_and(|record| record.is_some())
         };
-        // It may be from before there were users.
+        // The record may have been created before authentication was enabled.
         is_there(&super::idempotency::own_key(key, owner)) || is_there(key)
     }
 
@@ -319,25 +319,24 @@ impl StateReader {
         self.shared.with(|published| published.idempotency.records)
     }
 
-    /// Why this member must not serve: its state differs from an agreeing majority's.
+    /// Returns the reason for a quarantine if this member's state differs from the majority.
     pub fn divergence(&self, own_id: u64) -> Option<String> {
         self.shared
             .with(|published| published.reports.divergence(own_id, &published.conf_state.voters))
     }
 
-    /// Why no member may take writes: the members' states differ, and no majority agrees.
+    /// Returns the reason for rejecting all writes if the members' states differ and no majority agrees.
     pub fn disagreement(&self) -> Option<String> {
         self.shared
             .with(|published| published.reports.disagreement(&published.conf_state.voters))
     }
 
-    /// Whether this report is still to be proposed: the log does not have it, and its index is not forgotten yet.
+    /// Whether this report must still be proposed: it is not applied yet, and its index is still tracked.
     pub fn lacks_hash_report(&self, report: &HashReport) -> bool {
         self.shared.with(|published| published.reports.lacks(report.member, report.index))
     }
 
-    /// Opens a watch that begins after `after_revision` (delivers `after_revision + 1` and on).
-    /// `Compacted` or `FutureRevision` if that is not possible.
+    /// Opens a watch that delivers all revisions after `after_revision`. Can fail with `Compacted` or `FutureRevision`.
     pub fn watch(&self, filter: WatchFilter, after_revision: u64) -> Result<Watcher, ReadError> {
         let current = self.revision();
         if after_revision > current {
@@ -349,12 +348,12 @@ impl StateReader {
         self.watch_ahead(filter, after_revision)
     }
 
-    /// The same, but `after_revision` may be still to come: until then the watch says nothing.
+    /// Like [`watch`](Self::watch), but accepts a future revision and delivers no events until then.
     pub fn watch_ahead(&self, filter: WatchFilter, after_revision: u64) -> Result<Watcher, ReadError> {
         Watcher::open(self.shared.clone(), filter, after_revision)
     }
 
-    /// Returns once the garbage of what is compacted up to `revision` is removed from this member's store.
+    /// Waits until local garbage collection has reached `revision`.
     pub async fn wait_collected(&self, revision: u64) {
         self.shared.wait_collected(revision).await;
     }

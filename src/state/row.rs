@@ -1,7 +1,7 @@
-//! Records of the two revision tables.
+//! Record encoding of the index and revision tables.
 //!
-//! An index record says everything of a version but its value; a row of the revision table has the value too. Both leave out what is
-//! zero or follows from the key, because a million of them are held.
+//! An index record holds the metadata of a version. A row of the revision table also holds the value. To save space, both omit fields that
+//! are zero or can be derived from the record's key.
 
 use std::sync::Arc;
 
@@ -14,28 +14,28 @@ use super::outcome::KeyValue;
 
 const TOMBSTONE: u8 = 1;
 const HAS_POSITION: u8 = 2;
-/// The key existed before: creation revision and version follow. Otherwise they are the row's own revision and 1.
+/// The create revision and version are stored. Without this flag, they are the row's revision and 1.
 const REWRITTEN: u8 = 4;
 const HAS_LEASE: u8 = 8;
-/// In rows only, from feature level 2 on: when it was written.
+/// The write time is stored. Rows only, since feature level 2.
 const HAS_TIME: u8 = 16;
-/// The same: by whom.
+/// The user name is stored. Rows only, since feature level 2.
 const HAS_USER: u8 = 32;
 const KNOWN_FLAGS: u8 = TOMBSTONE | HAS_POSITION | REWRITTEN | HAS_LEASE | HAS_TIME | HAS_USER;
 
-/// Counted for each version besides its key and value: about what its two records cost.
+/// Approximate storage overhead of a version's two records.
 const VERSION_OVERHEAD: u64 = 64;
 
-/// Where a change comes from, as people are told: nothing is decided by it.
+/// Time and author of a change. Informational only.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Origin<'a> {
-    /// The leader's time of day when it took the change in, in milliseconds since 1970.
+    /// The leader's Unix time in milliseconds when it accepted the change.
     pub(super) time_ms: Option<u64>,
     /// The name of the user at that time.
     pub(super) user: Option<&'a str>,
 }
 
-/// What the index knows of one version of a key.
+/// Metadata of one version of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Version {
     pub(super) revision: u64,
@@ -50,7 +50,6 @@ pub(super) struct Version {
 }
 
 impl Version {
-    /// A deletion.
     pub(super) fn tombstone(revision: u64, position: u32) -> Version {
         Version {
             revision,
@@ -64,7 +63,7 @@ impl Version {
         }
     }
 
-    /// The next version of a key after `old` (which is live, if there is one).
+    /// Returns the successor of the live version `old`, or the first version of a new key.
     pub(super) fn next(old: Option<&Version>, revision: u64, position: u32, value: &[u8], lease: u64) -> Version {
         Version {
             revision,
@@ -94,7 +93,7 @@ impl Version {
         flags
     }
 
-    /// The index record, written over `out`.
+    /// Replaces the contents of `out` with the index record.
     pub(super) fn encode_index(&self, out: &mut Vec<u8>) {
         out.clear();
         out.push(self.flags());
@@ -108,7 +107,7 @@ impl Version {
         }
     }
 
-    /// The row of the revision table, written over `out`. `dead_bytes`: see [`Row::dead_bytes`].
+    /// Replaces the contents of `out` with the row. See [`Row::dead_bytes`] for `dead_bytes`.
     pub(super) fn encode_row(&self, key: &[u8], value: &[u8], dead_bytes: u64, origin: Origin<'_>, out: &mut Vec<u8>) {
         out.clear();
         let mut flags = self.flags() & !HAS_POSITION;
@@ -144,7 +143,6 @@ impl Version {
         }
     }
 
-    /// Reads an index record.
     pub(super) fn decode_index(revision: u64, record: &[u8]) -> Option<Version> {
         let (flags, mut rest) = record.split_first()?;
         let position = if flags & HAS_POSITION != 0 {
@@ -170,7 +168,7 @@ impl Version {
         })
     }
 
-    /// The key-value without its value, from the index alone.
+    /// Builds a key-value with an empty value, without reading the row.
     pub(super) fn without_value(&self, key: Bytes) -> KeyValue {
         KeyValue {
             key,
@@ -198,7 +196,7 @@ impl Version {
     }
 }
 
-/// `None` also for flags that this build does not know: whatever they stand for would be taken for something else.
+/// Returns `None` for unknown flags, because their fields would be misinterpreted.
 fn decode_history(flags: u8, revision: u64, rest: &mut &[u8]) -> Option<(u64, u64, u64)> {
     if flags & !KNOWN_FLAGS != 0 {
         return None;
@@ -223,15 +221,14 @@ pub(super) struct Row<'a> {
     pub(super) version: u64,
     pub(super) lease: u64,
     pub(super) is_tombstone: bool,
-    /// Logical bytes of all versions that a compaction at this row's revision makes forgettable, counted from the beginning of the
-    /// store. Thus a compaction knows what it frees without looking at every row.
+    /// Cumulative logical size of all versions that a compaction at this revision discards. Compaction uses it to compute the freed space
+    /// without a scan.
     pub(super) dead_bytes: u64,
-    /// Who and when.
+    /// Time and author.
     pub(super) origin: Origin<'a>,
 }
 
 impl<'a> Row<'a> {
-    /// Reads a row.
     pub(super) fn decode(revision: u64, record: &'a [u8]) -> Option<Row<'a>> {
         let (flags, mut rest) = record.split_first()?;
         let (create_revision, version, lease) = decode_history(*flags, revision, &mut rest)?;
@@ -263,16 +260,16 @@ impl<'a> Row<'a> {
         })
     }
 
-    /// Whether its key came to life with it (`true`) or went (`false`). `None`: it lived before, and lives on.
+    /// Returns `Some(true)` for a creation, `Some(false)` for a deletion and `None` for an update.
     pub(super) fn begins(&self) -> Option<bool> {
-        // Only what lives is deleted, and the first version makes a key.
+        // Tombstones are written only for live keys.
         match self.is_tombstone {
             true => Some(false),
             false => (self.version == 1).then_some(true),
         }
     }
 
-    /// What the index knows of it, but for its place in the revision and its digest.
+    /// Returns the row's metadata, with the position and digest set to 0.
     pub(super) fn version_at(&self, revision: u64) -> Version {
         Version {
             revision,
@@ -286,7 +283,7 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// As [`decode`](Self::decode), with the error that stops the node.
+    /// Like [`decode`](Self::decode), but returns a corruption error.
     pub(super) fn checked(revision: u64, record: &'a [u8]) -> Result<Row<'a>, StateError> {
         Row::decode(revision, record).ok_or_else(|| StateError::Corrupt(format!("a row of revision {revision} cannot be decoded")))
     }
@@ -307,7 +304,7 @@ pub(super) fn key_value(revision: u64, record: &Bytes) -> Result<KeyValue, State
     })
 }
 
-/// A record as bytes that share it.
+/// Wraps a record as `Bytes` without copying.
 pub(super) fn share(record: Arc<[u8]>) -> Bytes {
     Bytes::from_owner(record)
 }
@@ -320,7 +317,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn records_of_a_version_decode_to_it(
+        fn version_records_round_trip(
             position: u32, created in 1u64..9, later in 0u64..9, version in 1u64..9, lease in prop_oneof![Just(0u64), any::<u64>()],
             key: Vec<u8>, value: Vec<u8>, dead: u64, time_ms: Option<u64>, user: Option<String>,
         ) {
@@ -339,14 +336,14 @@ mod tests {
         }
 
         #[test]
-        fn damaged_records_are_refused_not_panicked_on(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
+        fn corrupted_records_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
             let _ = Version::decode_index(5, &bytes);
             let _ = Row::decode(5, &bytes);
         }
     }
 
     #[test]
-    fn a_tombstone_decodes_to_one() {
+    fn tombstones_round_trip() {
         let tombstone = Version::tombstone(7, 3);
         let mut record = Vec::new();
         tombstone.encode_index(&mut record);

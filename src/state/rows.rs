@@ -1,4 +1,4 @@
-//! Reading the history in the order in which it happened.
+//! Forward scans of the history.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -7,14 +7,14 @@ use super::key::{row_key, split_row_key};
 use super::row::Row;
 use crate::store::{KvStore, Order, Table};
 
-/// Rows, and bytes of them, that one scan of the store looks at: it may hold the engine's lock.
+/// Limits per store scan. They bound the time for which an engine lock is held.
 const STEP_ROWS: usize = 1000;
 const STEP_BYTES: usize = 256 << 10;
-/// To look at a row costs as much as to look at a key of the index, and the same again for so many of its bytes.
+/// Cost model: reading a row costs one index key, plus one for each multiple of this size.
 const BYTES_PER_KEY: u64 = 256;
 
-/// Calls `visit` with each row, and its length, of the revisions behind `after` up to `until`, in order, until it breaks: then the answer is
-/// `false`. It must not call the store.
+/// Calls `visit` with each row and its length for the revisions `(after, until]`, in order. Returns `false` if `visit` breaks. `visit` must
+/// not call the store.
 pub(super) fn walk(
     store: &dyn KvStore,
     (after, until): (u64, u64),
@@ -49,14 +49,14 @@ pub(super) fn walk(
     }
 }
 
-/// The same, given up (`false`) when it costs more than a look at so many keys of the index.
+/// Like [`walk`], but stops and returns `false` when the cost exceeds that of reading `budget` index keys.
 pub(super) fn walk_within(
     store: &dyn KvStore,
     between: (u64, u64),
     mut budget: u64,
     visit: &mut dyn FnMut(&Row<'_>),
 ) -> Result<bool, StateError> {
-    // Each revision has a row at least.
+    // Each revision has at least one row.
     if between.1.saturating_sub(between.0) > budget {
         return Ok(false);
     }

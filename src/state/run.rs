@@ -1,12 +1,12 @@
-//! Which entries are applied together.
+//! Batching of entries for apply.
 
 use raft::eraftpb::{Entry, EntryType};
 
-/// Entries beyond this many bytes are written to the store apart: bounds a batch, and with it what a thread may be at for long. What a batch has changed is
-/// looked at for each command, and is to stay in the processor's cache.
+/// Size limit of an apply batch. It bounds the duration of a batch and keeps the pending changes, which every command consults, in the CPU
+/// cache.
 const MAX_RUN_BYTES: usize = 512 << 10;
 
-/// How many of these go into the store's next batch; none before a configuration change, which goes alone.
+/// Returns the number of leading entries in the next batch. A batch stops before a configuration change, which is applied separately.
 pub fn run_length(entries: &[Entry]) -> usize {
     let mut bytes = 0;
     let fits = |entry: &&Entry| {
@@ -37,7 +37,7 @@ mod tests {
         assert_eq!(
             run_length(&[entry(9 * MAX_RUN_BYTES), entry(1)]),
             1,
-            "a large one goes alone, and goes"
+            "an oversized entry forms its own batch"
         );
         assert_eq!(run_length(&[entry(1), entry(1), change.clone(), entry(1)]), 2);
         assert_eq!(run_length(&[change, entry(1)]), 0);

@@ -1,8 +1,8 @@
-//! What is applied of each member's proposals: exactly once, whatever is proposed again (rules 13 to 15).
+//! Proposal deduplication. Each proposal is applied exactly once, even if it is proposed again (rules 13 to 15).
 //!
-//! A session holds the boot id, the low-water mark (the proposer waits for nothing below it) and the sequences applied above it with
-//! what is needed to rebuild their results, unless these have key-values of what was changed. Sequences are kept in blocks, one record each, so that a batch rewrites little. The
-//! window is bounded by the proposer, which stops proposing when it is full.
+//! A member's session holds its boot ID, a low-water mark below which no proposal is pending, and the applied sequence numbers above the
+//! mark. It stores enough to rebuild their results, except for write results with key-values. Sequence numbers are stored in blocks of one
+//! record each, so that a batch rewrites little data. The proposer bounds the window by pausing when it is full.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::store::{KvStore, Table, WriteBatch};
 /// Sequences per block.
 const BLOCK: u64 = 256;
 
-/// What a result is rebuilt from, besides the revision.
+/// Compact encoding of a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 enum Code {
@@ -32,9 +32,9 @@ enum Code {
     Deleted = 3,
     NotFound = 4,
     Done = 5,
-    /// Its record is kept beside it.
+    /// The encoded result is stored in the block.
     Kept = 6,
-    /// Of a txn that changed nothing: at the same revision it reads the same again.
+    /// A transaction without changes. Its result is recomputed at the same revision.
     Read = 7,
 }
 
@@ -77,14 +77,14 @@ impl Code {
         }
     }
 
-    /// From feature level 2 on more is known.
+    /// Encodes the additional results that are stored since feature level 2.
     fn since_2(outcome: &Outcome) -> (Code, Option<Arc<[u8]>>) {
         match &outcome.result {
-            // An answer that was found under an idempotency key is found there again.
+            // A result replayed from an idempotency record is not recomputed, because that record provides it.
             Ok(Success::Txn { responses, .. }) if !outcome.replayed && !responses.iter().any(TxnResponse::has_changed) => {
                 (Code::Read, None)
             }
-            // What a change of users came to has no record that says it.
+            // Results of authentication commands have no record format.
             Ok(Success::Auth(_)) => (Code::Unknown, None),
             Ok(success) if success.has_key_values() => (Code::Unknown, None),
             Ok(_) | Err(_) => match OutcomeRecord::from_outcome(outcome) {
@@ -108,7 +108,7 @@ struct Done {
 struct Block {
     /// Ascending.
     done: Vec<Done>,
-    /// The records of those whose code is [`Code::Kept`], by offset.
+    /// Encoded results for [`Code::Kept`], by offset.
     kept: BTreeMap<u8, Arc<[u8]>>,
 }
 
@@ -122,7 +122,7 @@ impl Block {
         }
     }
 
-    /// The outcome as far as it is known.
+    /// Rebuilds the result, or returns `AlreadyApplied` if it was not stored.
     fn outcome(&self, done: &Done) -> Outcome {
         let result = match done.code {
             Code::Unknown | Code::Read => Err(Refusal::AlreadyApplied),
@@ -173,19 +173,19 @@ struct HeaderRecord {
     low_water: u64,
 }
 
-/// What is known of a sequence.
+/// Status of a sequence number.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Seen {
     /// Not applied yet.
     Fresh,
-    /// Applied, with the outcome as far as it is known.
+    /// Applied, with the rebuilt result.
     Applied(Outcome),
-    /// Applied: a txn that changed nothing. As of this revision it gives the same answer again.
+    /// Applied as a transaction without changes, whose result can be recomputed at this revision.
     Read {
         /// The revision.
         revision: u64,
     },
-    /// Below the low-water mark: never to be applied, and nobody waits.
+    /// Below the low-water mark. It must not be applied, and no caller is waiting.
     Dropped,
 }
 
@@ -193,9 +193,9 @@ pub(super) enum Seen {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sessions {
     by_member: OrdMap<u64, Session>,
-    /// Records to write: the header (`None`) or a block, with whether it still exists looked up then.
+    /// Modified records: the header (`None`) or a block. Records that no longer exist are deleted from the store.
     dirty: BTreeSet<(u64, Option<u64>)>,
-    /// Some member's boot id is another one than when it was last asked.
+    /// Whether a boot ID changed since the last call of `changed_boots`.
     boots_changed: bool,
 }
 
@@ -220,7 +220,7 @@ impl Sessions {
         Some(())
     }
 
-    /// Takes note of a payload's header. Returns whether its commands may be applied: not if a newer boot of the member is known.
+    /// Processes a payload header. Returns `false` if the payload is from an older boot and must not be applied.
     pub(super) fn enter(&mut self, member: u64, boot: u64, low_water: u64) -> bool {
         let is_new = !self.by_member.contains_key(&member);
         let session = self.by_member.entry(member).or_default();
@@ -250,7 +250,7 @@ impl Sessions {
         true
     }
 
-    /// What is known of a sequence of the member's current boot.
+    /// Returns the status of a sequence number of the member's current boot.
     pub(super) fn seen(&self, member: u64, seq: u64) -> Seen {
         let Some(session) = self.by_member.get(&member) else {
             return Seen::Fresh;
@@ -267,7 +267,7 @@ impl Sessions {
         block.seen((seq % BLOCK) as u8)
     }
 
-    /// The command was applied, in a cluster of this feature level.
+    /// Records an applied command in the format of `cluster_level`.
     pub(super) fn record(&mut self, member: u64, command: &Command, outcome: &Outcome, cluster_level: u32) {
         let Some(session) = self.by_member.get_mut(&member) else {
             return;
@@ -289,7 +289,7 @@ impl Sessions {
         self.dirty.insert((member, Some(number)));
     }
 
-    /// The member was removed: nothing of it is applied any more, so nothing needs to be known.
+    /// Deletes the session of a removed member, whose proposals are no longer applied.
     pub(super) fn remove(&mut self, member: u64) {
         if let Some(session) = self.by_member.remove(&member) {
             self.boots_changed = true;
@@ -298,17 +298,17 @@ impl Sessions {
         }
     }
 
-    /// The newest boot id known of each member; `None` if they are those of the last call.
+    /// Returns the boot IDs if they changed since the last call.
     pub(super) fn changed_boots(&mut self) -> Option<Arc<BTreeMap<u64, u64>>> {
         std::mem::take(&mut self.boots_changed).then(|| self.boots())
     }
 
-    /// The newest boot id known of each member.
+    /// Returns the newest known boot ID of each member.
     pub(super) fn boots(&self) -> Arc<BTreeMap<u64, u64>> {
         Arc::new(self.by_member.iter().map(|(member, session)| (*member, session.boot)).collect())
     }
 
-    /// Writes what changed since the last call.
+    /// Adds pending changes to `batch`.
     pub(super) fn store(&mut self, batch: &mut WriteBatch) {
         while let Some((member, block)) = self.dirty.pop_first() {
             let key = record_key(member, block);
@@ -365,7 +365,7 @@ fn record_key(member: u64, block: Option<u64>) -> Vec<u8> {
     key
 }
 
-/// (offset, code, revision beyond the one before, kept record if the code says so) of each: sequences are applied in order of revision.
+/// Encodes each sequence as offset, code, revision delta and, for [`Code::Kept`], the result. Revisions ascend, so the deltas are small.
 fn encode_block(block: &Block) -> Vec<u8> {
     let mut out = Vec::with_capacity(10 + block.done.len() * 4);
     let mut previous = 0u64;

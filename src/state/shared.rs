@@ -1,4 +1,4 @@
-//! What the apply thread publishes and everybody else reads.
+//! State that the apply thread publishes to readers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use crate::store::KvStore;
 /// Shared by the state, its readers, watchers and pins.
 ///
 /// *Invariants*
-/// - Published after the batch is in the store: whoever sees a revision or applied index sees everything up to it.
-/// - The revision is published before the applied index, and both before anybody is woken.
+/// - A batch is published after it is stored. A reader that sees a revision or applied index sees all data up to it.
+/// - The revision is published before the applied index, and both before any waiter is woken.
 pub(super) struct Shared {
     pub(super) store: Arc<dyn KvStore>,
     pub(super) counts: Counts,
@@ -35,27 +35,27 @@ pub(super) struct Shared {
     applied_index: AtomicU64,
     published: RwLock<Published>,
     progress: watch::Sender<Progress>,
-    /// Nothing that is compacted up to this revision is left in the store.
+    /// Revision up to which garbage collection is complete.
     collected: watch::Sender<u64>,
     pins: Mutex<BTreeMap<u64, usize>>,
-    /// How often a snapshot began or ended to take the place of the store's content: odd while it does.
+    /// Incremented at the start and end of a snapshot installation. Odd during the installation.
     epoch: AtomicU64,
     has_users: AtomicBool,
-    /// [`AuthMeta::stamp`] of what is published, stored before any newer revision.
+    /// The published [`AuthMeta::stamp`], stored before any newer revision.
     auth_stamp: AtomicU64,
-    /// The same, for whoever waits for it.
+    /// Notifies waiters when `has_users` changes.
     users: watch::Sender<bool>,
     pub(super) hub: Mutex<Hub>,
 }
 
-/// What waiters wait for.
+/// The published position, observed by waiters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Progress {
     pub(super) applied_index: u64,
     pub(super) revision: u64,
 }
 
-/// The state's smaller parts as of the last published batch; the maps share their memory with the writer's.
+/// The in-memory tables as of the last published batch. The maps share memory with the writer's maps.
 #[derive(Clone)]
 pub(super) struct Published {
     pub(super) meta: MetaRecord,
@@ -63,7 +63,7 @@ pub(super) struct Published {
     pub(super) leases: Leases,
     pub(super) members: Members,
     pub(super) auth: Auth,
-    /// The newest boot id of each member that has proposed anything.
+    /// The newest boot ID seen in each member's proposals.
     pub(super) boots: Arc<BTreeMap<u64, u64>>,
     pub(super) reports: Reports,
     pub(super) samples: Samples,
@@ -113,19 +113,19 @@ impl Shared {
         self.applied_index.load(Ordering::Acquire)
     }
 
-    /// Whether users are on.
+    /// Whether authentication is enabled.
     pub(super) fn has_users(&self) -> bool {
         self.has_users.load(Ordering::Relaxed)
     }
 
-    /// Returns once users are on.
+    /// Waits until authentication is enabled.
     pub(super) async fn wait_users(&self) {
         let mut users = self.users.subscribe();
-        // The sender lives in here, so it cannot be closed.
+        // Cannot fail, because `self` owns the sender.
         let _ = users.wait_for(|has_users| *has_users).await;
     }
 
-    /// Differs as soon as users, roles or tokens do. Who finds the same one before and after a read may what it might before.
+    /// Changes whenever users, roles or tokens change. If it is equal before and after a read, the authorization is still valid.
     pub(super) fn auth_stamp(&self) -> u64 {
         self.auth_stamp.load(Ordering::Relaxed)
     }
@@ -138,12 +138,12 @@ impl Shared {
         }
     }
 
-    /// Looks at what is published. Short: the writer waits meanwhile.
+    /// Calls `look` under the read lock. It must be fast, because it blocks the writer.
     pub(super) fn with<T>(&self, look: impl FnOnce(&Published) -> T) -> T {
         look(&self.published.read())
     }
 
-    /// Publishes a batch that is in the store, with its changes of keys, and wakes whoever waits for it.
+    /// Publishes a stored batch and its events, and wakes the waiters.
     pub(super) fn publish(&self, update: impl FnOnce(&mut Published), events: Vec<RowEvent>) {
         let progress = {
             let mut published = self.published.write();
@@ -169,14 +169,14 @@ impl Shared {
 
     // ---- replacement by a snapshot
 
-    /// Taken before the store is read; [`check_epoch`](Self::check_epoch) tells afterwards whether what was read is to be believed.
+    /// Returns the current epoch. Call it before reading the store, and [`check_epoch`](Self::check_epoch) afterwards.
     pub(super) fn epoch(&self) -> Epoch {
         Epoch(self.epoch.load(Ordering::Acquire))
     }
 
-    /// An error if a snapshot took the state's place since `epoch`, or was about to.
+    /// Fails if a snapshot installation was in progress at any time since `epoch`.
     pub(super) fn check_epoch(&self, epoch: Epoch) -> Result<(), StateError> {
-        // What was read before is read before this load.
+        // Order the preceding reads before the epoch load.
         fence(Ordering::Acquire);
         if epoch.is_replacing() || self.epoch() != epoch {
             return Err(StateError::Replaced);
@@ -184,7 +184,7 @@ impl Shared {
         Ok(())
     }
 
-    /// The store is about to be emptied. No pin holds anything any more.
+    /// Invalidates all pins and running reads before the store is cleared.
     pub(super) fn begin_replacement(&self) {
         let mut pins = self.pins.lock();
         if !self.epoch().is_replacing() {
@@ -199,7 +199,7 @@ impl Shared {
         }
     }
 
-    /// Publishes a state that was replaced as a whole: its history has nothing to do with what watchers have in hand.
+    /// Publishes a state that was replaced by a snapshot, and discards the buffered watch events.
     pub(super) fn republish(&self, published: Published) {
         self.begin_replacement();
         let progress = Progress {
@@ -233,20 +233,20 @@ impl Shared {
         self.applied_index.store(progress.applied_index, Ordering::Release);
     }
 
-    /// Returns once `is_reached` holds of the published progress.
+    /// Waits until the published progress satisfies `is_reached`.
     pub(super) async fn wait(&self, is_reached: impl FnMut(&Progress) -> bool) {
         let mut progress = self.progress.subscribe();
-        // The sender lives in here, so it cannot be closed.
+        // Cannot fail, because `self` owns the sender.
         let _ = progress.wait_for(is_reached).await;
     }
 
-    /// The garbage up to this revision is removed.
+    /// Reports that garbage collection has reached `revision`.
     pub(super) fn publish_collected(&self, revision: u64) {
         self.collected
             .send_if_modified(|known| std::mem::replace(known, revision) != revision);
     }
 
-    /// Returns once the garbage up to `revision` is removed.
+    /// Waits until garbage collection has reached `revision`.
     pub(super) async fn wait_collected(&self, revision: u64) {
         let mut collected = self.collected.subscribe();
         let _ = collected.wait_for(|known| *known >= revision).await;
@@ -254,7 +254,7 @@ impl Shared {
 
     // ---- pins
 
-    /// Holds `revision` against garbage collection, if it can be read now.
+    /// Protects `revision` from garbage collection, if it is still readable.
     fn try_pin(&self, revision: u64, wanted: Option<Epoch>) -> Option<Epoch> {
         let mut pins = self.pins.lock();
         let epoch = self.epoch();
@@ -270,7 +270,7 @@ impl Shared {
 
     pub(super) fn unpin(&self, revision: u64, epoch: Epoch) {
         let mut pins = self.pins.lock();
-        // The pins of a state that was replaced went with it.
+        // Pins of an earlier epoch were already cleared.
         if self.epoch() != epoch {
             return;
         }
@@ -287,7 +287,7 @@ impl Shared {
         revision >= self.compacted_revision() || self.pins.lock().contains_key(&revision)
     }
 
-    /// Up to where garbage may be removed: what is compacted, but nothing that a pin needs.
+    /// Returns the limit for garbage collection: the compacted revision, or the oldest pin if that is lower.
     pub(super) fn garbage_limit(&self) -> u64 {
         let pins = self.pins.lock();
         let pinned = pins.keys().next().copied().unwrap_or(u64::MAX);
@@ -295,9 +295,9 @@ impl Shared {
     }
 }
 
-/// Holds history at a revision against compaction while it lives.
+/// Keeps a revision readable until dropped.
 pub struct Pin {
-    /// The pinned revision. Reads at it work, though it may be compacted for everybody else.
+    /// The pinned revision. It remains readable even if it is compacted later.
     pub revision: u64,
     shared: Arc<Shared>,
     epoch: Epoch,
@@ -311,7 +311,7 @@ impl Pin {
         Some(Pin { revision, shared, epoch })
     }
 
-    /// For a view of the whole state; one that is made while the state is replaced can never be read.
+    /// Pins a revision for a snapshot view. During a snapshot installation, the pin is permanently invalid.
     pub(super) fn of_view(revision: u64, shared: &Arc<Shared>) -> Pin {
         Pin::new(revision, shared).unwrap_or_else(|| Pin {
             revision,
@@ -320,9 +320,9 @@ impl Pin {
         })
     }
 
-    /// The same once more.
+    /// Creates another pin of the same revision.
     pub(super) fn fork(&self) -> Pin {
-        // If it fails, the state was replaced meanwhile: both say so when they are read by.
+        // This fails only if the state was replaced. `check` then fails for both pins.
         let _ = self.shared.try_pin(self.revision, Some(self.epoch));
         Pin {
             revision: self.revision,
@@ -331,18 +331,18 @@ impl Pin {
         }
     }
 
-    /// After each read: whether it saw the state that was pinned.
+    /// Checks that the state was not replaced. Must be called after each read.
     pub(super) fn check(&self) -> Result<(), StateError> {
         self.shared.check_epoch(self.epoch)
     }
 }
 
-/// Between two replacements of the state.
+/// Identifies the period between two snapshot installations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Epoch(u64);
 
 impl Epoch {
-    /// No state was ever of it: odd, and out of reach.
+    /// An epoch that is never valid, because it is odd and unreachable.
     const NEVER: Epoch = Epoch(u64::MAX);
 
     pub(super) fn is_replacing(self) -> bool {

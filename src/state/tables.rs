@@ -1,14 +1,14 @@
-//! Reading a whole small table, at open.
+//! Loads small tables at startup.
 
 use std::ops::{Bound, ControlFlow};
 
 use super::StateError;
 use crate::store::{KvStore, Order, Table};
 
-/// Takes a record into memory; `None`: it cannot be decoded.
+/// Callback that loads a record. Returns `None` if the record cannot be decoded.
 type Take<'a> = dyn FnMut(&[u8], &[u8]) -> Option<()> + 'a;
 
-/// Calls `take` with every record of the table; `None` from it means that the record cannot be decoded.
+/// Calls `take` for every record of the table.
 pub(super) fn read_all(store: &dyn KvStore, table: Table, take: &mut Take<'_>) -> Result<(), StateError> {
     let mut is_damaged = false;
     store.scan(
@@ -25,7 +25,7 @@ pub(super) fn read_all(store: &dyn KvStore, table: Table, take: &mut Take<'_>) -
     )?;
     if is_damaged {
         Err(StateError::Corrupt(format!(
-            "a record of table {table:?} cannot be decoded, or says more than this build knows"
+            "a record of table {table:?} cannot be decoded or has unknown fields"
         )))
     } else {
         Ok(())

@@ -1,10 +1,10 @@
-//! What a snapshot's records add up to, without a state of them.
+//! Computes snapshot statistics without loading the state.
 
 use super::key::unescape;
 use super::new_cluster::Newest;
 use super::{Record, StateError};
 
-/// Number and digest of the keys that live at a snapshot's revision: the digest is that of `/v1/hash` at this revision.
+/// Count and hash of the live keys in a snapshot. The hash equals that of `/v1/hash` at the snapshot's revision.
 #[derive(Debug, Default)]
 pub struct ContentTally {
     keys: u64,
@@ -14,10 +14,10 @@ pub struct ContentTally {
 }
 
 impl ContentTally {
-    /// Takes note of a record. Those of the index must come in the order of a snapshot: by key, the newest first.
+    /// Processes a record. Index records must be in snapshot order: by key, newest first.
     ///
     /// # Errors
-    /// It cannot be decoded.
+    /// Fails if the record cannot be decoded.
     pub fn note(&mut self, record: &Record) -> Result<(), StateError> {
         if let Some((escaped, version)) = self.newest.take(record)? {
             let key = unescape(escaped).ok_or_else(|| StateError::Corrupt("a key of the index cannot be decoded".into()))?;
@@ -27,12 +27,12 @@ impl ContentTally {
         Ok(())
     }
 
-    /// How many keys there are.
+    /// Returns the number of live keys.
     pub fn keys(&self) -> u64 {
         self.keys
     }
 
-    /// Their digest.
+    /// Returns the hash of the live keys.
     pub fn hash(&self) -> u128 {
         self.hash
     }

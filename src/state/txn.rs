@@ -1,5 +1,5 @@
-//! What a transaction comes to, before anything of it is done: its compares, and those of the transactions within it, are decided on the state
-//! as it is, which leaves one path of operations. What these may look at and answer is checked as a whole. `apply::txn` runs them.
+//! Transaction planning. All comparisons, including nested comparisons, are evaluated against the state before the transaction. The
+//! selected operations are then checked against the scan and response limits. `apply::txn` executes them.
 
 use std::cmp::Ordering;
 
@@ -9,16 +9,16 @@ use super::keyspace::{Choice, Current, Keyspace};
 use super::outcome::{Refusal, TxnResponse};
 use super::row::Version;
 
-/// The limit of a txn's get that names none: the default limit of a list.
+/// Limit of a get without an explicit limit. Equal to the default of a list request.
 const DEFAULT_GET_LIMIT: u64 = 1000;
-/// What a key of an answer costs besides key and value: numbers, and the framing of its record.
-const ANSWER_OVERHEAD: u64 = 64;
+/// Estimated response overhead per key, for metadata and framing.
+const RESPONSE_OVERHEAD: u64 = 64;
 
-/// Why a transaction is not run.
+/// Reason for not executing a transaction.
 pub(super) enum Stop {
-    /// The same on every member.
+    /// A deterministic rejection, identical on all members.
     Refused(Refusal),
-    /// This member's own failure.
+    /// A local failure.
     Failed(StateError),
 }
 
@@ -34,9 +34,9 @@ impl From<StateError> for Stop {
     }
 }
 
-/// The operations that a transaction comes to, in order.
+/// The selected operations of a transaction, in order.
 pub(super) struct Path<'a> {
-    /// All compares held.
+    /// Whether all comparisons were true.
     pub(super) succeeded: bool,
     pub(super) steps: Vec<Step<'a>>,
 }
@@ -48,7 +48,7 @@ pub(super) enum Step<'a> {
     Txn(Path<'a>),
 }
 
-/// What may still be looked at and answered.
+/// Budget for scanned keys and response bytes.
 pub(super) struct Bounds {
     max_keys: u64,
     keys: u64,
@@ -71,7 +71,7 @@ impl Bounds {
         self.max_keys.saturating_sub(self.keys)
     }
 
-    fn look_at(&mut self, keys: u64) -> Result<(), Refusal> {
+    fn charge_keys(&mut self, keys: u64) -> Result<(), Refusal> {
         self.keys = self.keys.saturating_add(keys);
         if self.keys > self.max_keys {
             return Err(Refusal::TooManyKeys { max: self.max_keys });
@@ -88,16 +88,16 @@ impl Bounds {
     }
 }
 
-/// About what a key-value takes in an answer.
+/// Estimates the response size of a key-value.
 pub(super) fn answer_size(key: &[u8], version: &Version) -> u64 {
     size(key, version.value_len)
 }
 
 fn size(key: &[u8], value_len: u64) -> u64 {
-    ANSWER_OVERHEAD + key.len() as u64 + value_len
+    RESPONSE_OVERHEAD + key.len() as u64 + value_len
 }
 
-/// Decides the compares of a transaction and of those within it that will run.
+/// Evaluates the comparisons of a transaction and of the nested transactions in the selected branch.
 pub(super) fn decide<'a>(keys: Keyspace<'_>, txn: &'a Txn, bounds: &mut Bounds) -> Result<Path<'a>, Stop> {
     let mut succeeded = true;
     for compare in &txn.compare {
@@ -127,7 +127,7 @@ fn holds(keys: Keyspace<'_>, compare: &Compare, bounds: &mut Bounds) -> Result<b
     };
     let limit = usize::try_from(bounds.keys_left()).unwrap_or(usize::MAX).saturating_add(1);
     let found = keys.list(span, false, limit)?;
-    bounds.look_at(found.len() as u64)?;
+    bounds.charge_keys(found.len() as u64)?;
     if found.is_empty() {
         return Ok(holds_for(keys, compare, None)?);
     }
@@ -166,7 +166,7 @@ fn holds_for(keys: Keyspace<'_>, compare: &Compare, current: Option<&Current>) -
 }
 
 impl<'a> Path<'a> {
-    /// All operations, those of the transactions within it too.
+    /// Returns all operations, including nested operations.
     pub(super) fn operations(&self) -> Vec<&Step<'a>> {
         let mut operations = Vec::with_capacity(self.steps.len());
         for step in &self.steps {
@@ -179,7 +179,7 @@ impl<'a> Path<'a> {
     }
 }
 
-/// Refuses gets of revisions that cannot be read.
+/// Rejects gets at compacted or future revisions.
 pub(super) fn check_revisions(operations: &[&Step<'_>], compacted_revision: u64, current: u64) -> Result<(), Refusal> {
     for step in operations {
         if let Step::Get(TxnGet {
@@ -197,7 +197,8 @@ pub(super) fn check_revisions(operations: &[&Step<'_>], compacted_revision: u64,
     Ok(())
 }
 
-/// Refuses operations that would look at too many keys, or answer too many bytes. What they put themselves is counted wherever it may be found.
+/// Rejects operations that would scan too many keys or return too many bytes. The transaction's own puts count towards every range that
+/// contains them.
 pub(super) fn check_reads(keys: Keyspace<'_>, operations: &[&Step<'_>], bounds: &mut Bounds) -> Result<(), Stop> {
     let size_of_puts = |span: &KeySpan, has_values: bool| {
         let puts = operations
@@ -211,7 +212,7 @@ pub(super) fn check_reads(keys: Keyspace<'_>, operations: &[&Step<'_>], bounds: 
         match step {
             Step::Get(get) => keys.at(get.revision, |keys| Ok(check_get(keys, get, bounds, &size_of_puts)))??,
             Step::Delete(delete) => {
-                bounds.look_at(keys.count_within(&delete.span, bounds.keys_left())?)?;
+                bounds.charge_keys(keys.count_within(&delete.span, bounds.keys_left())?)?;
                 if delete.want_prev {
                     for (key, current) in keys.list(&delete.span, false, usize::MAX)? {
                         bounds.answer(answer_size(&key, &current.version))?;
@@ -231,7 +232,7 @@ pub(super) fn check_reads(keys: Keyspace<'_>, operations: &[&Step<'_>], bounds: 
 }
 
 fn check_get(keys: Keyspace<'_>, get: &TxnGet, bounds: &mut Bounds, size_of_puts: &dyn Fn(&KeySpan, bool) -> u64) -> Result<(), Stop> {
-    bounds.look_at(keys.count_within(&get.span, bounds.keys_left())?)?;
+    bounds.charge_keys(keys.count_within(&get.span, bounds.keys_left())?)?;
     if get.count_only {
         return Ok(());
     }
@@ -250,7 +251,7 @@ fn check_get(keys: Keyspace<'_>, get: &TxnGet, bounds: &mut Bounds, size_of_puts
     Ok(())
 }
 
-/// The answer to a get.
+/// Executes a get.
 pub(super) fn get(keys: Keyspace<'_>, get: &TxnGet) -> Result<TxnResponse, StateError> {
     keys.at(get.revision, |keys| {
         if get.count_only {
@@ -290,7 +291,7 @@ fn choice(get: &TxnGet) -> Choice {
     }
 }
 
-/// The answers of operations that change nothing.
+/// Executes the operations of a transaction that changes nothing.
 pub(super) fn read(keys: Keyspace<'_>, path: &Path<'_>) -> Result<Vec<TxnResponse>, StateError> {
     let answer = |step: &Step<'_>| match step {
         Step::Get(wanted) => get(keys, wanted),

@@ -1,9 +1,8 @@
-//! One moment of the state, to be read record by record while the state goes on.
+//! Consistent view of the state for snapshots, read while apply continues.
 //!
-//! The small tables are clones of persistent maps. The revision tables are read from the store, limited to what the moment could see:
-//! their records never change, and a pin keeps those that compaction would remove. What comes out depends on the applied
-//! entries alone, not on how far this store's garbage is removed: the newest version at the compacted revision of each
-//! key, and all changes that a watch can begin with.
+//! The small tables are clones of persistent maps. The index and revision tables are read from the store up to the view's revision. Their
+//! records are immutable, and a pin protects them from garbage collection. The output depends only on the applied entries, not on the
+//! progress of local garbage collection. It contains each key's version at the compacted revision and all changes that a watch can read.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -22,10 +21,10 @@ use super::shared::{Pin, Shared};
 use super::{Applied, StateError, level};
 use crate::store::{Order, Table};
 
-/// Records of the store looked at in one step.
+/// Maximum records per store scan.
 const STEP: usize = 1000;
 
-/// A record of a snapshot: what [`KvStore::write`](crate::store::KvStore::write) is given when it is installed.
+/// A snapshot record, passed to [`KvStore::write`](crate::store::KvStore::write) on installation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
     /// Table.
@@ -36,17 +35,17 @@ pub struct Record {
     pub value: Arc<[u8]>,
 }
 
-/// Everything a snapshot holds, as one moment: an iterator over the store's records, of one applied index.
+/// An iterator over all records of the state at one applied index.
 ///
-/// While it lives, history is not removed from the store beyond the revision that was compacted at that moment.
+/// While it exists, garbage collection does not advance beyond its compacted revision.
 pub struct SnapshotView {
-    /// Where it stands.
+    /// The applied log position.
     pub applied: Applied,
-    /// The revision of that moment.
+    /// The revision of the view.
     pub revision: u64,
-    /// History below this revision is not in it.
+    /// The view contains no history below this revision.
     pub compacted_revision: u64,
-    /// The cluster it belongs to.
+    /// Cluster ID.
     pub cluster_id: u64,
     /// The feature level that its records need.
     pub feature_level: u32,
@@ -54,11 +53,11 @@ pub struct SnapshotView {
     shared: Arc<Shared>,
     pin: Pin,
     stage: Stage,
-    /// Key of the last record of the stage that was looked at.
+    /// Key of the last record scanned in the current stage.
     after: Option<Vec<u8>>,
-    /// Whether the key at hand has given its version at the compacted revision.
+    /// Whether the scan has reached the current key's version at the compacted revision.
     is_key_done: bool,
-    /// Versions from before the history whose rows have not come yet.
+    /// Number of versions older than the history whose rows have not been emitted yet.
     rows_due: u64,
 }
 
@@ -72,7 +71,7 @@ enum Stage {
     Member,
     Auth,
     Index,
-    /// The rows of what lived when the history begins, and of the history.
+    /// The rows that were live at the compacted revision, and the history.
     Revision,
     End,
 }
@@ -111,23 +110,23 @@ impl SnapshotView {
         }
     }
 
-    /// About the bytes of its records: what keys, values and history count for. Sessions, leases and idempotency records are not in it.
+    /// Estimates the size of the keys, values and history. Excludes sessions, leases and idempotency records.
     pub fn logical_bytes(&self) -> u64 {
         self.core.meta.logical_bytes()
     }
 
-    /// Another view of the same moment, from its beginning: one for each that reads it.
+    /// Returns an independent view of the same state, positioned at the start.
     pub fn fork(&self) -> SnapshotView {
         SnapshotView::new(self.core.clone(), self.applied.clone(), self.shared.clone(), self.pin.fork())
     }
 
-    /// The next records, about `max_bytes` of them; `None` when there are no more. Reads the store: not for an async thread.
+    /// Returns about `max_bytes` of records, or `None` at the end. Reads the store, so do not call it on an async thread.
     ///
     /// # Errors
-    /// [`StateError::Replaced`] once a snapshot has taken the state's place: the moment cannot be read to its end any more.
+    /// Returns [`StateError::Replaced`] after a snapshot has replaced the state. The view is then unusable.
     pub fn next_records(&mut self, max_bytes: usize) -> Result<Option<Vec<Record>>, StateError> {
         let read = self.read_records(max_bytes);
-        // First of all, and also before an error: a record that is missing is no damage then.
+        // Check the pin first. After a replacement, a missing record does not indicate corruption.
         self.pin.check()?;
         read
     }
@@ -256,7 +255,7 @@ impl SnapshotView {
         Ok(has_more)
     }
 
-    /// In the order of revisions, which stores take in best.
+    /// Emits rows in revision order, which is the fastest insertion order for the stores.
     fn read_revisions(&mut self, records: &mut Vec<Record>, max_bytes: usize) -> Result<bool, StateError> {
         let end = row_key(self.revision, u32::MAX);
         let (mut rows, mut bytes, mut has_more) = (Vec::new(), 0, false);
@@ -294,7 +293,7 @@ impl SnapshotView {
         Ok(has_more)
     }
 
-    /// Whether a row is of the history, or of a version that lived when that begins. Others are there until this store's garbage is removed.
+    /// Whether a row is part of the history or was live at its start. Other rows are awaiting garbage collection.
     fn is_needed(&mut self, row: &Record, scratch: &mut Vec<u8>) -> Result<bool, StateError> {
         let (revision, position) =
             split_row_key(&row.key).ok_or_else(|| StateError::Corrupt("a key of the history cannot be decoded".into()))?;

@@ -1,4 +1,4 @@
-//! Watches: every revision's events, once, in order, whole.
+//! Watches. Events are delivered exactly once and in order, and a revision is never split.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow, Deref};
@@ -18,25 +18,25 @@ use super::row::{Row, key_value, share};
 use super::shared::{Epoch, Shared};
 use crate::store::{KvStore, Order, Table};
 
-/// Changes returned at once, at most.
+/// Maximum number of revisions per batch.
 const BATCH_CHANGES: usize = 128;
-/// Bytes of rows returned at once, at most (but one change always fits). Whoever does not read holds a batch and what was made of it.
+/// Maximum row bytes per batch. One revision always fits. A slow watcher retains one batch and its encodings.
 const BATCH_BYTES: usize = 64 << 10;
-/// Rows of history looked at in one step.
+/// Maximum history rows scanned per step.
 const STEP_ROWS: usize = 1000;
-/// A step through history ends early at a multiple of this, where others end, too.
-const MEETING_POINT: u64 = 64;
+/// History scans prefer to stop at multiples of this revision, so that watchers align and can share batches.
+const BATCH_ALIGNMENT: u64 = 64;
 
-/// What a watcher wants.
+/// Selects the events of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct WatchFilter {
-    /// Which keys.
+    /// The key range.
     pub span: KeySpan,
     /// Deliver puts.
     pub puts: bool,
     /// Deliver deletes.
     pub deletes: bool,
-    /// With the previous key-value.
+    /// Include the previous key-value.
     pub want_prev: bool,
 }
 
@@ -55,18 +55,18 @@ impl WatchFilter {
 pub enum EventKind {
     /// The key was set.
     Put,
-    /// The key was deleted (by a request, a txn or its lease); its `kv` has the key and `mod_revision` only.
+    /// The key was deleted by a request, a transaction or its lease. Only `key` and `mod_revision` are set.
     Delete,
 }
 
 /// One key's change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// What happened.
+    /// The event type.
     pub kind: EventKind,
-    /// The key after it.
+    /// The state after the event.
     pub kv: KeyValue,
-    /// Before it, if asked for and there was one that is not compacted.
+    /// The previous state, if requested and not compacted.
     pub prev: Option<KeyValue>,
 }
 
@@ -77,11 +77,11 @@ pub struct Change {
     pub revision: u64,
     /// Its events, in the order of the command.
     pub events: Arc<[Event]>,
-    /// Encoded forms, shared by all watchers that were given the same events: whoever needs one first fills it in.
+    /// Encodings, created on first use and shared by all watchers that receive these events.
     pub encoded: Arc<Encoded>,
 }
 
-/// Encoded forms of one [`Change`] or of all [`Changes`] of a batch, filled by the front that sends them.
+/// Cached encodings of a [`Change`] or a batch of [`Changes`], filled in by the API layer.
 #[derive(Debug, Default)]
 pub struct Encoded {
     /// As messages of a `text/event-stream`.
@@ -92,7 +92,7 @@ pub struct Encoded {
     pub protobuf: OnceLock<Bytes>,
 }
 
-/// What a watcher is given at once: at least one change. Watchers of one span that are equally far are given the same.
+/// A non-empty batch of changes. Watchers of the same range at the same position share it.
 #[derive(Debug, Clone)]
 pub struct Changes(Arc<Batch>);
 
@@ -110,7 +110,7 @@ impl Changes {
         }))
     }
 
-    /// Encoded forms of all of them together.
+    /// Returns the cached encodings of the entire batch.
     pub fn encoded(&self) -> &Encoded {
         &self.0.encoded
     }
@@ -135,14 +135,14 @@ impl Change {
     }
 }
 
-/// Equal if revision and events are; what happens to be encoded does not count.
+/// Ignores the cached encodings.
 impl PartialEq for Change {
     fn eq(&self, other: &Change) -> bool {
         self.revision == other.revision && self.events == other.events
     }
 }
 
-/// One revision's rows, with the events made of them once for all watchers.
+/// The rows of one revision. Their events are decoded once for all watchers.
 pub(super) struct Shareable {
     revision: u64,
     rows: Vec<Arc<[u8]>>,
@@ -179,7 +179,7 @@ impl Shareable {
             let record = share(row.clone());
             let is_tombstone = Row::checked(self.revision, &record)?.is_tombstone;
             let kv = key_value(self.revision, &record)?;
-            // What was created was not there just before, though its revision may have deleted it first.
+            // A newly created key has no previous value, even if the same revision deleted it first.
             let prev = if want_prev && (is_tombstone || kv.create_revision != self.revision) {
                 previous(shared, self.revision, &kv.key)?
             } else {
@@ -208,8 +208,8 @@ impl Shareable {
     }
 }
 
-/// The key as it was before `revision`; `None` if it was not there, or that history is compacted. If the revision changes it more than once, all
-/// of its changes have the same one.
+/// Returns the key's state before `revision`, or `None` if it did not exist or is compacted. Several changes in one revision all report the
+/// same previous state.
 fn previous(shared: &Shared, revision: u64, key: &[u8]) -> Result<Option<KeyValue>, StateError> {
     let before = revision - 1;
     let version = kv::newest(&*shared.store, key, before, &mut Vec::new())?.filter(|version| !version.is_tombstone);
@@ -225,52 +225,52 @@ fn previous(shared: &Shared, revision: u64, key: &[u8]) -> Result<Option<KeyValu
     }
 }
 
-/// What passes a filter besides its span, which the whole group has.
+/// The parts of a filter that can differ within a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Passing {
+pub(super) struct EventOptions {
     puts: bool,
     deletes: bool,
     want_prev: bool,
 }
 
-impl Passing {
-    fn of(filter: &WatchFilter) -> Passing {
+impl EventOptions {
+    fn of(filter: &WatchFilter) -> EventOptions {
         let WatchFilter {
             span: _,
             puts,
             deletes,
             want_prev,
         } = *filter;
-        Passing { puts, deletes, want_prev }
+        EventOptions { puts, deletes, want_prev }
     }
 }
 
-/// What a watcher was given, for the others of its group that are as far.
+/// A batch cached for other watchers of the group at the same position.
 #[derive(Clone)]
-pub(super) struct Taken {
-    /// All that passes after this revision…
+pub(super) struct CachedBatch {
+    /// Exclusive start revision.
     pub(super) after: u64,
-    /// …and up to this one.
+    /// Inclusive end revision.
     pub(super) until: u64,
-    pub(super) filter: Passing,
+    pub(super) filter: EventOptions,
     pub(super) changes: Changes,
-    /// About what they hold.
+    /// Approximate size.
     pub(super) bytes: usize,
 }
 
-/// One open watch, fed from the newest revisions in memory while it keeps up, and from history when it fell behind: never
-/// blocks the writer and never holds more than one batch.
+/// An open watch. It reads recent revisions from memory and falls back to the history when it lags. It never blocks the writer or holds
+/// more than one batch.
 pub struct Watcher {
     shared: Arc<Shared>,
     group: Arc<Group>,
     filter: WatchFilter,
-    /// Everything up to here is delivered or does not pass the filter. In the future: nothing before it is wanted.
+    /// All events up to this revision were delivered or filtered out. Can be a future revision.
     position: u64,
-    /// The position when the caller last asked for more: it has dealt with everything up to here.
+    /// The position at the last call of `next`. The caller has processed all events up to it.
     taken: Arc<AtomicU64>,
 }
 
-/// How far a [`Watcher`] is that is waited for elsewhere.
+/// Observes the progress of a [`Watcher`] from another task.
 #[derive(Clone)]
 pub struct WatchMark {
     shared: Arc<Shared>,
@@ -279,8 +279,8 @@ pub struct WatchMark {
 }
 
 impl WatchMark {
-    /// The revision up to which all of these watches have given everything: the current one, if none of them has anything left, or begins later.
-    /// What [`Watcher::next`] has returned counts as given once it is called again. `None` also without watches.
+    /// Returns the current revision if all of these watches have delivered every event up to it. Returns `None` if a watch has pending
+    /// events or starts in the future, or if there are no watches. A batch counts as delivered when [`Watcher::next`] is called again.
     pub fn common_position<'a>(marks: impl IntoIterator<Item = &'a WatchMark>) -> Option<u64> {
         let mut marks = marks.into_iter().peekable();
         let shared = marks.peek()?.shared.clone();
@@ -295,26 +295,26 @@ impl WatchMark {
     }
 }
 
-/// What one look brought.
-enum Look {
+/// Result of one poll.
+enum PollResult {
     /// Changes to return.
     Changes(Changes),
-    /// Nothing yet, but there may be more: look again.
+    /// No matching events yet, but more revisions remain. Poll again.
     Again,
     /// Up to date.
     Idle,
 }
 
-/// What to read, decided under the hub's lock and read without it.
+/// The next read, planned under the hub's lock and executed without it.
 enum Plan {
-    /// Nothing: another watcher of the group has read it.
-    Taken(Taken),
-    /// These revisions, from memory or history; afterwards everything up to `until` is seen.
+    /// Reuse a batch of another watcher in the group.
+    CachedBatch(CachedBatch),
+    /// Read these revisions from memory or the history, then advance to `until`.
     Exact {
         revisions: Vec<(u64, Option<Arc<Shareable>>)>,
         until: u64,
     },
-    /// History up to this revision.
+    /// Scan the history up to this revision.
     History { until: u64 },
 }
 
@@ -334,7 +334,7 @@ impl Watcher {
         })
     }
 
-    /// Tells how far the watch is while somebody else holds it.
+    /// Returns a handle that reports this watcher's progress.
     pub fn mark(&self) -> WatchMark {
         WatchMark {
             shared: self.shared.clone(),
@@ -343,20 +343,19 @@ impl Watcher {
         }
     }
 
-    /// Waits for the next changes (at least one, a batch if there are more), in order.
-    /// `Compacted` if history was compacted beyond the watcher's position.
-    /// Cancel safe: nothing is lost if the future is dropped.
+    /// Waits for the next non-empty batch of changes. Fails with `Compacted` if the history was compacted beyond the watcher's position.
+    /// Cancel safe.
     pub async fn next(&mut self) -> Result<Changes, ReadError> {
         let group = self.group.clone();
         loop {
             self.taken.store(self.position, Ordering::Release);
             let mut woken = std::pin::pin!(group.woken());
-            // Before the look, so that no change between look and wait is missed.
+            // Register before polling to avoid a lost wakeup.
             woken.as_mut().enable();
             match self.look()? {
-                Look::Changes(changes) => return Ok(changes),
-                Look::Again => tokio::task::yield_now().await, // pure: gives way to others, starts nothing
-                Look::Idle => {
+                PollResult::Changes(changes) => return Ok(changes),
+                PollResult::Again => tokio::task::yield_now().await, // pure: yields and spawns nothing
+                PollResult::Idle => {
                     self.taken.store(self.position, Ordering::Release);
                     woken.await;
                 }
@@ -378,30 +377,30 @@ impl Watcher {
         }
     }
 
-    fn look(&mut self) -> Result<Look, ReadError> {
+    fn look(&mut self) -> Result<PollResult, ReadError> {
         let epoch = self.shared.epoch();
         if epoch.is_replacing() {
             // Every group is woken when the new state is published.
-            return Ok(Look::Idle);
+            return Ok(PollResult::Idle);
         }
         let before = self.position;
         let plan = self.plan();
-        let is_new = !matches!(plan, Plan::Taken(_));
+        let is_new = !matches!(plan, Plan::CachedBatch(_));
         let looked = match plan {
-            Plan::Taken(taken) => {
+            Plan::CachedBatch(taken) => {
                 self.position = taken.until;
-                Ok(Look::Changes(taken.changes))
+                Ok(PollResult::Changes(taken.changes))
             }
             Plan::Exact { revisions, until } => self.read_exact(revisions, until),
             Plan::History { until } => self.read_history(until),
         };
         if self.shared.check_epoch(epoch).is_err() {
-            // What was missing may have been gone from the store for the moment: the new state tells, it has the same revisions.
+            // The store was replaced during the read. Retry with the new state, which has the same revisions.
             self.position = before;
-            return Ok(Look::Again);
+            return Ok(PollResult::Again);
         }
         if is_new
-            && let Ok(Look::Changes(changes)) = &looked
+            && let Ok(PollResult::Changes(changes)) = &looked
             && self.group.has_many()
         {
             self.share(epoch, before, changes);
@@ -409,18 +408,18 @@ impl Watcher {
         looked
     }
 
-    /// Keeps what was read for the others of the group that are as far as this watcher was.
+    /// Caches the batch for watchers at the same position.
     fn share(&self, epoch: Epoch, after: u64, changes: &Changes) {
         let events = changes.iter().flat_map(|change| change.events.iter());
-        let taken = Taken {
+        let taken = CachedBatch {
             bytes: events.map(|event| event.kv.key.len() + event.kv.value.len() + 64).sum(),
             after,
             until: self.position,
-            filter: Passing::of(&self.filter),
+            filter: EventOptions::of(&self.filter),
             changes: changes.clone(),
         };
         let mut hub = self.shared.hub.lock();
-        // What is kept is forgotten when the state is replaced, under this lock.
+        // A replacement clears the cache under this lock, so no stale batch can remain.
         if self.shared.check_epoch(epoch).is_ok() {
             hub.keep(&self.group, taken);
         }
@@ -429,12 +428,12 @@ impl Watcher {
     fn plan(&self) -> Plan {
         let hub = self.shared.hub.lock();
         let state = self.group.state.lock();
-        // What is compacted is not delivered, though it may still be in memory: the answer must not depend on that.
+        // Never deliver compacted revisions from memory. The result must not depend on the cache.
         let is_kept = || check_history(&self.shared, self.position).is_ok();
-        if let Some(taken) = hub.taken(&self.group, &state, self.position, Passing::of(&self.filter))
+        if let Some(taken) = hub.taken(&self.group, &state, self.position, EventOptions::of(&self.filter))
             && is_kept()
         {
-            return Plan::Taken(taken.clone());
+            return Plan::CachedBatch(taken.clone());
         }
         if self.position < state.base {
             return match hub.recent_after(self.position).filter(|_| is_kept()) {
@@ -460,7 +459,7 @@ impl Watcher {
         }
     }
 
-    fn read_exact(&mut self, revisions: Vec<(u64, Option<Arc<Shareable>>)>, until: u64) -> Result<Look, ReadError> {
+    fn read_exact(&mut self, revisions: Vec<(u64, Option<Arc<Shareable>>)>, until: u64) -> Result<PollResult, ReadError> {
         let is_idle = revisions.is_empty();
         let mut changes = Vec::with_capacity(revisions.len());
         for (revision, recent) in revisions {
@@ -471,8 +470,8 @@ impl Watcher {
                 Some(change) => change,
                 None => match self.read_revision(revision) {
                     Ok(change) => Arc::new(change),
-                    // What was read before it goes out first; the error comes with the next call.
-                    Err(_) if !changes.is_empty() => return Ok(Look::Changes(Changes::new(changes))),
+                    // Deliver the earlier changes first. The next call reports the error.
+                    Err(_) if !changes.is_empty() => return Ok(PollResult::Changes(Changes::new(changes))),
                     Err(error) => return Err(error),
                 },
             };
@@ -481,9 +480,9 @@ impl Watcher {
         }
         self.position = self.position.max(until);
         Ok(match (changes.is_empty(), is_idle) {
-            (false, _) => Look::Changes(Changes::new(changes)),
-            (true, false) => Look::Again,
-            (true, true) => Look::Idle,
+            (false, _) => PollResult::Changes(Changes::new(changes)),
+            (true, false) => PollResult::Again,
+            (true, true) => PollResult::Idle,
         })
     }
 
@@ -504,7 +503,7 @@ impl Watcher {
         Ok(Shareable::new(revision, rows))
     }
 
-    fn read_history(&mut self, until: u64) -> Result<Look, ReadError> {
+    fn read_history(&mut self, until: u64) -> Result<PollResult, ReadError> {
         let step = history_step(&*self.shared.store, self.position, until, &self.filter.span)?;
         check_history(&self.shared, self.position)?;
         let mut changes = Vec::with_capacity(step.changes.len());
@@ -513,14 +512,14 @@ impl Watcher {
         }
         self.position = step.seen_until;
         Ok(match changes.is_empty() {
-            true => Look::Again,
-            false => Look::Changes(Changes::new(changes)),
+            true => PollResult::Again,
+            false => PollResult::Changes(Changes::new(changes)),
         })
     }
 }
 
-/// The group's list does not reach back to the position. As long as the changes are in memory they are taken from there, with what
-/// other watchers made of them: many watchers that fall behind together would otherwise each decode and encode the same history.
+/// Plans a read from the ring for a position before the start of the group's revision list. Sharing the ring's events keeps many lagging
+/// watchers from each decoding and encoding the same history.
 fn plan_recent<'a>(position: u64, recent: impl Iterator<Item = &'a Arc<Shareable>>, base: u64) -> Plan {
     let mut bytes = 0;
     let mut revisions = Vec::new();
@@ -535,8 +534,8 @@ fn plan_recent<'a>(position: u64, recent: impl Iterator<Item = &'a Arc<Shareable
     Plan::Exact { revisions, until }
 }
 
-/// A batch with more behind it ends, in its second half, at the revision that is the roundest number in binary: so watchers that are not equally far
-/// become so, and share the next.
+/// Truncates a partial batch at the revision in its second half with the most trailing zero bits. Watchers at different positions then
+/// converge and can share the next batch.
 fn cut(mut revisions: Vec<(u64, Option<Arc<Shareable>>)>, position: u64) -> Plan {
     let second_half = revisions.iter().enumerate().skip(revisions.len() / 2);
     if let Some((last, _)) = second_half.max_by_key(|(_, (revision, _))| revision.trailing_zeros()) {
@@ -546,7 +545,7 @@ fn cut(mut revisions: Vec<(u64, Option<Arc<Shareable>>)>, position: u64) -> Plan
     Plan::Exact { revisions, until }
 }
 
-/// Whether history is complete after `position`. Asked after reading: what was there then had not been removed.
+/// Checks that the history after `position` is complete. Called after a read, it proves that no rows were collected during the read.
 fn check_history(shared: &Shared, position: u64) -> Result<(), ReadError> {
     if position.saturating_add(1) < shared.oldest_changes() {
         let compacted_revision = shared.compacted_revision();
@@ -572,7 +571,7 @@ impl std::fmt::Debug for Watcher {
 }
 
 struct HistoryStep {
-    /// Revision → its rows within the span.
+    /// The rows within the key range, by revision.
     changes: BTreeMap<u64, Vec<Arc<[u8]>>>,
     seen_until: u64,
 }
@@ -596,7 +595,7 @@ fn history_step(store: &dyn KvStore, after: u64, until: u64, span: &KeySpan) -> 
                 return ControlFlow::Break(());
             };
             let is_full = rows >= STEP_ROWS || bytes >= BATCH_BYTES;
-            let meets = (rows >= STEP_ROWS / 2 || bytes >= BATCH_BYTES / 2) && last.is_multiple_of(MEETING_POINT);
+            let meets = (rows >= STEP_ROWS / 2 || bytes >= BATCH_BYTES / 2) && last.is_multiple_of(BATCH_ALIGNMENT);
             if revision != last && (is_full || meets) {
                 step.seen_until = last;
                 return ControlFlow::Break(());

@@ -1,4 +1,4 @@
-//! One suite for every engine. A new engine adds one line to `engines!`.
+//! Conformance tests for all store engines. Add a new engine to `engines!`.
 
 use std::{
     collections::BTreeMap,
@@ -45,7 +45,7 @@ fn scan_all(store: &dyn KvStore, table: Table) -> Records {
     scan(store, table, (Bound::Unbounded, Bound::Unbounded), Order::Asc)
 }
 
-/// A value whose every byte depends on its seed, and that does not compress.
+/// Generates an incompressible pseudorandom value.
 fn value_of(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed | 1;
     let next = || {
@@ -87,7 +87,7 @@ fn apply_to_model(model: &mut Model, batch: &WriteBatch) {
     }
 }
 
-fn what_is_put_is_read_and_what_is_deleted_is_gone(backend: StoreBackend) {
+fn put_get_and_delete_work(backend: StoreBackend) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(backend, dir.path());
     assert_eq!(get(&*store, Table::Meta, b"a"), None);
@@ -165,7 +165,7 @@ fn the_last_operation_of_a_batch_on_a_key_wins(backend: StoreBackend) {
     assert_eq!(scan_all(&*store, Table::Index), [(b"put last".to_vec(), b"short".to_vec())]);
 }
 
-fn values_and_keys_of_every_size_come_back(backend: StoreBackend) {
+fn keys_and_values_of_every_size_round_trip(backend: StoreBackend) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(backend, dir.path());
     let mut model = Model::new();
@@ -202,7 +202,7 @@ fn values_and_keys_of_every_size_come_back(backend: StoreBackend) {
     assert!(scan_all(&*store, Table::Revision) == expected);
 }
 
-fn a_key_over_the_limit_is_refused_and_nothing_of_its_batch_written(backend: StoreBackend) {
+fn oversized_key_rejects_the_entire_batch(backend: StoreBackend) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(backend, dir.path());
     let mut batch = WriteBatch::default();
@@ -212,7 +212,7 @@ fn a_key_over_the_limit_is_refused_and_nothing_of_its_batch_written(backend: Sto
     assert_eq!(get(&*store, Table::Meta, b"a"), None);
 }
 
-fn tables_are_apart_and_clear_empties_them_all(backend: StoreBackend) {
+fn tables_are_independent_and_clear_empties_all(backend: StoreBackend) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(backend, dir.path());
     let mut batch = WriteBatch::default();
@@ -239,7 +239,7 @@ fn tables_are_apart_and_clear_empties_them_all(backend: StoreBackend) {
     );
 }
 
-fn reopened_is_what_was_closed(backend: StoreBackend) {
+fn data_survives_close_and_reopen(backend: StoreBackend) {
     let dir = tempfile::tempdir().unwrap();
     let mut model = Model::new();
     for round in 0..3_u64 {
@@ -267,8 +267,8 @@ fn reopened_is_what_was_closed(backend: StoreBackend) {
     }
 }
 
-/// All of it, or nothing at all if the engine promises no more.
-fn what_is_synced_is_there_without_a_close_if_the_engine_says_so(backend: StoreBackend) {
+/// An engine that is not crash-safe must reopen empty.
+fn synced_data_survives_without_close_on_crash_safe_engines(backend: StoreBackend) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(backend, dir.path());
     (0..100_u64).for_each(|i| put(&*store, Table::Index, &i.to_be_bytes(), &value_of(i, 300)));
@@ -278,7 +278,7 @@ fn what_is_synced_is_there_without_a_close_if_the_engine_says_so(backend: StoreB
     assert_eq!(scan_all(&*open(backend, dir.path()), Table::Index).len(), expected);
 }
 
-fn a_reader_beside_a_writer_sees_only_whole_values(backend: StoreBackend) {
+fn concurrent_reader_sees_only_complete_values(backend: StoreBackend) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(backend, dir.path());
     let done = AtomicBool::new(false);
@@ -309,7 +309,7 @@ fn a_reader_beside_a_writer_sees_only_whole_values(backend: StoreBackend) {
     });
 }
 
-fn a_scan_beside_inserts_and_deletes_keeps_order_and_what_stays(backend: StoreBackend) {
+fn concurrent_scan_is_ordered_and_sees_unchanged_keys(backend: StoreBackend) {
     let dir = tempfile::tempdir().unwrap();
     let store = open(backend, dir.path());
     let stays = |i: u32| i.is_multiple_of(10);
@@ -367,21 +367,21 @@ fn a_flipped_bit_is_an_error_and_never_other_data(backend: StoreBackend) {
     std::fs::write(&path, &bytes).unwrap();
     let Ok(store) = super::open(backend, dir.path()) else { return };
     if !store.survives_crashes() && scan_all(&*store, Table::Revision).is_empty() {
-        // Noticed when it was opened, and discarded as a whole.
+        // The store detected the corruption on open and was discarded.
         return;
     }
     let mut errors = 0;
     for i in 0..records {
         match store.get(Table::Revision, &i.to_be_bytes()) {
-            Ok(Some(found)) => assert_eq!(*found, *value(i), "record {i} is not what was written"),
-            Ok(None) => panic!("record {i} is silently gone"),
+            Ok(Some(found)) => assert_eq!(*found, *value(i), "record {i} differs from the written value"),
+            Ok(None) => panic!("record {i} was lost silently"),
             Err(_) => errors += 1,
         }
     }
-    assert!(errors > 0, "the damage was not noticed");
+    assert!(errors > 0, "the corruption was not detected");
 }
 
-/// Where `needle` begins, in the last file that holds it.
+/// Returns the last file that contains `needle`, and the offset.
 fn find_in_files(dir: &Path, needle: &[u8]) -> Option<(std::path::PathBuf, usize)> {
     let mut entries: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     entries.sort();
@@ -395,7 +395,7 @@ fn find_in_files(dir: &Path, needle: &[u8]) -> Option<(std::path::PathBuf, usize
     })
 }
 
-/// What the random test does to engine and model.
+/// An operation applied to both the engine and the model.
 #[derive(Debug, Clone)]
 enum Action {
     Write(Vec<(Table, u16, Option<usize>)>),
@@ -484,7 +484,7 @@ fn run_against_model(backend: StoreBackend, actions: Vec<Action>) {
     }
 }
 
-/// The engines that are not ours run where they can be ended.
+/// Runs tests of third-party engines in a child process that can be killed if it hangs.
 fn bounded(backend: StoreBackend, test: &str, body: impl FnOnce()) {
     match backend {
         StoreBackend::Memory => body(),
@@ -499,17 +499,17 @@ macro_rules! engines {
             use super::*;
 
             engines!(@tests $backend;
-                what_is_put_is_read_and_what_is_deleted_is_gone,
+                put_get_and_delete_work,
                 scans_keep_to_their_bounds_in_both_orders,
                 a_scan_stops_where_the_visitor_breaks,
                 the_last_operation_of_a_batch_on_a_key_wins,
-                values_and_keys_of_every_size_come_back,
-                a_key_over_the_limit_is_refused_and_nothing_of_its_batch_written,
-                tables_are_apart_and_clear_empties_them_all,
-                reopened_is_what_was_closed,
-                what_is_synced_is_there_without_a_close_if_the_engine_says_so,
-                a_reader_beside_a_writer_sees_only_whole_values,
-                a_scan_beside_inserts_and_deletes_keeps_order_and_what_stays,
+                keys_and_values_of_every_size_round_trip,
+                oversized_key_rejects_the_entire_batch,
+                tables_are_independent_and_clear_empties_all,
+                data_survives_close_and_reopen,
+                synced_data_survives_without_close_on_crash_safe_engines,
+                concurrent_reader_sees_only_complete_values,
+                concurrent_scan_is_ordered_and_sees_unchanged_keys,
                 a_flipped_bit_is_an_error_and_never_other_data,
             );
 

@@ -1,19 +1,19 @@
-//! The directory of a store: one engine directory per *generation*, and the `STORE` file that names the current one.
+//! The store directory: one engine directory per *generation*, and a `STORE` file that names the current generation.
 //!
 //! ```text
-//! store/STORE        engine, format, generation, fence (checksummed, replaced atomically)
-//! store/CLEAN        generation and newest batch (checksummed): only while a store that was closed in order is not open
-//! store/<engine>-3/  the engine's own files
+//! store/STORE        engine, format, generation, `fence` (checksummed, replaced atomically)
+//! store/CLEAN        generation and newest batch (checksummed), present only after a clean close
+//! store/<engine>-3/  the engine's files
 //! ```
 //!
 //! *Invariants*
-//! - Clearing a store begins a new generation: the new directory is complete before `STORE` names it, the old one is removed after.
-//!   A crash in between leaves one of the two, whole.
-//! - The **fence** is the number of the last batch that a `sync` made durable. Each batch also stores its number in the engine; RocksDB, if it
-//!   comes back with a lower one, has lost acknowledged records, and the store refuses to open (rule 11 would be broken otherwise).
-//! - An engine that a power cut may leave as it never was (sled) uses **`CLEAN`** instead of the fence: it is written when everything is
-//!   durable and nothing will follow, and it is durably gone before the engine is opened again. A store without it is discarded.
-//! - Create, rename and remove are followed by fsync of file, directory and parent (rule 4).
+//! - Clearing a store starts a new generation. The new directory is complete before `STORE` names it, and the old directory is removed
+//!   afterwards. A crash leaves one of the two intact.
+//! - `fence` is the durability record: the number of the last synced batch. Each batch also stores its number in the engine. If RocksDB
+//!   recovers to a lower number, it has lost acknowledged data and opening fails (rule 11).
+//! - sled can be inconsistent after a power failure, so it uses `CLEAN` instead. The marker is written after the final sync and durably
+//!   removed before the engine is reopened. A store without it is discarded.
+//! - Create, rename and remove are followed by an fsync of the file, directory and parent (rule 4).
 
 use std::{
     fs, io,
@@ -29,22 +29,22 @@ use crate::disk;
 const FILE_NAME: &str = "STORE";
 const CLEAN_NAME: &str = "CLEAN";
 
-/// The format that this build writes and reads. Format 1 of sled knew no `CLEAN`, and its member kept no snapshot to rebuild it from: a
-/// build of one format must not touch a store of the other.
+/// The format that this build reads and writes. sled format 1 had neither `CLEAN` nor a snapshot to rebuild from, so the two formats are
+/// incompatible in both directions.
 fn format_of(engine: &str) -> u64 {
     if engine == "sled" { 2 } else { 1 }
 }
 
-/// What the `STORE` file says.
+/// Contents of the `STORE` file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Marker {
-    /// Which engine directory is the current one.
+    /// Number of the current engine directory.
     pub(super) generation: u64,
     /// Number of the last batch known to be durable in it.
     pub(super) fence: u64,
 }
 
-/// Of a new store.
+/// Marker of a new store.
 const FIRST: Marker = Marker { generation: 1, fence: 0 };
 
 /// A store's directory, opened for one engine.
@@ -56,7 +56,7 @@ pub(super) struct StoreDir {
 }
 
 impl StoreDir {
-    /// Opens the directory, or creates it, and removes what an interrupted `clear` left.
+    /// Opens or creates the directory and removes leftovers of an interrupted `clear`.
     pub(super) fn open(dir: &Path, engine: &'static str) -> Result<StoreDir, StoreError> {
         let marker = match read(dir, engine)? {
             Some(marker) => marker,
@@ -75,7 +75,6 @@ impl StoreDir {
         Ok(opened)
     }
 
-    /// The current marker.
     pub(super) fn marker(&self) -> Marker {
         *self.marker.lock()
     }
@@ -92,7 +91,7 @@ impl StoreDir {
         Ok(entries.next().is_none())
     }
 
-    /// Notes that the current generation is durable up to `batch`, and that nothing follows before the next [`take_clean`](Self::take_clean).
+    /// Records that the current generation is durable up to `batch`. No writes may follow before [`take_clean`](Self::take_clean).
     pub(super) fn mark_clean(&self, batch: u64) -> Result<(), StoreError> {
         write_durably(
             &self.dir,
@@ -101,7 +100,7 @@ impl StoreDir {
         )
     }
 
-    /// Removes the mark of an orderly close, durably. The newest batch at that close, if there was one of the current generation.
+    /// Durably removes the `CLEAN` marker. Returns its batch number if it was valid for the current generation.
     pub(super) fn take_clean(&self) -> Result<Option<u64>, StoreError> {
         let path = self.dir.join(CLEAN_NAME);
         let batch = match fs::read(&path) {
@@ -114,14 +113,14 @@ impl StoreDir {
         Ok(batch)
     }
 
-    /// Gives up the current generation: an empty one follows.
+    /// Replaces the current generation with an empty generation.
     pub(super) fn discard(&self) -> Result<(), StoreError> {
         self.prepare_next()?;
         self.switch_to_next()?;
         self.remove_other_generations()
     }
 
-    /// Refuses an engine that came back behind the fence; `batch` is the newest batch it holds.
+    /// Fails if `batch`, the newest batch in the engine, is older than the durability record.
     #[cfg(any(test, feature = "rocksdb"))]
     pub(super) fn check_fence(&self, batch: u64) -> Result<(), StoreError> {
         let fence = self.marker().fence;
@@ -129,13 +128,13 @@ impl StoreDir {
             return Ok(());
         }
         Err(StoreError::Refused(format!(
-            "{} lost data: it came back at batch {batch}, but batch {fence} had been made durable. The disk or the file system dropped \
+            "{} lost data: it recovered to batch {batch}, but batch {fence} was durable. The disk or the file system dropped \
              acknowledged writes. Remove this member and add it again under a new id with an empty data directory",
             self.current().display()
         )))
     }
 
-    /// Notes that the batches up to `batch` are durable. Call it after the sync that made them so.
+    /// Records that all batches up to `batch` are durable. Call it only after the sync.
     #[cfg(any(test, feature = "rocksdb"))]
     pub(super) fn raise_fence(&self, batch: u64) -> Result<(), StoreError> {
         let mut marker = self.marker.lock();
@@ -182,7 +181,7 @@ impl StoreDir {
     }
 }
 
-/// Notes that the directory belongs to an engine that keeps no files; refuses one that belongs to another.
+/// Assigns the directory to an engine without files. Fails if it belongs to another engine.
 pub(super) fn claim(dir: &Path, engine: &str) -> Result<(), StoreError> {
     if read(dir, engine)?.is_none() {
         create_dir_durably(dir)?;
@@ -191,7 +190,7 @@ pub(super) fn claim(dir: &Path, engine: &str) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// Refuses a directory of another engine or format.
+/// Rejects a directory of another engine or format.
 pub(super) fn check(dir: &Path, engine: &str) -> Result<(), StoreError> {
     read(dir, engine).map(drop)
 }
@@ -202,7 +201,7 @@ fn read(dir: &Path, engine: &str) -> Result<Option<Marker>, StoreError> {
     match fs::read_to_string(&path) {
         Ok(text) => parse(&text, engine, &path).map(Some),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(StoreError::Corrupt(format!("{} is damaged", path.display()))),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(StoreError::Corrupt(format!("{} is corrupted", path.display()))),
         Err(error) => Err(io_error("reading", &path, error)),
     }
 }
@@ -212,7 +211,7 @@ fn engine_dir(dir: &Path, engine: &str, generation: u64) -> PathBuf {
 }
 
 fn parse(text: &str, engine: &str, path: &Path) -> Result<Marker, StoreError> {
-    let damaged = || StoreError::Corrupt(format!("{} is damaged", path.display()));
+    let damaged = || StoreError::Corrupt(format!("{} is corrupted", path.display()));
     let body = checked_body(text).ok_or_else(damaged)?;
     let number = |name: &str| field(body, name).and_then(|value| value.parse::<u64>().ok()).ok_or_else(damaged);
     let found = field(body, "engine").ok_or_else(damaged)?;
@@ -242,7 +241,7 @@ fn parse(text: &str, engine: &str, path: &Path) -> Result<Marker, StoreError> {
     })
 }
 
-/// What stands before the checksum, if that is right.
+/// Verifies the checksum and returns the text before it.
 fn checked_body(text: &str) -> Option<&str> {
     let (body, crc) = text.trim_end().rsplit_once("\ncrc32c ")?;
     (u32::from_str_radix(crc, 16).ok()? == crc32c::crc32c(body.as_bytes())).then_some(body)
@@ -252,7 +251,7 @@ fn field<'a>(body: &'a str, name: &str) -> Option<&'a str> {
     body.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))
 }
 
-/// The batch that a `CLEAN` file names, if it is whole and of that generation.
+/// Returns the batch number of a valid `CLEAN` file of this generation.
 fn clean_batch(bytes: &[u8], generation: u64) -> Option<u64> {
     let body = checked_body(str::from_utf8(bytes).ok()?)?;
     let number = |name: &str| field(body, name)?.parse::<u64>().ok();
@@ -280,7 +279,6 @@ fn write_durably(dir: &Path, name: &str, body: &str) -> Result<(), StoreError> {
     disk::write_atomically(&path, text.as_bytes()).map_err(|error| io_error("writing", &path, error))
 }
 
-/// Creates a directory (and its parents); it survives a power cut.
 fn create_dir_durably(dir: &Path) -> Result<(), StoreError> {
     disk::create_dir_durably(dir).map_err(|error| io_error("creating", dir, error))
 }
@@ -325,12 +323,12 @@ mod tests {
     fn refusal(result: Result<StoreDir, StoreError>) -> String {
         match result {
             Err(StoreError::Refused(text)) => text,
-            other => panic!("not refused: {other:?}"),
+            other => panic!("not rejected: {other:?}"),
         }
     }
 
     #[test]
-    fn another_engine_is_refused_by_name() {
+    fn another_engine_is_rejected_by_name() {
         let dir = tempfile::tempdir().unwrap();
         StoreDir::open(dir.path(), "sled").unwrap();
         let text = refusal(StoreDir::open(dir.path(), "rocksdb"));
@@ -339,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn another_format_is_refused_and_touched_by_nobody() {
+    fn another_format_is_rejected_without_changes() {
         for (format, engine, advice) in [
             (3, "sled", "start the newer version"),
             (1, "sled", "add it again under a new id"),
@@ -358,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clean_mark_is_taken_once_and_only_whole_and_of_its_generation() {
+    fn clean_marker_is_consumed_once_and_must_be_valid() {
         let dir = tempfile::tempdir().unwrap();
         let opened = StoreDir::open(dir.path(), "sled").unwrap();
         assert_eq!(opened.take_clean().unwrap(), None);
@@ -378,12 +376,12 @@ mod tests {
         assert_eq!(opened.take_clean().unwrap(), None);
         fs::write(&path, &good).unwrap();
         opened.discard().unwrap();
-        assert_eq!(opened.take_clean().unwrap(), None, "it is another generation's");
+        assert_eq!(opened.take_clean().unwrap(), None, "the marker belongs to another generation");
         assert!(opened.is_new().unwrap());
     }
 
     #[test]
-    fn every_damaged_byte_of_the_marker_is_noticed() {
+    fn every_corrupted_byte_of_the_marker_is_detected() {
         let dir = tempfile::tempdir().unwrap();
         StoreDir::open(dir.path(), "sled").unwrap().raise_fence(77).unwrap();
         let path = dir.path().join(FILE_NAME);
@@ -398,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_behind_the_fence_is_refused() {
+    fn engine_behind_the_durability_record_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         StoreDir::open(dir.path(), "sled").unwrap().raise_fence(5).unwrap();
         let opened = StoreDir::open(dir.path(), "sled").unwrap();

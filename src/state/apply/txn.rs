@@ -9,7 +9,7 @@ use super::Batch;
 
 impl Batch<'_> {
     pub(super) fn txn(&mut self, txn: &Txn) -> Result<Result<Success, Refusal>, StateError> {
-        let path = match self.look_at_txn(txn) {
+        let path = match self.plan_txn(txn) {
             Ok(path) => path,
             Err(Stop::Refused(refusal)) => return Ok(Err(refusal)),
             Err(Stop::Failed(error)) => return Err(error),
@@ -21,7 +21,7 @@ impl Batch<'_> {
     }
 
     /// Evaluates the comparisons and validates the selected operations.
-    fn look_at_txn<'a>(&mut self, txn: &'a Txn) -> Result<Path<'a>, Stop> {
+    fn plan_txn<'a>(&mut self, txn: &'a Txn) -> Result<Path<'a>, Stop> {
         let mut bounds = Bounds::of(txn);
         let path = txn::decide(self.keys(), txn, &mut bounds)?;
         let operations = path.operations();

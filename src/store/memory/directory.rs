@@ -1,30 +1,30 @@
-//! The pages of a table in order, and which of them a key belongs to.
+//! The ordered page index of a table.
 //!
-//! A search reads a few numbers that lie side by side: one of eight bytes for each page, made of what its separator has behind all that its
-//! neighbours have in common. With millions of keys these stay in the processor's caches, where a map of separators does not.
+//! A lookup searches a dense array with one `u64` per page: the first eight bytes of its separator after the group's common prefix. Unlike
+//! a map of separators, these arrays stay in the CPU cache with millions of keys.
 
 use std::iter::successors;
 
 use super::page::Page;
 use super::separator::Separator;
 
-/// Pages of a group, at most.
+/// Maximum number of pages per group.
 const MAX_GROUP: usize = 256;
 
-/// See the module.
+/// Maps keys to pages.
 ///
-/// *Invariant*: separators ascend, and each page has the keys from its own up to the next one.
+/// *Invariant*: separators ascend, and each page holds the keys from its separator up to the next.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     groups: Vec<Group>,
 }
 
-/// Neighbouring pages: at least one.
+/// A non-empty run of adjacent pages.
 #[derive(Debug)]
 struct Group {
-    /// How many bytes all separators but the first begin with alike: whoever comes here has a key that is not below the first one.
+    /// Length of the common prefix of all separators except the first. Lookups never need to compare the first separator.
     shared: usize,
-    /// What follows in each. The first has none that counts.
+    /// The eight bytes after the prefix of each separator. The first entry is unused.
     heads: Vec<u64>,
     pages: Vec<(Separator, Page)>,
 }
@@ -40,18 +40,15 @@ impl Directory {
         Some(Place(group, self.groups[group].find(key)))
     }
 
-    /// The first page.
     pub(super) fn first(&self) -> Option<Place> {
         (!self.groups.is_empty()).then_some(Place(0, 0))
     }
 
-    /// The last page.
     pub(super) fn last(&self) -> Option<Place> {
         let group = self.groups.len().checked_sub(1)?;
         Some(Place(group, self.groups[group].pages.len() - 1))
     }
 
-    /// The page behind another one.
     pub(super) fn next(&self, Place(group, at): Place) -> Option<Place> {
         if at + 1 < self.groups[group].pages.len() {
             return Some(Place(group, at + 1));
@@ -59,7 +56,6 @@ impl Directory {
         (group + 1 < self.groups.len()).then_some(Place(group + 1, 0))
     }
 
-    /// The page before another one.
     pub(super) fn previous(&self, Place(group, at): Place) -> Option<Place> {
         if let Some(at) = at.checked_sub(1) {
             return Some(Place(group, at));
@@ -68,12 +64,12 @@ impl Directory {
         Some(Place(group, self.groups[group].pages.len() - 1))
     }
 
-    /// The pages from one on.
+    /// Iterates forwards from `place`.
     pub(super) fn up_from(&self, place: Option<Place>) -> impl Iterator<Item = &Page> {
         successors(place, |place| self.next(*place)).map(|place| self.page(place))
     }
 
-    /// The pages from one on, backwards.
+    /// Iterates backwards from `place`.
     pub(super) fn down_from(&self, place: Option<Place>) -> impl Iterator<Item = &Page> {
         successors(place, |place| self.previous(*place)).map(|place| self.page(place))
     }
@@ -86,7 +82,7 @@ impl Directory {
         &mut self.groups[group].pages[at].1
     }
 
-    /// Adds a page behind the one at `after`, or as the first of all.
+    /// Inserts a page after `after`, or at the start for `None`.
     pub(super) fn insert(&mut self, after: Option<Place>, separator: Separator, page: Page) {
         let Place(group, at) = after.map_or(Place(0, 0), |Place(group, at)| Place(group, at + 1));
         let Some(full) = self.groups.get_mut(group) else {
@@ -95,7 +91,7 @@ impl Directory {
         if full.pages.len() < MAX_GROUP {
             return full.insert(at, separator, page);
         }
-        // Where pages come in order, full groups stay full.
+        // For sequential inserts, keep the old group full.
         let kept = if at == MAX_GROUP { MAX_GROUP } else { MAX_GROUP / 2 };
         let mut upper = full.pages.split_off(kept);
         full.compare();
@@ -106,7 +102,6 @@ impl Directory {
         self.groups.insert(group + 1, Group::new(upper));
     }
 
-    /// Takes a page out.
     pub(super) fn remove(&mut self, Place(group, at): Place) -> (Separator, Page) {
         let pages = &mut self.groups[group];
         pages.heads.remove(at);
@@ -129,7 +124,7 @@ impl Group {
         group
     }
 
-    /// Finds anew what the separators have in common.
+    /// Recomputes the common prefix and `heads`.
     fn compare(&mut self) {
         let separators = || self.pages.iter().skip(1).map(|(separator, _)| separator.bytes());
         self.shared = match (separators().next(), separators().next_back()) {
@@ -149,7 +144,7 @@ impl Group {
         self.pages.get(1).map_or(&[], |(separator, _)| &separator.bytes()[..self.shared])
     }
 
-    /// The last page whose separator is not above the key. The first one's is not.
+    /// Returns the last page whose separator is at most `key`. The key must not be below the first separator.
     fn find(&self, key: &[u8]) -> usize {
         let shared = self.shared();
         let Some(rest) = key.strip_prefix(shared) else {
@@ -174,7 +169,7 @@ impl Group {
     }
 }
 
-/// The first eight bytes as a number, which is ordered as they are.
+/// Converts the first eight bytes to an order-preserving integer.
 fn head_of(bytes: &[u8]) -> u64 {
     match bytes.first_chunk() {
         Some(head) => u64::from_be_bytes(*head),

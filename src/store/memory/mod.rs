@@ -1,15 +1,14 @@
-//! The memory engine: the default store, and the one that the simulation runs on.
+//! The in-memory engine. It is the default store and is used by the simulation.
 //!
-//! A table is a map of *pages*, each one allocation with some dozens of packed records. Against a map of records this saves the
-//! allocation, the pointer and the reference counts of every record: a million keys with values of 256 bytes fit in about 1.1 times
-//! their own size. Values above 1 KiB are kept apart and shared with the readers.
+//! A table is a map of *pages*, each a single allocation with dozens of packed records. This avoids an allocation, a pointer and reference
+//! counts per record. A million keys with 256-byte values use about 1.1 times their raw size. Values above 1 KiB are stored separately and
+//! shared with readers.
 //!
 //! *Invariants*
-//! - Each table has a read-write lock of its own. A writer holds the locks of all tables that its batch touches, so that a batch of up to
-//!   [`OPS_PER_HOLD`] changes appears as one. A longer one lets waiting readers in between: it may be seen half done, by readers
-//!   that look at records without regard to their revision.
-//! - A scan holds the lock for [`RECORDS_PER_HOLD`] records at a time, and resumes behind the last one.
-//! - Nobody waits for a lock while holding another, but the one writer, in the order of the tables.
+//! - Each table has a read-write lock. A writer locks all tables of its batch, so a batch of up to [`OPS_PER_HOLD`] changes is atomic for
+//!   readers. A larger batch yields to waiting readers, which can see it partially unless they filter by revision.
+//! - A scan holds the lock for [`RECORDS_PER_HOLD`] records at a time and resumes after the last record.
+//! - Only the single writer holds several locks, and it acquires them in table order.
 
 mod directory;
 mod page;
@@ -27,21 +26,21 @@ use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use super::{KeyRange, KvStore, Op, Order, StoreError, TABLES, Table, Visitor, WriteBatch, check_keys};
 use table::Step;
 
-/// Changes that one hold of the locks applies; bounds how long a reader waits for the writer.
+/// Maximum changes per lock acquisition. Bounds the wait time of readers.
 const OPS_PER_HOLD: usize = 1024;
-/// Records that one hold of the lock visits.
+/// Maximum records scanned per lock acquisition.
 const RECORDS_PER_HOLD: usize = 256;
 
-/// Room of a page of records that come in ascending order.
+/// Page capacity for sequential inserts.
 const LARGE_PAGE: u16 = 16 * 1024;
-/// Room of a page of records that come in any order: finding and inserting one touches a few lines of cache, not half of 16 KiB.
+/// Page capacity for random inserts. Small pages keep the number of touched cache lines low.
 const SMALL_PAGE: u16 = 4 * 1024;
 
-/// See the module.
+/// The in-memory [`KvStore`].
 #[derive(Debug)]
 pub struct MemoryStore {
     tables: [RwLock<table::Table>; TABLES.len()],
-    /// Serialises writers, see the last invariant.
+    /// Serializes writers (see the last invariant).
     writing: Mutex<()>,
     heap: AtomicU64,
 }

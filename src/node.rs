@@ -95,6 +95,11 @@ impl Node {
         &self.shared
     }
 
+    /// Returns the number of pending proposals and its limit, `raft.proposal_queue`.
+    pub fn proposal_queue(&self) -> (usize, usize) {
+        (self.shared.waiting.count.load(Ordering::Relaxed), self.shared.waiting.max)
+    }
+
     /// Proposes a command and waits until it is applied locally or `deadline` passes. Records the latency breakdown in `stages`.
     pub async fn propose(
         &self,
@@ -103,13 +108,14 @@ impl Node {
         deadline: Instant,
         stages: &Stages,
     ) -> Result<Outcome, ProposeError> {
-        self.propose_as(None, body, idempotency, deadline, stages).await
+        self.propose_as(None, 0, body, idempotency, deadline, stages).await
     }
 
-    /// Like [`propose`](Self::propose), on behalf of `caller`.
+    /// Like [`propose`](Self::propose), on behalf of `caller`. The queue may exceed `raft.proposal_queue` by `reserve`.
     pub async fn propose_as(
         &self,
         caller: Option<CallerId>,
+        reserve: usize,
         body: Body,
         idempotency: Option<Idempotency>,
         deadline: Instant,
@@ -118,7 +124,7 @@ impl Node {
         self.admit(&body, idempotency.as_ref(), caller, deadline).await?;
         // The proposal is counted until the consensus layer also drops it, so a disconnecting client does not free its queue slot early.
         let gate = Arc::new(Gate::counted(&self.shared.waiting.count));
-        if self.shared.waiting.count.load(Ordering::Relaxed) > self.shared.waiting.max {
+        if self.shared.waiting.count.load(Ordering::Relaxed) > self.shared.waiting.max + reserve {
             return Err(ProposeError::Overloaded);
         }
         let _given_up = GivenUp(&gate);

@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::context::{Applied, Caller, Context, IdempotencyKey};
 use super::passwords::Passwords;
+use super::permits::{Permit, Permits};
 use super::refusal::{Late, Refusal, Refused};
 use super::rights;
 use crate::node::{BarrierError, Node, ProposeError, WalShare};
@@ -25,6 +26,7 @@ use crate::node::{LeaderReply, LeaderRequest};
 use crate::state::auth::command::CallerId;
 use crate::state::auth::needs::is_of_members;
 use crate::state::auth::reader::KnownPassword;
+use crate::state::auth::share::{Consumer, MIN_SHARE, Tier};
 use crate::state::auth::{AuthRefusal, Credentials};
 use crate::state::command::{Body, Idempotency, KeySpan, Txn};
 use crate::state::outcome::{self, Success};
@@ -85,6 +87,8 @@ pub(super) struct Access {
     /// `idempotency.max_entries`
     max_idempotency_entries: u64,
     failed_proposals: AtomicU64,
+    /// See [`queue_permit`](Self::queue_permit).
+    proposals: Permits,
     started: Instant,
     /// See [`settle`](Self::settle).
     is_settled: AtomicBool,
@@ -99,6 +103,7 @@ impl Access {
             passwords: Passwords::new(),
             max_idempotency_entries,
             failed_proposals: AtomicU64::new(0),
+            proposals: Permits::default(),
             started: Instant::now(),
             is_settled: AtomicBool::new(false),
             awaits_users,
@@ -285,12 +290,12 @@ impl Access {
         // A lagging member may propose without a caller although authentication is enabled. It has caught up when the command is rejected,
         // and retries with the caller.
         let again = (caller.is_none() && context.caller != Caller::Anybody).then(|| (body.clone(), idempotency.clone()));
-        let mut outcome = self.hand_over(context, caller, body, idempotency).await?;
+        let mut outcome = self.submit(context, caller, body, idempotency).await?;
         if let (Some((body, idempotency)), Err(outcome::Refusal::Auth(AuthRefusal::NoCredentials | AuthRefusal::Denied(_)))) =
             (again, &outcome.result)
         {
             caller = self.admit(context, Request::Command(&body)).await?;
-            outcome = self.hand_over(context, caller, body, idempotency).await?;
+            outcome = self.submit(context, caller, body, idempotency).await?;
         }
         match outcome.result {
             Ok(result) => Ok(Applied {
@@ -306,16 +311,59 @@ impl Access {
         }
     }
 
-    async fn hand_over(
+    /// Charges a proposal to its user if the queue is at least half full. Below that, writes take no lock here.
+    fn queue_permit(&self, caller: Option<CallerId>) -> Result<Option<Permit>, ProposeError> {
+        let Some(caller) = caller else { return Ok(None) };
+        let (pending, limit) = self.node.proposal_queue();
+        if pending < limit.div_ceil(2) || !self.has_users() {
+            return Ok(None);
+        }
+        let consumer = self.node.reader().consumer(caller);
+        if consumer.tier == Tier::Unprivileged {
+            return Err(ProposeError::Overloaded);
+        }
+        let uncharged = pending.saturating_sub(self.proposals.in_use());
+        self.proposals
+            .acquire(Some(consumer), uncharged, limit)
+            .map(Some)
+            .ok_or(ProposeError::Overloaded)
+    }
+
+    /// Returns the user to whom the caller's resources are charged, or `None` if authentication is disabled.
+    pub(super) fn consumer(&self, caller: &Caller) -> Option<Consumer> {
+        match self.authorize(caller, Request::Oneself) {
+            Ok(known) => known.map(|caller| self.node.reader().consumer(caller)),
+            Err(_) => self.has_users().then_some(Consumer::UNKNOWN),
+        }
+    }
+
+    /// Returns the granted TTL of a token that the caller has just created.
+    pub(super) fn token_ttl(&self, id: u64) -> Option<u64> {
+        self.node.reader().token_ttl(id)
+    }
+
+    /// Returns whether a user exists in the local state. The result must not be revealed to the client.
+    pub(super) fn user_exists(&self, name: &str) -> bool {
+        self.node.reader().user(name).is_some()
+    }
+
+    async fn submit(
         &self,
         context: &Context<'_>,
         caller: Option<CallerId>,
         body: Body,
         idempotency: Option<Idempotency>,
     ) -> Result<outcome::Outcome, ProposeError> {
+        let permit = self.queue_permit(caller)?;
+        // Proposals of cancelled requests stay queued without a permit, so the node still needs a hard limit.
+        let reserve = if permit.is_some() {
+            self.node.proposal_queue().1 + MIN_SHARE as usize
+        } else {
+            0
+        };
         let proposed = self
             .node
-            .propose_as(caller, body, idempotency, context.deadline, context.stages)
+            .propose_as(caller, reserve, body, idempotency, context.deadline, context.stages)
             .await;
         proposed.inspect_err(|error| {
             if matches!(error, ProposeError::NoLeader | ProposeError::Timeout) {

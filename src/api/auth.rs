@@ -33,6 +33,8 @@ pub struct NewToken {
     pub user: String,
     /// The token as clients send it, including the secret.
     pub text: String,
+    /// The granted TTL. Shorter than requested if the caller's own token expires earlier.
+    pub ttl_ms: Option<u64>,
 }
 
 impl Api {
@@ -45,6 +47,14 @@ impl Api {
     pub fn is_local_token(&self, hash: [u8; 32]) -> bool {
         // Compared in constant time.
         self.0.local_token.is_some_and(|own| blake3::Hash::from_bytes(own) == hash)
+    }
+
+    /// Splits `USER:SECRET` of Basic authentication after the longest existing user name. RFC 7617 splits at the first colon, but user names
+    /// may contain colons, as in etcd.
+    pub fn split_after_user<'a>(&self, pair: &'a str) -> Option<(&'a str, &'a str)> {
+        let colons = pair.match_indices(':').map(|(at, _)| at).take_while(|at| *at <= MAX_NAME_BYTES);
+        let at = colons.filter(|at| self.0.access.user_exists(&pair[..*at])).max()?;
+        Some((&pair[..at], &pair[at + 1..]))
     }
 
     /// Returns the caller's user name according to the local state.
@@ -322,11 +332,14 @@ impl Api {
     pub(super) async fn make_token(&self, context: &Context<'_>, mut create: CreateToken) -> Result<NewToken, Refused> {
         let (secret, user) = (new_secret(rand::random()), create.user.clone());
         create.hash = hash_of(&secret).to_vec().into();
+        let requested_ms = create.ttl_ms;
         let done = self.change(context, AuthChange::CreateToken(create)).await?.result;
+        let ttl_ms = self.0.access.token_ttl(done.token).unwrap_or(requested_ms);
         Ok(NewToken {
             id: done.token,
             user,
             text: token_text(done.token, &secret),
+            ttl_ms: (ttl_ms != 0).then_some(ttl_ms),
         })
     }
 

@@ -4,13 +4,13 @@ use bytes::Bytes;
 
 use super::context::{Caller, Context};
 use super::refusal::{Refusal, Refused};
-use super::{Api, Place, Request, blocking};
+use super::{Api, Request, WatchPermit, blocking};
 use crate::snapshot::SnapshotWriter;
 
 /// A backup stream. Chunks are produced on demand, so memory use is bounded.
 pub struct Backup {
     /// An open backup pins history, so it counts toward `limits.max_watchers`.
-    place: Place,
+    permit: WatchPermit,
     caller: Caller,
     revision: u64,
     estimated_bytes: u64,
@@ -21,10 +21,10 @@ pub struct Backup {
 impl Api {
     /// Starts a backup.
     pub async fn backup(&self, context: &Context<'_>) -> Result<Backup, Refused> {
-        let place = self.place()?;
+        let permit = self.backup_permit(&context.caller)?;
         let view = self.0.access.backup(context).await?;
         Ok(Backup {
-            place,
+            permit,
             caller: context.caller.clone(),
             revision: view.revision,
             estimated_bytes: view.logical_bytes(),
@@ -47,20 +47,20 @@ impl Backup {
     /// Returns the next chunk, or `None` at the end. After an error the trailer is missing, so the file cannot be restored.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Refused> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
-        let access = self.place.access();
+        let access = self.permit.access();
         access.look(&self.caller, Request::Backup)?;
         let reading = blocking(move || {
-            let piece = writer.next_chunk();
-            Ok((writer, piece))
+            let chunk = writer.next_chunk();
+            Ok((writer, chunk))
         });
-        let (writer, piece) = tokio::select! {
+        let (writer, chunk) = tokio::select! {
             read = reading => read?,
             () = access.shutting_down() => return Err(Refusal::ShuttingDown.into()),
         };
-        match piece {
-            Ok(Some(piece)) => {
+        match chunk {
+            Ok(Some(chunk)) => {
                 self.writer = Some(writer);
-                Ok(Some(piece))
+                Ok(Some(chunk))
             }
             Ok(None) => Ok(None),
             Err(cause) => {

@@ -11,12 +11,19 @@ use super::member::odd_reply;
 use super::refusal::{Refusal, Refused};
 use crate::node::{LeaderReply, LeaderRequest};
 use crate::state::StateReader;
+use crate::state::auth::share::Tier;
 use crate::state::command::{Body, LeaseGrant, LeaseRevoke};
 use crate::state::outcome::Success;
 use crate::state::reader::LeaseInfo;
 
 /// Maximum TTL of a lease: 285 years, as in etcd.
 pub const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
+
+/// Maximum number of leases of a user without permission on any key. Such a user cannot attach keys.
+const MAX_UNPRIVILEGED_LEASES: u64 = 100;
+
+/// Maximum number of leases per user.
+const MAX_LEASES: u64 = 1_000_000;
 
 /// The result of a lease grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,6 +64,7 @@ impl Api {
         grant: LeaseGrant,
         idempotency: Option<IdempotencyKey>,
     ) -> Result<Applied<Granted>, Refused> {
+        self.check_lease_limit(context, idempotency.as_ref()).await?;
         let applied = self.0.access.propose(context, Body::LeaseGrant(grant), idempotency).await?;
         applied.of_kind(|success| {
             if let Success::LeaseGrant { id, ttl_ms } = success {
@@ -65,6 +73,35 @@ impl Api {
                 Err(success)
             }
         })
+    }
+
+    /// Enforces `limits.max_leases_per_user`. Like the store quota, it is checked before the proposal, so grants in flight can exceed it.
+    async fn check_lease_limit(&self, context: &Context<'_>, idempotency: Option<&IdempotencyKey>) -> Result<(), Refused> {
+        let access = &self.0.access;
+        let Some(caller) = access.admit(context, Request::Oneself).await? else {
+            return Ok(());
+        };
+        let reader = access.look(&context.caller, Request::Oneself)?.reader();
+        let check = || {
+            let consumer = reader.consumer(caller);
+            let max = match consumer.tier {
+                Tier::Admin => u64::MAX,
+                Tier::Regular => MAX_LEASES,
+                Tier::Unprivileged => MAX_LEASES.min(MAX_UNPRIVILEGED_LEASES),
+            };
+            let is_retry = || idempotency.is_some_and(|idempotency| reader.has_answer(&idempotency.key, Some(caller)));
+            if reader.leases_of(consumer.user) < max || is_retry() {
+                Ok(())
+            } else {
+                Err(Refusal::TooManyLeases { max })
+            }
+        };
+        if check().is_ok() {
+            return Ok(());
+        }
+        // This member may not have applied a revocation, or the first attempt of a retry.
+        access.catch_up(context.deadline).await?;
+        Ok(check()?)
     }
 
     /// Revokes a lease and returns the number of deleted keys.

@@ -62,6 +62,7 @@ mod tests {
             id,
             user: "alice".to_owned(),
             text: String::new(),
+            ttl_ms: None,
         };
         let given = |password, now| {
             let login = logins.of(password, now)?;

@@ -21,6 +21,7 @@ mod lease;
 mod logins;
 mod member;
 mod passwords;
+mod permits;
 mod range;
 mod refusal;
 mod rights;
@@ -32,7 +33,7 @@ mod wait;
 mod watch;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -47,6 +48,7 @@ pub use self::kv::{Deleted, MAX_KEY_BYTES, Replaced, Seen, check_key, check_key_
 pub use self::lease::{Granted, Lease, Leases, MAX_TTL};
 use self::logins::Logins;
 pub use self::member::{Changed, Health, Leader, Member, Members, Progress};
+use self::permits::{Permit, Permits};
 pub use self::range::{CHUNK_BYTES, DeletedRange, RangeStream};
 pub use self::refusal::{Late, Outcome, Refusal, Refused};
 use self::sign_in::Renewals;
@@ -64,6 +66,7 @@ pub use crate::node::{Histogram, HistogramView, NodeStatus, PeerProgress, Role, 
 pub use crate::state::auth::command::{Access as KeyAccess, DeleteNamed, Permission, PutRole, PutUser, RoleNames};
 pub use crate::state::auth::needs::BuiltIn;
 pub use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
+use crate::state::auth::share::{Consumer, Tier};
 pub use crate::state::auth::{ANONYMOUS, AuthDone, AuthRefusal, Credentials, Needed};
 pub use crate::state::command::{
     Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, KeySpan, LeaseGrant, MemberUpdate, Put, RevisionFilter, SortBy,
@@ -96,8 +99,10 @@ struct Inner {
     local_token: Option<[u8; 32]>,
     renewals: Renewals,
     logins: Logins,
-    /// Open watches, long polls and backups.
-    watchers: AtomicUsize,
+    /// Open watches and long polls.
+    watches: Permits,
+    /// Open backups. They share the limit of watches, but a user's own watches do not reduce its share of backups.
+    backups: Permits,
     started: Instant,
 }
 
@@ -111,7 +116,8 @@ impl Api {
             local_token,
             renewals: Renewals::default(),
             logins: Logins::default(),
-            watchers: AtomicUsize::new(0),
+            watches: Permits::default(),
+            backups: Permits::default(),
             started: Instant::now(),
         }))
     }
@@ -139,32 +145,43 @@ impl Api {
 
     /// Returns the number of open watches, long polls and backups.
     pub fn watchers(&self) -> usize {
-        self.0.watchers.load(Ordering::Relaxed)
+        self.0.watches.in_use() + self.0.backups.in_use()
     }
 
-    /// Acquires a permit for a watch, long poll or backup (`limits.max_watchers`).
-    fn place(&self) -> Result<Place, Refused> {
+    /// Acquires a permit for a watch or long poll (`limits.max_watchers`).
+    fn watch_permit(&self, caller: &Caller) -> Result<WatchPermit, Refused> {
+        self.acquire(&self.0.watches, &self.0.backups, self.0.access.consumer(caller))
+    }
+
+    /// Acquires a permit for a backup. Users with the role `backup` have the guarantee of administrators.
+    fn backup_permit(&self, caller: &Caller) -> Result<WatchPermit, Refused> {
+        let is_permitted = self.0.access.confirm(caller, Request::Backup).is_ok();
+        let tier = if is_permitted { Tier::Admin } else { Tier::Unprivileged };
+        let consumer = self.0.access.consumer(caller).map(|consumer| Consumer { tier, ..consumer });
+        self.acquire(&self.0.backups, &self.0.watches, consumer)
+    }
+
+    fn acquire(&self, permits: &Permits, others: &Permits, consumer: Option<Consumer>) -> Result<WatchPermit, Refused> {
         let max = self.0.config.limits.max_watchers;
-        if self.0.watchers.fetch_add(1, Ordering::Relaxed) >= max {
-            self.0.watchers.fetch_sub(1, Ordering::Relaxed);
-            return Err(Refusal::TooManyWatchers { max }.into());
-        }
-        Ok(Place(self.clone()))
+        let permit = permits
+            .acquire(consumer, others.in_use(), max)
+            .ok_or(Refusal::TooManyWatchers { max })?;
+        Ok(WatchPermit {
+            api: self.clone(),
+            _permit: permit,
+        })
     }
 }
 
 /// A permit for a watch, long poll or backup. Released on drop.
-struct Place(Api);
-
-impl Place {
-    fn access(&self) -> &Access {
-        &self.0.0.access
-    }
+struct WatchPermit {
+    api: Api,
+    _permit: Permit,
 }
 
-impl Drop for Place {
-    fn drop(&mut self) {
-        self.0.0.watchers.fetch_sub(1, Ordering::Relaxed);
+impl WatchPermit {
+    fn access(&self) -> &Access {
+        &self.api.0.access
     }
 }
 

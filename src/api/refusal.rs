@@ -64,6 +64,8 @@ pub enum Refusal {
     TooManySignIns,
     /// `limits.max_watchers` is reached.
     TooManyWatchers { max: usize },
+    /// The user has reached its limit of leases.
+    TooManyLeases { max: u64 },
     /// No leader was found before the deadline. The request was not forwarded.
     NoLeader,
     /// The member is shutting down.
@@ -139,6 +141,7 @@ impl Refusal {
             | Refusal::QueueFull
             | Refusal::TooManySignIns
             | Refusal::TooManyWatchers { .. }
+            | Refusal::TooManyLeases { .. }
             | Refusal::NoLeader
             | Refusal::ShuttingDown
             | Refusal::NotReady(_)

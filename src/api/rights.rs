@@ -16,8 +16,9 @@ pub(super) fn of_request<'a, E>(request: Request<'a>, need: &mut dyn FnMut(Need<
         Request::Range(span) => need(Need::Keys(Access::Read, span.into())),
         Request::Lease(id) => need(Need::Lease(Access::Read, id)),
         Request::Members | Request::Status | Request::Oneself => need(Need::SignedIn),
-        Request::Hash | Request::Figures => need(Need::Role(BuiltIn::Monitor)),
-        Request::Backup => need(Need::Role(BuiltIn::Backup)),
+        Request::Figures => need(Need::Role(BuiltIn::Monitor)),
+        // The difference between the hashes of two revisions confirms a guessed key and value.
+        Request::Hash | Request::Backup => need(Need::Role(BuiltIn::Backup)),
         Request::Leases | Request::Accounts | Request::Log | Request::Upkeep => need(Need::Role(BuiltIn::Root)),
         Request::Account(name) => need(Need::Account(name)),
     }

@@ -2,11 +2,11 @@
 
 use tokio::time::{Instant, sleep_until};
 
+use super::Api;
 use super::access::Request;
 use super::context::{Caller, Context};
 use super::kv::Seen;
 use super::refusal::{Refusal, Refused};
-use super::{Api, Place};
 use crate::state::command::KeySpan;
 use crate::state::reader::ReadError;
 use crate::state::watch::WatchFilter;
@@ -16,7 +16,7 @@ impl Api {
     pub async fn next_change(&self, context: &Context<'_>, key: &[u8], after: u64, until: Instant) -> Result<Option<Seen>, Refused> {
         // Excludes the long poll from the slow request log.
         context.stages.note(|times| times.waited = true);
-        let _place: Place = self.place()?;
+        let _permit = self.watch_permit(&context.caller)?;
         let reader = self.0.access.read_on(&context.caller, Request::Key(key))?;
         let filter = WatchFilter {
             span: KeySpan::single(key),
@@ -37,7 +37,7 @@ impl Api {
         };
         match changed {
             // After a compaction the changes are unknown, so return the current value.
-            Ok(()) | Err(ReadError::Compacted { .. }) => self.look_again(&context.caller, key).map(Some),
+            Ok(()) | Err(ReadError::Compacted { .. }) => self.reread(&context.caller, key).map(Some),
             Err(error) => Err(error.into()),
         }
     }
@@ -56,11 +56,11 @@ impl Api {
         };
         match self.next_change(context, key, from, until).await? {
             Some(changed) => Ok(changed),
-            None => self.look_again(&context.caller, key),
+            None => self.reread(&context.caller, key),
         }
     }
 
-    fn look_again(&self, caller: &Caller, key: &[u8]) -> Result<Seen, Refused> {
+    fn reread(&self, caller: &Caller, key: &[u8]) -> Result<Seen, Refused> {
         let access = &self.0.access;
         let seen = access.read_on(caller, Request::Key(key))?.get(key, None)?.into();
         access.confirm(caller, Request::Key(key))?;

@@ -9,14 +9,14 @@ use tokio::time::{Instant, sleep_until};
 use super::access::Request;
 use super::context::{Caller, Consistency, Context};
 use super::refusal::{Refusal, Refused};
-use super::{Api, Place};
+use super::{Api, WatchPermit};
 use crate::node::Stages;
 use crate::state::command::KeySpan;
 use crate::state::watch::{Changes, WatchFilter, WatchMark, Watcher};
 
 /// A requested watch that has not read the store yet.
 pub struct NewWatch {
-    place: Place,
+    permit: WatchPermit,
     caller: Caller,
     address: Option<IpAddr>,
     consistency: Consistency,
@@ -28,7 +28,7 @@ pub struct NewWatch {
 
 /// An open watch.
 pub struct Watch {
-    place: Place,
+    permit: WatchPermit,
     caller: Caller,
     span: KeySpan,
     watcher: Watcher,
@@ -39,7 +39,7 @@ impl Api {
     /// Prepares a watch of the changes after a revision, by default the current one. [`NewWatch::open`] starts it.
     pub fn watch(&self, context: &Context<'_>, filter: WatchFilter, after: Option<u64>) -> Result<NewWatch, Refused> {
         Ok(NewWatch {
-            place: self.place()?,
+            permit: self.watch_permit(&context.caller)?,
             caller: context.caller.clone(),
             address: context.address,
             consistency: context.consistency,
@@ -75,21 +75,21 @@ impl NewWatch {
             consistency: self.consistency,
             stages,
         };
-        self.place.access().read(&context, Request::Range(&self.filter.span)).await?;
+        self.permit.access().read(&context, Request::Range(&self.filter.span)).await?;
         Ok(())
     }
 
     /// Starts the watch.
     pub fn open(self) -> Result<Watch, Refused> {
         let span = self.filter.span.clone();
-        let reader = self.place.access().read_on(&self.caller, Request::Range(&span))?;
+        let reader = self.permit.access().read_on(&self.caller, Request::Range(&span))?;
         let after = self.after.unwrap_or_else(|| reader.revision());
         let watcher = match self.is_ahead {
             true => reader.watch_ahead(self.filter, after)?,
             false => reader.watch(self.filter, after)?,
         };
         Ok(Watch {
-            place: self.place,
+            permit: self.permit,
             caller: self.caller,
             span,
             watcher,
@@ -99,7 +99,7 @@ impl NewWatch {
 
     /// Resolves when graceful shutdown begins.
     pub async fn shutting_down(&self) {
-        self.place.access().shutting_down().await;
+        self.permit.access().shutting_down().await;
     }
 }
 
@@ -121,12 +121,12 @@ impl Watch {
 
     /// Checks permissions again before buffered events are sent to a slow watcher.
     pub fn confirm(&self) -> Result<(), Refused> {
-        self.place.access().confirm(&self.caller, Request::Range(&self.span))
+        self.permit.access().confirm(&self.caller, Request::Range(&self.span))
     }
 
     /// Returns the next events, or `None` at `until`. Cancel safe.
     pub async fn next(&mut self, until: Instant) -> Result<Option<Changes>, Refused> {
-        let access = self.place.access();
+        let access = self.permit.access();
         let changes = tokio::select! {
             // After a blocked connection resumes, pending events take priority over a progress notification.
             biased;

@@ -66,6 +66,9 @@ pub(super) fn of(refusal: Refusal) -> Status {
         )),
         Refusal::AnswerTooLarge { max } => exhausted(&format!("the gets of a transaction may answer {max} bytes")),
         Refusal::TooManyKeys { max } => exhausted(&format!("a transaction may look at {max} keys")),
+        Refusal::TooManyLeases { max } => exhausted(&format!(
+            "this user has reached its limit of {max} leases (limits.max_leases_per_user, lower for users without permissions)"
+        )),
         Refusal::TooManyWatchers { max } => exhausted(&format!("{max} watches are open already (limits.max_watchers)")),
         Refusal::Auth(refusal) => auth(&refusal),
         Refusal::PreconditionFailed { .. } | Refusal::IdempotencyKeyReused | Refusal::IdempotencyTableFull | Refusal::Internal => {

@@ -144,7 +144,7 @@ pub(super) async fn login(call: &mut Call<'_>) -> Reply {
     call.refuse_conditions()?;
     let LoginJson { user, password } = call.read_login(context.deadline).await?;
     let made = call.app.api.login(&context, &user, &password, Lasting::HalfADay).await?;
-    let mut response = describe_new(&made, Some(Lasting::HalfADay.ttl().as_millis() as u64));
+    let mut response = describe_new(&made);
     response.extensions_mut().insert(SignedIn(Caller::with_token(&made.text)));
     Ok(response)
 }
@@ -390,13 +390,13 @@ pub(super) async fn create_token(call: &mut Call<'_>) -> Reply {
     let TokenJson { user, label, ttl } = call.read_json(context.deadline).await?;
     let ttl_ms = ttl.map(ttl_ms).transpose()?;
     let made = call.app.api.create_token(&context, user, label, ttl_ms).await?;
-    Ok(describe_new(&made, ttl_ms))
+    Ok(describe_new(&made))
 }
 
 /// Builds the only response that contains the secret of a token.
-fn describe_new(made: &NewToken, ttl_ms: Option<u64>) -> Response {
+fn describe_new(made: &NewToken) -> Response {
     let mut body = json!({"id": made.id.to_string(), "user": made.user, "token": made.text});
-    if let Some(ttl_ms) = ttl_ms {
+    if let Some(ttl_ms) = made.ttl_ms {
         body["ttl"] = seconds(ttl_ms).into();
     }
     respond::json(StatusCode::CREATED, &body)

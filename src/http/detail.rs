@@ -75,6 +75,10 @@ fn of_refusal(refusal: &Refusal) -> String {
         Refusal::IdempotencyTableFull => "too many idempotency keys are stored (`idempotency.max_entries`): retry later".to_owned(),
         Refusal::QueueFull => "the proposal queue is full (`raft.proposal_queue`): retry later".to_owned(),
         Refusal::TooManySignIns => "too many password checks are pending: retry later, or authenticate with a token".to_owned(),
+        Refusal::TooManyLeases { max } => format!(
+            "this user has reached its limit of {max} leases (`limits.max_leases_per_user`, lower for users without permissions): \
+             revoke unused leases"
+        ),
         Refusal::TooManyWatchers { max } => {
             format!("this member has reached its limit of {max} watches and long polls (`limits.max_watchers`)")
         }

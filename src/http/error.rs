@@ -93,7 +93,9 @@ fn of_refusal(refusal: &Refusal) -> (StatusCode, &'static str) {
         Refusal::PreconditionFailed { .. } => (StatusCode::PRECONDITION_FAILED, "precondition_failed"),
         Refusal::ValueTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "value_too_large"),
         Refusal::IdempotencyKeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
-        Refusal::QueueFull | Refusal::TooManySignIns | Refusal::IdempotencyTableFull => (StatusCode::TOO_MANY_REQUESTS, "overloaded"),
+        Refusal::QueueFull | Refusal::TooManySignIns | Refusal::IdempotencyTableFull | Refusal::TooManyLeases { .. } => {
+            (StatusCode::TOO_MANY_REQUESTS, "overloaded")
+        }
         Refusal::TooManyWatchers { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many_watchers"),
         Refusal::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
         Refusal::NoLeader => (StatusCode::SERVICE_UNAVAILABLE, "no_leader"),

@@ -30,7 +30,13 @@ impl App {
         if let Some(credentials) = remembers.and_then(|(remote, header)| remote.token.get(header)) {
             return Caller::Known(credentials);
         }
-        let given = Given::of(&parts.headers);
+        let mut given = Given::of(&parts.headers);
+        if let Given::Token(Some(user), secret) = &given
+            && secret.contains(':')
+            && let Some((user, secret)) = self.api.split_after_user(&format!("{user}:{secret}"))
+        {
+            given = Given::Token(Some(user.to_owned()), secret.to_owned().into());
+        }
         let caller = match &given {
             Given::Token(_, token) if self.is_local(token, parts) => Caller::Local,
             Given::Nothing | Given::Token(..) | Given::Unreadable => given.into_caller(),

@@ -2,18 +2,20 @@
 //!
 //! A [`Batch`] collects the changes of one [`State::apply`](super::State::apply). Later commands see the changes of earlier ones.
 
+mod compact;
 mod txn;
 
-use std::collections::btree_map::Entry as Place;
-use std::ops::Bound;
+use std::collections::btree_map;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 use raft::eraftpb::Entry;
 
+pub(super) use self::compact::dead_bytes_until;
 use super::auth::command::{AuthCommand, CallerId};
 use super::auth::needs::{self, Need};
+use super::auth::share::Tier;
 use super::auth::{AccountChange, Auth, Moment};
 use super::command::{Body, Command, Conditions, Delete, DeleteRange, EntryPayload, LeaseGrant, Put, Stamp};
 use super::counts::{Counts, Life};
@@ -22,7 +24,7 @@ use super::idempotency::IdempotencyTable;
 use super::key::{descending, push_escaped, row_key};
 use super::keyspace::{Changed, Current, Keyspace, Pending};
 use super::lease::Leases;
-use super::level::is_whole;
+use super::level::{THIRD, is_whole};
 use super::member::Members;
 use super::meta::{MetaRecord, Samples};
 use super::outcome::{KeyValue, Outcome, Refusal, Success};
@@ -92,10 +94,12 @@ impl Core {
         }
     }
 
-    fn change_auth(&mut self, command: &AuthCommand) -> Result<Success, Refusal> {
+    fn change_auth(&mut self, command: &AuthCommand, caller: Option<CallerId>) -> Result<Success, Refusal> {
         let at = Moment {
             now_ms: self.meta.cluster_time_ms,
             revision: self.meta.revision,
+            level: self.meta.feature_level,
+            caller,
         };
         let was_enabled = self.auth.meta.enabled;
         let changed = self.auth.change(command, at);
@@ -249,7 +253,7 @@ impl<'a> Batch<'a> {
     fn again(&self, command: &Command, known: Outcome) -> Result<Outcome, StateError> {
         match &command.idempotency {
             Some(wanted) if known.result == Err(Refusal::AlreadyApplied) => {
-                match self.core.idempotency.answer(wanted, self.owner_of(command), known.revision)? {
+                match self.core.idempotency.answer(wanted, self.owner_of(command), None, known.revision)? {
                     Some(recorded) if recorded.replayed => Ok(recorded),
                     Some(_) | None => Ok(known),
                 }
@@ -261,6 +265,12 @@ impl<'a> Batch<'a> {
     /// Returns the owner of the command's idempotency key if authentication is enabled.
     fn owner_of(&self, command: &Command) -> Option<CallerId> {
         self.core.auth.meta.enabled.then(|| command.caller.unwrap_or_default())
+    }
+
+    /// Returns the caller's tier if the idempotency table is divided among users.
+    fn tier_of(&self, command: &Command) -> Option<Tier> {
+        let owner = self.owner_of(command).filter(|_| self.core.meta.feature_level >= THIRD)?;
+        Some(self.core.auth.consumer(owner, self.core.meta.cluster_time_ms).tier)
     }
 
     fn execute_once(&mut self, command: &Command, entry_index: u64) -> Result<Outcome, StateError> {
@@ -280,10 +290,10 @@ impl<'a> Batch<'a> {
         if let Some(wanted) = &command.idempotency
             && !(mutant!(DeleteAgain) && matches!(body, Body::Delete(_)))
             && !(mutant!(TxnAgain) && matches!(body, Body::Txn(_)))
-            && let Some(answer) = self
-                .core
-                .idempotency
-                .answer(wanted, self.owner_of(command), self.core.meta.revision)?
+            && let Some(answer) =
+                self.core
+                    .idempotency
+                    .answer(wanted, self.owner_of(command), self.tier_of(command), self.core.meta.revision)?
             && (answer.replayed || missing.is_none())
         {
             return Ok(answer);
@@ -295,7 +305,7 @@ impl<'a> Batch<'a> {
                 result: Err(Refusal::LeaseNotFound { id }),
             });
         }
-        let outcome = self.execute(body)?;
+        let outcome = self.execute(body, command.caller)?;
         if let Body::Auth(_) = body {
             self.accounts.extend(self.core.auth.take_changes(command.caller.as_ref()));
         }
@@ -328,7 +338,7 @@ impl<'a> Batch<'a> {
         looked_at.err()
     }
 
-    fn execute(&mut self, body: &Body) -> Result<Outcome, StateError> {
+    fn execute(&mut self, body: &Body, caller: Option<CallerId>) -> Result<Outcome, StateError> {
         self.position = 0;
         let result = match body {
             Body::Put(put) => self.put(put)?,
@@ -358,7 +368,7 @@ impl<'a> Batch<'a> {
                 self.core.reports.note(report);
                 Ok(Success::Done)
             }
-            Body::Auth(command) => self.core.change_auth(command),
+            Body::Auth(command) => self.core.change_auth(command, caller),
         };
         if self.position > 0 {
             self.core.meta.revision += 1;
@@ -475,11 +485,11 @@ impl<'a> Batch<'a> {
         }
 
         match self.changed.entry(key.clone()) {
-            Place::Occupied(mut pending) => {
+            btree_map::Entry::Occupied(mut pending) => {
                 let pending = pending.get_mut();
                 (pending.version, pending.row) = (version, row);
             }
-            Place::Vacant(place) => {
+            btree_map::Entry::Vacant(place) => {
                 place.insert(Pending {
                     version,
                     row,
@@ -619,66 +629,6 @@ impl<'a> Batch<'a> {
             deleted: keys.len() as u64,
         }))
     }
-
-    fn compact(&mut self, revision: u64) -> Result<Result<Success, Refusal>, StateError> {
-        let MetaRecord {
-            revision: current,
-            compacted_revision,
-            ..
-        } = self.core.meta;
-        if revision > current {
-            return Ok(Err(Refusal::FutureRevision { current }));
-        }
-        if revision <= compacted_revision {
-            return Ok(Err(Refusal::Compacted { compacted_revision }));
-        }
-        self.core.meta.forgotten_bytes = self.dead_bytes_at(revision)?;
-        self.core.meta.compact(revision, true);
-        self.core.samples.forget_before(revision);
-        Ok(Ok(Success::Compact {
-            compacted_revision: revision,
-        }))
-    }
-
-    fn leap(&mut self, revision: u64) -> Result<Result<Success, Refusal>, StateError> {
-        let meta = &mut self.core.meta;
-        if revision <= meta.revision {
-            let compacted_revision = meta.compacted_revision;
-            return Ok(Ok(Success::Compact { compacted_revision }));
-        }
-        meta.revision = revision;
-        let forgotten_bytes = meta.forgotten_bytes;
-        let compacted = self.compact(revision)?;
-        // Without a write since the last compaction, the row that recorded the dead bytes may be deleted already.
-        let meta = &mut self.core.meta;
-        meta.forgotten_bytes = meta.forgotten_bytes.max(forgotten_bytes);
-        Ok(compacted)
-    }
-
-    /// Returns the logical bytes that are dead at the uncompacted `revision`, as recorded in its last row.
-    fn dead_bytes_at(&self, revision: u64) -> Result<u64, StateError> {
-        if let Some((revision, row)) = self.events.iter().rev().find(|(made, _)| *made <= revision) {
-            return Ok(super::row::Row::checked(*revision, row)?.dead_bytes);
-        }
-        dead_bytes_until(self.store, revision)
-    }
-}
-
-/// Returns the dead bytes recorded in the last stored row at or before `revision`.
-pub(super) fn dead_bytes_until(store: &dyn KvStore, revision: u64) -> Result<u64, StateError> {
-    let mut found = Ok(0);
-    let end = row_key(revision, u32::MAX);
-    store.scan(
-        Table::Revision,
-        (Bound::Unbounded, Bound::Included(&end)),
-        crate::store::Order::Desc,
-        &mut |key, record| {
-            let revision = super::key::split_row_key(key).map_or(revision, |(revision, _)| revision);
-            found = super::row::Row::checked(revision, record).map(|row| row.dead_bytes);
-            std::ops::ControlFlow::Break(())
-        },
-    )?;
-    found
 }
 
 pub(super) fn missing_row(version: &Version) -> StateError {

@@ -6,6 +6,7 @@
 //! *Invariants*
 //! - A command is authorized by the state at its index. A rejection is an ordinary result, equal on all members.
 //! - User and token IDs are never reused, so a recreated user inherits nothing.
+//! - A derived token expires no later than its parent, and is deleted in the same command as its parent.
 //! - Tokens and passwords are stored as hashes. The slow password hash is computed before the proposal.
 //! - The records have their own table. Members compare its digest ([`AuthMeta`]).
 
@@ -17,6 +18,7 @@ pub mod needs;
 mod noted;
 pub mod reader;
 mod rights;
+pub mod share;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -123,6 +125,9 @@ struct TokenRecord {
     /// Use renews the TTL.
     #[prost(bool, tag = "7")]
     is_renewed: bool,
+    /// The ID of the token or password from which this token is derived, or 0 if it is independent. Always 0 before feature level 3.
+    #[prost(uint64, tag = "8")]
+    parent: u64,
 }
 
 impl TokenRecord {
@@ -162,6 +167,8 @@ pub(super) struct Auth {
     tokens: OrdMap<u64, Arc<TokenRecord>>,
     /// (user, token)
     owned: OrdSet<(u64, u64)>,
+    /// (parent, token)
+    derived: OrdSet<(u64, u64)>,
     /// (cluster time in ms, token)
     ends: OrdSet<(u64, u64)>,
     dirty: BTreeSet<Vec<u8>>,
@@ -243,6 +250,9 @@ impl Auth {
 
     fn know_token(&mut self, id: u64, record: TokenRecord) {
         self.owned.insert((record.user, id));
+        if record.parent != 0 {
+            self.derived.insert((record.parent, id));
+        }
         if record.ends_ms != 0 {
             self.ends.insert((record.ends_ms, id));
         }

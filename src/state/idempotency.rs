@@ -1,7 +1,7 @@
 //! Idempotency records: the first result of a request, stored for its retries (rule 14).
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,11 +10,15 @@ use prost::Message;
 
 use super::StateError;
 use super::auth::command::CallerId;
+use super::auth::share::Tier;
 use super::command::Idempotency;
 use super::level::decode_whole;
 use super::outcome::{Outcome, Refusal};
 use super::record::OutcomeRecord;
 use crate::store::{KvStore, Table, WriteBatch};
+
+/// Stands in for the user ID of requests with an `admin-token`.
+const LOCAL_NAMESPACE: u64 = u64::MAX;
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct IdempotencyRecord {
@@ -37,6 +41,13 @@ pub(super) struct Figures {
     pub(super) of_users: usize,
 }
 
+/// The records of one user.
+#[derive(Debug, Clone, Copy, Default)]
+struct Usage {
+    records: u64,
+    bytes: u64,
+}
+
 /// All records. Clones share their memory.
 #[derive(Debug, Clone, Default)]
 pub(super) struct IdempotencyTable {
@@ -46,6 +57,8 @@ pub(super) struct IdempotencyTable {
     of_users: usize,
     /// Size of all keys and records.
     bytes: u64,
+    /// Indexed by [`namespace_of`]. Rebuilt from the records on load.
+    by_user: BTreeMap<u64, Usage>,
     dirty: BTreeSet<String>,
 }
 
@@ -56,8 +69,7 @@ impl IdempotencyTable {
             let key = String::from_utf8(key.to_vec()).ok()?;
             let IdempotencyRecord { stamp_ms, .. } = decode_whole(record)?;
             table.by_stamp.insert((stamp_ms, key.clone()));
-            table.of_users += usize::from(is_of_user(&key));
-            table.bytes += (key.len() + record.len()) as u64;
+            table.charge(&key, record);
             table.by_key.insert(key, record.into());
             Some(())
         })?;
@@ -65,7 +77,13 @@ impl IdempotencyTable {
     }
 
     /// Returns the stored result or an error. `None` means that the command must be executed.
-    pub(super) fn answer(&self, wanted: &Idempotency, owner: Option<CallerId>, revision: u64) -> Result<Option<Outcome>, StateError> {
+    pub(super) fn answer(
+        &self,
+        wanted: &Idempotency,
+        owner: Option<CallerId>,
+        tier: Option<Tier>,
+        revision: u64,
+    ) -> Result<Option<Outcome>, StateError> {
         let refuse = |refusal| {
             Ok(Some(Outcome {
                 revision,
@@ -77,7 +95,7 @@ impl IdempotencyTable {
             return Ok(None);
         }
         let Some(record) = self.find(wanted, owner) else {
-            let is_full = self.by_key.len() as u64 >= wanted.max_entries || (wanted.max_bytes != 0 && self.bytes >= wanted.max_bytes);
+            let is_full = !self.has_capacity(wanted, owner, tier);
             return if is_full { refuse(Refusal::IdempotencyTableFull) } else { Ok(None) };
         };
         let record = IdempotencyRecord::decode(Bytes::from_owner(record.clone()))
@@ -92,6 +110,44 @@ impl IdempotencyTable {
         Ok(Some(Outcome { replayed: true, ..outcome }))
     }
 
+    /// Returns whether the owner may add a record. Without a tier, only the totals count.
+    fn has_capacity(&self, wanted: &Idempotency, owner: Option<CallerId>, tier: Option<Tier>) -> bool {
+        let namespace = owner.map(|owner| if owner.is_local { LOCAL_NAMESPACE } else { owner.user });
+        let held = namespace
+            .and_then(|namespace| self.by_user.get(&namespace))
+            .copied()
+            .unwrap_or_default();
+        let admits = |held: u64, total: u64, limit: u64| tier.map_or(total < limit, |tier| tier.admits(held, total, limit));
+        admits(held.records, self.by_key.len() as u64, wanted.max_entries)
+            && (wanted.max_bytes == 0 || admits(held.bytes, self.bytes, wanted.max_bytes))
+    }
+
+    fn charge(&mut self, key: &str, record: &[u8]) {
+        let bytes = (key.len() + record.len()) as u64;
+        self.bytes += bytes;
+        if let Some(namespace) = namespace_of(key) {
+            self.of_users += 1;
+            let usage = self.by_user.entry(namespace).or_default();
+            usage.records += 1;
+            usage.bytes += bytes;
+        }
+    }
+
+    fn release(&mut self, key: &str, record: &[u8]) {
+        let bytes = (key.len() + record.len()) as u64;
+        self.bytes -= bytes;
+        if let Some(namespace) = namespace_of(key)
+            && let Some(usage) = self.by_user.get_mut(&namespace)
+        {
+            self.of_users -= 1;
+            usage.records -= 1;
+            usage.bytes -= bytes;
+            if usage.records == 0 {
+                self.by_user.remove(&namespace);
+            }
+        }
+    }
+
     /// Stores the result of a command if it is replayable (2xx, 404, 412).
     pub(super) fn record(&mut self, wanted: &Idempotency, owner: Option<CallerId>, stamp_ms: u64, outcome: &Outcome) {
         let Some(outcome) = OutcomeRecord::from_outcome(outcome) else {
@@ -104,8 +160,7 @@ impl IdempotencyTable {
         };
         let record = record.encode_to_vec();
         let key = own_key(&wanted.key, owner).into_owned();
-        self.bytes += (key.len() + record.len()) as u64;
-        self.of_users += usize::from(is_of_user(&key));
+        self.charge(&key, &record);
         self.by_key.insert(key.clone(), record.into());
         self.by_stamp.insert((stamp_ms, key.clone()));
         self.dirty.insert(key);
@@ -128,8 +183,7 @@ impl IdempotencyTable {
             && let Some((_, key)) = self.by_stamp.remove_min()
         {
             if let Some(record) = self.by_key.remove(&key) {
-                self.bytes -= (key.len() + record.len()) as u64;
-                self.of_users -= usize::from(is_of_user(&key));
+                self.release(&key, &record);
             }
             self.dirty.insert(key);
         }
@@ -178,8 +232,10 @@ pub(super) fn own_key<'a>(key: &'a str, owner: Option<CallerId>) -> Cow<'a, str>
     }
 }
 
-fn is_of_user(key: &str) -> bool {
-    key.contains('\u{1}')
+/// Returns the user ID in a key from [`own_key`].
+fn namespace_of(key: &str) -> Option<u64> {
+    let (owner, _) = key.split_once('\u{1}')?;
+    Some(owner.parse().unwrap_or(LOCAL_NAMESPACE))
 }
 
 /// Returns whether a record belongs to a request with this fingerprint.

@@ -42,11 +42,20 @@ pub(super) struct Lease {
     pub(super) user: u64,
 }
 
+impl Lease {
+    /// Returns whether the lease counts toward its creator's limit. The store quota already bounds leases that belong to a key.
+    fn is_charged(&self) -> bool {
+        self.user != 0 && !self.is_owned
+    }
+}
+
 /// All leases. Clones share their memory.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Leases {
     by_id: OrdMap<u64, Lease>,
     keys: OrdSet<(u64, Bytes)>,
+    /// Number of leases per user. Rebuilt from the records on load.
+    by_user: OrdMap<u64, u64>,
     /// Pending writes: a lease, or one of its keys.
     dirty: BTreeSet<(u64, Option<Bytes>)>,
     changes: Vec<LeaseChange>,
@@ -57,7 +66,7 @@ impl Leases {
         let mut leases = Leases::default();
         super::tables::read_all(store, Table::Lease, &mut |key, record| {
             let id = u64::from_be_bytes(key.try_into().ok()?);
-            leases.by_id.insert(id, decode_whole(record)?);
+            leases.insert(id, decode_whole(record)?);
             Some(())
         })?;
         super::tables::read_all(store, Table::LeaseKey, &mut |key, _| {
@@ -66,6 +75,17 @@ impl Leases {
             Some(())
         })?;
         Ok(leases)
+    }
+
+    fn insert(&mut self, id: u64, lease: Lease) {
+        if lease.is_charged() {
+            *self.by_user.entry(lease.user).or_default() += 1;
+        }
+        self.by_id.insert(id, lease);
+    }
+
+    pub(super) fn granted_to(&self, user: u64) -> u64 {
+        self.by_user.get(&user).copied().unwrap_or(0)
     }
 
     pub(super) fn get(&self, id: u64) -> Option<Lease> {
@@ -78,14 +98,20 @@ impl Leases {
     }
 
     pub(super) fn grant(&mut self, id: u64, ttl_ms: u64, is_owned: bool, user: u64) {
-        self.by_id.insert(id, Lease { ttl_ms, is_owned, user });
+        self.insert(id, Lease { ttl_ms, is_owned, user });
         self.dirty.insert((id, None));
         self.changes.push(LeaseChange::Granted { id, ttl_ms });
     }
 
     /// Removes a lease whose keys are detached already.
     pub(super) fn remove(&mut self, id: u64) {
-        if self.by_id.remove(&id).is_some() {
+        if let Some(lease) = self.by_id.remove(&id) {
+            if lease.is_charged() {
+                match self.granted_to(lease.user) {
+                    0 | 1 => self.by_user.remove(&lease.user),
+                    held => self.by_user.insert(lease.user, held - 1),
+                };
+            }
             self.dirty.insert((id, None));
             self.changes.push(LeaseChange::Removed { id });
         }

@@ -19,6 +19,9 @@ use super::command::{
 pub const FIRST: u32 = 1;
 /// Adds authentication, peer TLS and the commands of the etcd API.
 pub const SECOND: u32 = 2;
+
+/// Adds derived tokens and per-user shares of the idempotency table. Changes the effect of commands, but not their format.
+pub const THIRD: u32 = 3;
 /// Older members cannot connect to `https` peer URLs.
 const TLS_PEERS: u32 = SECOND;
 /// Commands carry their caller.

@@ -1,5 +1,8 @@
 //! Users, roles and tokens.
 
+mod credentials;
+mod limits;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -208,11 +211,7 @@ fn etcd_logins_share_a_token_while_it_is_valid() {
     let id = |token: &str| token.split('_').nth(1).unwrap().to_owned();
     let ends = [
         ("token revoked", "DELETE /v1/auth/tokens/", ""),
-        (
-            "password changed",
-            "PATCH /v1/auth/users/alice",
-            r#"{"password":"battery staple"}"#,
-        ),
+        ("password changed", "PATCH /v1/auth/users/alice", r#"{"password":"battery staple"}"#),
         ("user recreated", "DELETE /v1/auth/users/alice", ""),
     ];
     for (when, request, body) in ends {

@@ -1,5 +1,8 @@
 //! Authorization at apply, passwords and logins, and a comparison of permissions with a key-by-key model.
 
+mod lineage;
+mod shares;
+
 use std::sync::Arc;
 
 use metcd::state::State;
@@ -8,7 +11,8 @@ use metcd::state::auth::command::{
 };
 use metcd::state::auth::{AuthDone, AuthRefusal, Credentials, hash_of, needs, token_text};
 use metcd::state::command::{
-    Body, Command, Compact, Compare, Conditions, DeleteRange, EntryPayload, Evict, KeySpan, LeaseGrant, Put, Txn, TxnGet, TxnOp, TxnOpBody,
+    Body, Command, Compact, Compare, Conditions, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, KeySpan, LeaseGrant, Put, Txn, TxnGet,
+    TxnOp, TxnOpBody,
 };
 use metcd::state::outcome::{Outcome, Refusal, Success};
 use metcd::store::{KvStore as _, MemoryStore, WriteBatch};
@@ -68,7 +72,11 @@ const ALICE: CallerId = CallerId {
 
 /// Returns a state with authentication enabled, `root`, and `alice` with read and write permission on `a/`.
 fn guarded() -> Node {
-    let mut node = Node::at_level(2);
+    guarded_at(FEATURE_LEVEL)
+}
+
+fn guarded_at(level: u32) -> Node {
+    let mut node = Node::at_level(level);
     let may = permission(Access::ReadWrite, KeySpan::prefix(b"a/"));
     for body in [
         put_user("root", &["root"]),
@@ -190,7 +198,7 @@ fn users_survive_restart_and_snapshot() {
         .for_each(|record| batch.put(record.table, record.key, record.value));
     store.write(batch).unwrap();
     let credentials = |token: &str| Credentials::new(None, token);
-    for state in [State::open_as(node.store.clone(), 2).unwrap(), State::open_as(store, 2).unwrap()] {
+    for state in [State::open(node.store.clone()).unwrap(), State::open(store).unwrap()] {
         assert_eq!(records_of(&state), node.records());
         let may = |token: &str, key: &[u8]| {
             let body = Body::Put(put(key, b""));

@@ -1,14 +1,17 @@
 //! Execution of the commands in [`super::command`].
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::command::{Access, AuthChange, AuthCommand, ChangePassword, CreateToken, DeleteNamed, PutRole, PutUser};
+use super::command::{Access, AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, PutRole, PutUser};
+use super::judge::Who;
 use super::needs::{BuiltIn, End, Need, Span};
 use super::{ANONYMOUS, Auth, ROLE, RoleRecord, TOKEN, TokenRecord, USER, UserRecord, encoded, record_key};
 use crate::state::apply::hold_at;
 use crate::state::command::{Conditions, KeySpan};
+use crate::state::level::THIRD;
 use crate::state::outcome::{Refusal, Success};
 
 /// Maximum number of tokens per user.
@@ -99,6 +102,9 @@ pub(in crate::state) struct Moment {
     pub(in crate::state) now_ms: u64,
     /// The store's revision.
     pub(in crate::state) revision: u64,
+    /// The cluster's feature level.
+    pub(in crate::state) level: u32,
+    pub(in crate::state) caller: Option<CallerId>,
 }
 
 impl Auth {
@@ -138,7 +144,7 @@ impl Auth {
                 self.meta.changes += u64::from(self.meta.enabled && !enabled);
                 self.meta.enabled = *enabled;
                 if !enabled {
-                    self.forget_logins(None);
+                    self.revoke_logins(None);
                 }
                 Ok(nothing)
             }
@@ -146,7 +152,7 @@ impl Auth {
             Some(AuthChange::DeleteUser(delete)) => self.delete_user(delete).map(done),
             Some(AuthChange::PutRole(put)) => self.put_role(put).map(|created| AuthDone { created, ..nothing }),
             Some(AuthChange::DeleteRole(delete)) => self.delete_role(delete).map(done),
-            Some(AuthChange::CreateToken(create)) => self.create_token(create, at.now_ms).map(|token| AuthDone { token, ..nothing }),
+            Some(AuthChange::CreateToken(create)) => self.create_token(create, at).map(|token| AuthDone { token, ..nothing }),
             Some(AuthChange::DeleteToken(id)) => self.delete_token(*id).map(done),
             Some(AuthChange::RenewToken(id)) => self.renew_token(*id, at.now_ms).map(|token| AuthDone { token, ..nothing }),
             Some(AuthChange::ChangePassword(change)) => self.change_password(change).map(done),
@@ -203,7 +209,10 @@ impl Auth {
                 self.meta.last_user += 1;
                 record.id = self.meta.last_user;
             }
-            Some(known) if known.record.password_id != record.password_id => self.forget_logins(Some(record.id)),
+            Some(known) if known.record.password_id != record.password_id => {
+                self.revoke_logins(Some(record.id));
+                self.revoke(known.record.password_id);
+            }
             Some(_) => {}
         }
         self.meta.changes += 1;
@@ -234,7 +243,8 @@ impl Auth {
         };
         check(delete.conditions.as_ref(), Some(user.record.revision))?;
         let tokens: Vec<u64> = self.tokens_of(user.record.id).map(|(id, _)| id).collect();
-        tokens.into_iter().for_each(|id| self.forget_token(id));
+        tokens.into_iter().for_each(|id| self.revoke(id));
+        self.revoke(user.record.password_id);
         self.names.remove(&user.record.id);
         self.users.remove(&delete.name);
         self.keep(record_key(USER, delete.name.as_bytes()), None);
@@ -299,7 +309,7 @@ impl Auth {
 
     // ---- tokens
 
-    fn create_token(&mut self, create: &CreateToken, now_ms: u64) -> Result<u64, AuthRefusal> {
+    fn create_token(&mut self, create: &CreateToken, at: Moment) -> Result<u64, AuthRefusal> {
         if create.user == ANONYMOUS {
             return Err(AuthRefusal::Invalid(
                 "`anonymous` represents requests without credentials and cannot have tokens",
@@ -308,26 +318,53 @@ impl Auth {
         let Some(user) = self.users.get(&create.user).map(|user| user.record.id) else {
             return Err(AuthRefusal::NoSuchUser(create.user.clone()));
         };
-        if self.tokens_of(user).count() >= MAX_TOKENS && !self.forget_oldest_login(user) {
+        let parent = self.parent_for(create, at)?;
+        if self.tokens_of(user).count() >= MAX_TOKENS && !self.evict_oldest_login(user, parent) {
             return Err(AuthRefusal::Invalid(
                 "this user already has 1000 tokens: revoke unused tokens with `metcd token remove`",
             ));
         }
-        let ends_ms = if create.ttl_ms == 0 {
-            0
-        } else {
-            now_ms.saturating_add(create.ttl_ms).max(1)
-        };
+        let ttl_ms = self.capped_ttl(create.ttl_ms, parent, at.now_ms);
+        let ends_ms = if ttl_ms == 0 { 0 } else { at.now_ms.saturating_add(ttl_ms) };
         let record = TokenRecord {
             user,
             hash: Bytes::copy_from_slice(&create.hash),
             label: create.label.clone(),
-            ttl_ms: create.ttl_ms,
+            ttl_ms,
             ends_ms,
             is_login: create.is_login,
             is_renewed: create.is_renewed,
+            parent,
         };
         Ok(self.add_token(record))
+    }
+
+    /// Returns the ID of the caller's token or password, or 0 if the new token is independent.
+    ///
+    /// An administrator's independent token without expiry issues independent tokens. Otherwise that token could not be rotated, and
+    /// revoking it would revoke the tokens of all services.
+    fn parent_for(&self, create: &CreateToken, at: Moment) -> Result<u64, AuthRefusal> {
+        let Some(caller) = at.caller.filter(|caller| at.level >= THIRD && caller.user != 0) else {
+            return Ok(0);
+        };
+        let Who::User(user) = self.who(caller, at.now_ms)? else {
+            return Ok(0);
+        };
+        let is_permanent = self
+            .tokens
+            .get(&caller.token)
+            .is_some_and(|token| token.ends_ms == 0 && token.parent == 0);
+        let is_independent = is_permanent && user.has(BuiltIn::Root) && !create.is_login;
+        Ok(if is_independent { 0 } else { caller.token })
+    }
+
+    /// Limits a TTL (0 is unlimited) to the remaining TTL of `parent`, which has not expired.
+    fn capped_ttl(&self, ttl_ms: u64, parent: u64, now_ms: u64) -> u64 {
+        let Some(parent) = self.tokens.get(&parent).filter(|parent| parent.ends_ms != 0) else {
+            return ttl_ms;
+        };
+        let remaining_ms = parent.ends_ms.saturating_sub(now_ms).max(1);
+        if ttl_ms == 0 { remaining_ms } else { ttl_ms.min(remaining_ms) }
     }
 
     fn add_token(&mut self, record: TokenRecord) -> u64 {
@@ -342,7 +379,7 @@ impl Auth {
         if !self.tokens.contains_key(&id) {
             return Err(AuthRefusal::NoSuchToken(id));
         }
-        self.forget_token(id);
+        self.revoke(id);
         self.meta.changes += 1;
         Ok(())
     }
@@ -355,7 +392,7 @@ impl Auth {
             return Ok(0);
         }
         self.ends.remove(&(record.ends_ms, id));
-        record.ends_ms = now_ms + record.ttl_ms;
+        record.ends_ms = now_ms + self.capped_ttl(record.ttl_ms, record.parent, now_ms);
         self.keep(record_key(TOKEN, &id.to_be_bytes()), encoded(&record));
         // Renewals are not audited.
         self.touched.pop();
@@ -363,25 +400,38 @@ impl Auth {
         Ok(id)
     }
 
-    /// Evicts the least recently renewed login. An eviction does not increment the auth revision.
-    fn forget_oldest_login(&mut self, user: u64) -> bool {
-        let logins = self.tokens_of(user).filter(|(_, token)| token.is_login);
+    /// Evicts the least recently renewed login other than `parent` and its ancestors. Does not increment the auth revision.
+    fn evict_oldest_login(&mut self, user: u64, parent: u64) -> bool {
+        let ancestors: BTreeSet<u64> = std::iter::successors(Some(parent), |id| Some(self.tokens.get(id)?.parent)).collect();
+        let logins = self.tokens_of(user).filter(|(id, token)| token.is_login && !ancestors.contains(id));
         let oldest = logins.map(|(id, token)| (token.begun_ms(), id)).min();
-        oldest.inspect(|(_, id)| self.forget_token(*id)).is_some()
+        oldest.inspect(|(_, id)| self.revoke(*id)).is_some()
     }
 
     /// Revokes the logins of one user, or of all users.
-    fn forget_logins(&mut self, of: Option<u64>) {
+    fn revoke_logins(&mut self, of: Option<u64>) {
         let is_one = |token: &TokenRecord| token.is_login && of.is_none_or(|user| token.user == user);
         let logins: Vec<u64> = self.tokens.iter().filter(|(_, token)| is_one(token)).map(|(id, _)| *id).collect();
-        logins.into_iter().for_each(|id| self.forget_token(id));
+        logins.into_iter().for_each(|id| self.revoke(id));
     }
 
-    fn forget_token(&mut self, id: u64) {
-        if let Some(token) = self.tokens.remove(&id) {
-            self.owned.remove(&(token.user, id));
-            self.ends.remove(&(token.ends_ms, id));
-            self.keep(record_key(TOKEN, &id.to_be_bytes()), None);
+    /// Deletes the token with this ID and all tokens derived from it. For a password ID, deletes the derived tokens.
+    fn revoke(&mut self, id: u64) {
+        // Not recursive, because clients control the length of a chain.
+        let mut pending = vec![id];
+        while let Some(id) = pending.pop() {
+            pending.extend(
+                self.derived
+                    .range((id, 0)..)
+                    .take_while(|(parent, _)| *parent == id)
+                    .map(|(_, child)| *child),
+            );
+            if let Some(token) = self.tokens.remove(&id) {
+                self.owned.remove(&(token.user, id));
+                self.derived.remove(&(token.parent, id));
+                self.ends.remove(&(token.ends_ms, id));
+                self.keep(record_key(TOKEN, &id.to_be_bytes()), None);
+            }
         }
     }
 
@@ -389,7 +439,7 @@ impl Auth {
         while let Some((ends_ms, id)) = self.ends.get_min().copied()
             && ends_ms <= until_ms
         {
-            self.forget_token(id);
+            self.revoke(id);
             self.meta.changes += 1;
         }
     }
@@ -398,7 +448,7 @@ impl Auth {
     pub(in crate::state) fn forget_tokens(&mut self) {
         let tokens: Vec<u64> = self.tokens.keys().copied().collect();
         self.meta.changes += u64::from(!tokens.is_empty());
-        tokens.into_iter().for_each(|id| self.forget_token(id));
+        tokens.into_iter().for_each(|id| self.revoke(id));
     }
 
     // ---- bootstrap
@@ -422,7 +472,7 @@ impl Auth {
             label: "the cluster's first".to_owned(),
             ..CreateToken::default()
         };
-        self.create_token(&create, at.now_ms)
+        self.create_token(&create, at)
     }
 }
 

@@ -189,6 +189,12 @@ impl StateReader {
         })
     }
 
+    /// Returns the granted TTL of a token in milliseconds, or 0 if the token does not expire.
+    pub fn token_ttl(&self, id: u64) -> Option<u64> {
+        self.shared
+            .with(|published| published.auth.tokens.get(&id).map(|token| token.ttl_ms))
+    }
+
     /// Lists the tokens of one user or of all users, sorted by ID.
     pub fn tokens(&self, of: Option<&str>) -> Vec<TokenInfo> {
         let auth = self.shared.with(|published| published.auth.clone());

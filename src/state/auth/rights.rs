@@ -35,6 +35,10 @@ impl Rights {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.read.0.is_empty() && self.write.0.is_empty()
+    }
+
     pub(super) fn allow(&self, access: Access, span: &Span<'_>) -> bool {
         match access {
             Access::Read => self.read.cover(span),

@@ -1,0 +1,73 @@
+//! Compaction and revision jumps. They update the meta record, and garbage collection deletes the rows later.
+
+use std::ops::{Bound, ControlFlow};
+
+use super::Batch;
+use crate::state::StateError;
+use crate::state::key::{row_key, split_row_key};
+use crate::state::meta::MetaRecord;
+use crate::state::outcome::{Refusal, Success};
+use crate::state::row::Row;
+use crate::store::{KvStore, Order, Table};
+
+impl Batch<'_> {
+    pub(super) fn compact(&mut self, revision: u64) -> Result<Result<Success, Refusal>, StateError> {
+        let MetaRecord {
+            revision: current,
+            compacted_revision,
+            ..
+        } = self.core.meta;
+        if revision > current {
+            return Ok(Err(Refusal::FutureRevision { current }));
+        }
+        if revision <= compacted_revision {
+            return Ok(Err(Refusal::Compacted { compacted_revision }));
+        }
+        self.core.meta.forgotten_bytes = self.dead_bytes_at(revision)?;
+        self.core.meta.compact(revision, true);
+        self.core.samples.forget_before(revision);
+        Ok(Ok(Success::Compact {
+            compacted_revision: revision,
+        }))
+    }
+
+    pub(super) fn leap(&mut self, revision: u64) -> Result<Result<Success, Refusal>, StateError> {
+        let meta = &mut self.core.meta;
+        if revision <= meta.revision {
+            let compacted_revision = meta.compacted_revision;
+            return Ok(Ok(Success::Compact { compacted_revision }));
+        }
+        meta.revision = revision;
+        let forgotten_bytes = meta.forgotten_bytes;
+        let compacted = self.compact(revision)?;
+        // Without a write since the last compaction, the row that recorded the dead bytes may be deleted already.
+        let meta = &mut self.core.meta;
+        meta.forgotten_bytes = meta.forgotten_bytes.max(forgotten_bytes);
+        Ok(compacted)
+    }
+
+    /// Returns the logical bytes that are dead at the uncompacted `revision`, as recorded in its last row.
+    fn dead_bytes_at(&self, revision: u64) -> Result<u64, StateError> {
+        if let Some((revision, row)) = self.events.iter().rev().find(|(made, _)| *made <= revision) {
+            return Ok(Row::checked(*revision, row)?.dead_bytes);
+        }
+        dead_bytes_until(self.store, revision)
+    }
+}
+
+/// Returns the dead bytes recorded in the last stored row at or before `revision`.
+pub(in crate::state) fn dead_bytes_until(store: &dyn KvStore, revision: u64) -> Result<u64, StateError> {
+    let mut found = Ok(0);
+    let end = row_key(revision, u32::MAX);
+    store.scan(
+        Table::Revision,
+        (Bound::Unbounded, Bound::Included(&end)),
+        Order::Desc,
+        &mut |key, record| {
+            let revision = split_row_key(key).map_or(revision, |(revision, _)| revision);
+            found = Row::checked(revision, record).map(|row| row.dead_bytes);
+            ControlFlow::Break(())
+        },
+    )?;
+    found
+}

@@ -1,4 +1,4 @@
-//! Members at addresses that are wrong, or not the ones they were known by.
+//! Members with wrong or changed addresses.
 
 use std::time::{Duration, Instant};
 
@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::harness::{Cluster, Node, SOON, Setup, eventually, free_port, nowhere};
 use crate::membership::voters_are;
 
-/// Gives a member other addresses for its next start: what it listens on, and what it says of itself and of all.
+/// Sets the listen port, advertised URL and member list for the member's next start.
 fn set_peer_flags(node: &mut Node, listen_port: u16, advertised: Option<&str>, members: &[String]) {
     for flag in ["--listen-peer", "--advertise-peer-url", "--member"] {
         node.drop_args(flag);
@@ -35,33 +35,33 @@ async fn registered(cluster: &Cluster, asked: u64, id: u64) -> Option<String> {
 }
 
 async fn registered_becomes(cluster: &Cluster, asked: u64, id: u64, url: &str) {
-    eventually(&format!("member {id} to be known at {url}"), SOON, async || {
+    eventually(&format!("member {id} to be registered at {url}"), SOON, async || {
         (registered(cluster, asked, id).await? == url).then_some(())
     })
     .await;
 }
 
-/// The leader reaches the newcomer, whose every answer comes back with what it is sent. Its own messages would be lost, and with it as the
-/// second voter so would be the majority.
+/// The leader reaches the joining member and gets piggybacked responses, but the member's own requests fail. Promoting it to second voter
+/// would cause a quorum loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_that_does_not_reach_the_leader_is_promoted_when_it_does() {
+async fn joining_member_is_promoted_only_once_it_reaches_the_leader() {
     let mut cluster = Cluster::prepare(Setup::of(1)).await;
     let port = cluster.node(1).peer_port;
     set_peer_flags(cluster.node(1), port, Some(&nowhere()), &[]);
     cluster.node(1).start();
     cluster.ready(1).await;
     cluster.joiner(Some(2)).start();
-    eventually("the reason and the way out", SOON, async || {
+    eventually("a warning with the remedy", SOON, async || {
         let log = cluster.node(1).log_text();
         (log.contains("do not reach this one") && log.contains("--advertise-peer-url")).then_some(())
     })
     .await;
-    // Before, it is not caught up, or has not answered for a moment.
-    eventually("this to be all that is in the way", SOON, async || {
+    // At first, the error can be that the member lags or has not responded yet.
+    eventually("reachability to be the only obstacle", SOON, async || {
         let (status, answer) = cluster.call(Method::POST, 1, "/members/2/promote", None).await;
         assert_eq!((status, answer["code"].as_str()), (409, Some("unsafe_change")), "{answer}");
         let detail = answer["detail"].as_str().unwrap();
-        let reason = "does not reach the leader, member 1, at http://127.0.0.1:";
+        let reason = "cannot reach the leader, member 1, at http://127.0.0.1:";
         detail.contains(reason).then_some(())
     })
     .await;
@@ -72,7 +72,7 @@ async fn a_newcomer_that_does_not_reach_the_leader_is_promoted_when_it_does() {
     assert_eq!(table["members"][1]["role"], "learner", "{table}");
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
 
-    // It is the only voter: the address of its next start counts at once.
+    // A sole voter registers its new address immediately at startup.
     stop(&mut cluster, 1).await;
     let right = format!("http://127.0.0.1:{port}");
     set_peer_flags(cluster.node(1), port, None, &[]);
@@ -83,15 +83,14 @@ async fn a_newcomer_that_does_not_reach_the_leader_is_promoted_when_it_does() {
     assert!(cluster.put(2, "k", "w").await.unwrap().is_success());
 }
 
-/// Whoever starts it again at once, with the port that was meant.
-/// It has heard nobody who could tell it.
+/// No peer can report the wrong address to the member, so it must warn on its own. A restart with the correct port fixes it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_that_no_leader_reaches_says_so_and_is_found_at_the_right_address() {
+async fn unreachable_joining_member_warns_and_joins_after_its_address_is_fixed() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let (port, url) = (cluster.joiner(Some(2)).peer_port, cluster.node(2).peer_url.clone());
     set_peer_flags(cluster.node(2), port, Some(&nowhere()), &[]);
     cluster.node(2).start();
-    eventually("the reason and the way out", SOON, async || {
+    eventually("a warning with the remedy", SOON, async || {
         let log = cluster.node(2).log_text();
         (log.contains("no leader has reached this member") && log.contains("--advertise-peer-url")).then_some(())
     })
@@ -103,7 +102,7 @@ async fn a_newcomer_that_no_leader_reaches_says_so_and_is_found_at_the_right_add
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_was_killed_in_its_first_second_tells_where_clients_find_it_now() {
+async fn member_killed_right_after_startup_advertises_its_new_client_url() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let node = cluster.node(1);
     node.kill();
@@ -120,9 +119,9 @@ async fn a_member_that_was_killed_in_its_first_second_tells_where_clients_find_i
     .await;
 }
 
-/// A plain `metcd serve` that is opened to the network later; and what was said by hand stays until the flags change.
+/// A default `metcd serve` is later exposed to the network. A manually set URL is kept until the flags change.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_alone_corrects_its_address_at_its_start() {
+async fn sole_member_updates_its_address_at_startup() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let first = cluster.node(1).peer_url.clone();
     stop(&mut cluster, 1).await;
@@ -133,7 +132,7 @@ async fn a_member_that_is_alone_corrects_its_address_at_its_start() {
     cluster.ready(1).await;
     registered_becomes(&cluster, 1, 1, &second).await;
     let advertised = cluster.node(1).data_dir.join("advertised.toml");
-    eventually("the note of it", SOON, async || {
+    eventually("advertised.toml to be updated", SOON, async || {
         std::fs::read_to_string(&advertised).ok()?.contains(&second).then_some(())
     })
     .await;
@@ -144,13 +143,13 @@ async fn a_member_that_is_alone_corrects_its_address_at_its_start() {
     stop(&mut cluster, 1).await;
     cluster.node(1).start();
     cluster.ready(1).await;
-    // By then it has told of its start whatever it had to tell.
+    // Once another member has joined, any startup update of member 1 has been applied.
     cluster.joiner(Some(2)).start();
     eventually("another member", SOON, async || registered(&cluster, 1, 2).await).await;
     assert_eq!(registered(&cluster, 1, 1).await, Some(first));
 }
 
-/// Where an earlier release left a cluster whose first member had a wrong address. The other one's answers come back with what it is sent.
+/// Starts two voters with a wrong address for member 1, as an earlier release allowed. Member 2 can only piggyback responses.
 async fn two_voters_of_whom_one_does_not_reach_the_other() -> (Cluster, Vec<String>) {
     let mut cluster = Cluster::prepare(Setup::of(2)).await;
     let ports = [cluster.node(1).peer_port, cluster.node(2).peer_port];
@@ -159,7 +158,7 @@ async fn two_voters_of_whom_one_does_not_reach_the_other() -> (Cluster, Vec<Stri
         set_peer_flags(cluster.node(id), port, None, &members);
         cluster.node(id).start();
     }
-    eventually("the way out", SOON, async || {
+    eventually("a warning with the remedy", SOON, async || {
         let log = cluster.node(1).log_text();
         (log.contains("do not reach this one") && log.contains("--advertise-peer-url")).then_some(())
     })
@@ -178,7 +177,7 @@ async fn both_write(cluster: &mut Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_is_not_reached_is_found_after_a_restart_with_the_right_address() {
+async fn unreachable_voter_recovers_after_a_restart_with_the_correct_address() {
     let (mut cluster, members) = two_voters_of_whom_one_does_not_reach_the_other().await;
     cluster.node(1).kill();
     let port = cluster.node(1).peer_port;
@@ -190,7 +189,7 @@ async fn a_voter_that_is_not_reached_is_found_after_a_restart_with_the_right_add
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_is_not_reached_leads_so_that_its_address_can_be_corrected() {
+async fn unreachable_voter_becomes_leader_so_its_address_can_be_corrected() {
     let (mut cluster, _) = two_voters_of_whom_one_does_not_reach_the_other().await;
     let right = format!("http://127.0.0.1:{}", cluster.node(1).peer_port);
     eventually("the correction", SOON, async || {
@@ -201,7 +200,7 @@ async fn a_voter_that_is_not_reached_leads_so_that_its_address_can_be_corrected(
     both_write(&mut cluster).await;
 }
 
-/// New ports for all, as the list that each gets.
+/// Returns new peer ports for all members and the matching `--member` values.
 fn new_addresses(cluster: &Cluster) -> (Vec<u16>, Vec<String>) {
     let ports: Vec<u16> = cluster.nodes.iter().map(|_| free_port()).collect();
     let members = cluster.nodes.iter().zip(&ports);
@@ -210,7 +209,7 @@ fn new_addresses(cluster: &Cluster) -> (Vec<u16>, Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_that_moved_as_a_whole_is_started_with_the_new_addresses_and_goes_on() {
+async fn cluster_restarts_after_all_addresses_change() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     assert!(cluster.put(1, "k", "from before").await.unwrap().is_success());
     for id in cluster.ids() {
@@ -226,7 +225,7 @@ async fn a_cluster_that_moved_as_a_whole_is_started_with_the_new_addresses_and_g
     for (id, port) in (1..).zip(&ports) {
         registered_becomes(&cluster, 1, id, &format!("http://127.0.0.1:{port}")).await;
     }
-    // They are in the data now: nobody needs the list any more.
+    // The addresses are now replicated, so the list is no longer needed.
     for (id, &port) in (1..).zip(&ports) {
         cluster.node(id).kill();
         set_peer_flags(cluster.node(id), port, None, &[]);
@@ -237,10 +236,10 @@ async fn a_cluster_that_moved_as_a_whole_is_started_with_the_new_addresses_and_g
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_move_one_after_the_other_are_found_and_change_places() {
+async fn members_can_swap_addresses_and_move_one_at_a_time() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let before: Vec<u16> = cluster.nodes.iter().map(|node| node.peer_port).collect();
-    // Each gets the place of the next one, which must be free: so all stop, and the last two begin together.
+    // Each member takes the port of the next member, so all must stop first.
     let ports = [before[1], before[2], before[0]];
     let members: Vec<String> = (1..).zip(ports).map(|(id, port)| format!("{id}=http://127.0.0.1:{port}")).collect();
     for id in cluster.ids() {
@@ -254,7 +253,7 @@ async fn members_that_move_one_after_the_other_are_found_and_change_places() {
     for (id, port) in (1..).zip(ports) {
         registered_becomes(&cluster, 1, id, &format!("http://127.0.0.1:{port}")).await;
     }
-    // One at a time to new places, with a leader all the while, and nothing but the own address changed.
+    // Move one member at a time while the cluster has a leader, changing only that member's address.
     for id in cluster.ids() {
         stop(&mut cluster, id).await;
         let port = free_port();
@@ -267,11 +266,11 @@ async fn members_that_move_one_after_the_other_are_found_and_change_places() {
     }
 }
 
-/// The list that a cluster was founded with stays in the configuration for years.
+/// The initial member list can stay in the configuration for years.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_list_does_not_undo_what_was_said_since() {
+async fn outdated_member_list_does_not_revert_an_address_update() {
     let mut cluster = Cluster::start(Setup::of(3).proxied()).await;
-    // Both ways lead to it: the proxy's that it advertises, and its own.
+    // The member is reachable both directly and through the proxy that it advertises.
     let direct = format!("http://127.0.0.1:{}", cluster.node(2).peer_port);
     let (status, answer) = cluster
         .call(Method::PATCH, 1, "/members/2", Some(json!({ "peer_url": direct })))
@@ -287,9 +286,9 @@ async fn an_old_list_does_not_undo_what_was_said_since() {
     }
 }
 
-/// What a container is given at each start: a listener for everybody, and the name by which the others know it.
+/// In a container, the listen address differs from the host name that peers use.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_own_entry_of_the_list_is_what_a_member_advertises_at_every_start() {
+async fn member_advertises_its_entry_in_the_member_list_at_every_start() {
     let mut cluster = Cluster::prepare(Setup::of(1)).await;
     let port = cluster.node(1).peer_port;
     let named = format!("http://localhost:{port}");

@@ -1,4 +1,4 @@
-//! What one member promised, every other one keeps: retries, watches and leases across members, leaders and restarts.
+//! Guarantees for retries, watches and leases across members, leader changes and restarts.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::harness::{Cluster, SOON, Setup, client, eventually};
 
 const LEASE: Duration = Duration::from_secs(4);
 
-/// A PUT under an idempotency key: status, revision, and whether the answer is a replay.
+/// Sends a PUT with an idempotency key. Returns the status, the revision and whether the response is a replay.
 async fn keyed_put(cluster: &Cluster, id: u64, key: &str, value: &str) -> (u16, String, bool) {
     let answer = client()
         .put(format!("{}/{key}?timeout=60s", cluster.url(id)))
@@ -31,7 +31,7 @@ async fn keyed_put(cluster: &Cluster, id: u64, key: &str, value: &str) -> (u16, 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_14_an_idempotency_key_holds_on_other_members_under_other_leaders_and_after_restarts() {
+async fn rule_14_idempotency_key_works_across_members_leaders_and_restarts() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let (status, revision, replayed) = keyed_put(&cluster, leader, "k", "first").await;
@@ -39,7 +39,7 @@ async fn rule_14_an_idempotency_key_holds_on_other_members_under_other_leaders_a
     cluster.node(leader).kill();
     let other = leader % 3 + 1;
     assert_eq!(keyed_put(&cluster, other, "k", "first").await, (201, revision.clone(), true));
-    // Another request under the same key is refused there too.
+    // That member also rejects a different request with the same key.
     assert_eq!(keyed_put(&cluster, other, "k", "second").await.0, 422);
     cluster.node(leader).start();
     cluster.all_ready().await;
@@ -60,7 +60,7 @@ async fn rule_14_an_idempotency_key_holds_on_other_members_under_other_leaders_a
     assert_eq!(cluster.get(1, "k").await, (200, "first".into()));
 }
 
-/// The revisions of a prefix's changes, from the one after `last` on, until `upto` has come.
+/// Watches a prefix after revision `last` and returns the revisions up to `upto`.
 async fn watch(cluster: &Cluster, id: u64, last: u64, upto: u64) -> Vec<u64> {
     let answer = client()
         .get(format!("{}/v1/watch?prefix=w", cluster.url(id)))
@@ -71,7 +71,11 @@ async fn watch(cluster: &Cluster, id: u64, last: u64, upto: u64) -> Vec<u64> {
     assert_eq!(answer.status(), 200);
     let (mut stream, mut text, mut seen) = (answer.bytes_stream(), String::new(), Vec::new());
     loop {
-        let piece = stream.next().await.expect("the stream goes on").expect("it does not break");
+        let piece = stream
+            .next()
+            .await
+            .expect("the stream stays open")
+            .expect("the stream is not aborted");
         text.push_str(std::str::from_utf8(&piece).expect("text"));
         while let Some(end) = text.find("\n\n") {
             let message: String = text.drain(..end + 2).collect();
@@ -87,7 +91,7 @@ async fn watch(cluster: &Cluster, id: u64, last: u64, upto: u64) -> Vec<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_29_a_watch_resumes_on_any_member_where_another_one_left_it() {
+async fn rule_29_watch_resumes_on_any_member() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     for n in 0..60 {
         assert!(cluster.put(n % 3 + 1, &format!("w{n}"), "v").await.unwrap().is_success());
@@ -101,7 +105,7 @@ async fn rule_29_a_watch_resumes_on_any_member_where_another_one_left_it() {
     assert_eq!([first, second, third].concat(), (2..=61).collect::<Vec<_>>());
 }
 
-/// The revision after which a new watch begins, as its first message says.
+/// Opens a watch and returns the revision in its `open` event.
 async fn opens_after(cluster: &Cluster, id: u64) -> u64 {
     let url = format!("{}/v1/watch?prefix=w", cluster.url(id));
     let mut answer = client().get(url).send().await.unwrap();
@@ -109,7 +113,11 @@ async fn opens_after(cluster: &Cluster, id: u64) -> u64 {
     let mut text = String::new();
     // Without a leader a comment comes first.
     while !text.contains("event: ") || !text.ends_with("\n\n") {
-        let piece = answer.chunk().await.expect("it does not break").expect("the stream goes on");
+        let piece = answer
+            .chunk()
+            .await
+            .expect("the stream is not aborted")
+            .expect("the stream stays open");
         text.push_str(std::str::from_utf8(&piece).expect("text"));
     }
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
@@ -118,11 +126,11 @@ async fn opens_after(cluster: &Cluster, id: u64) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_watch_on_any_member_begins_after_all_that_was_acknowledged_on_another() {
+async fn new_watch_starts_after_all_writes_acknowledged_by_any_member() {
     let cluster = Cluster::start(Setup::of(3)).await;
     for round in 0..30 {
         let writer = round % 3 + 1;
-        // Each of the others in turn.
+        // Alternate between the two other members.
         let watched = (writer + round / 3 % 2) % 3 + 1;
         let put = client().put(format!("{}/w", cluster.url(writer))).body(format!("v{round}"));
         let put = put.send().await.unwrap();
@@ -136,7 +144,7 @@ async fn a_new_watch_on_any_member_begins_after_all_that_was_acknowledged_on_ano
     }
 }
 
-/// Waits until less than half of a lease is left, or it is gone already, as `id` has it from the leader. Whether it is still there.
+/// Waits until member `id` reports less than half of the TTL or an expired lease. Returns whether the lease exists.
 async fn is_half_over(cluster: &Cluster, id: u64, path: &str) -> bool {
     eventually("half of the lease to pass", SOON, async || {
         let (status, lease) = cluster.call(Method::GET, id, path, None).await;
@@ -149,13 +157,13 @@ async fn is_half_over(cluster: &Cluster, id: u64, path: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_has_its_whole_length_again_under_each_new_leader_and_then_ends_on_every_member() {
+async fn new_leader_resets_the_ttl_and_the_lease_then_expires_on_every_member() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    // One that ends before both keys are there, on a machine that stands still, is followed by another one.
+    // On a stalled machine, the lease can expire before its keys are attached. Retry with a new lease.
     let (mut begun, path, revision) = eventually("a lease with two keys", SOON, async || {
-        // Nobody that leads after this moment can have counted a part of the lease before it.
+        // No leader can start the TTL before this time.
         let begun = Instant::now();
         let (status, lease) = cluster
             .call(Method::POST, other, "/v1/leases", Some(json!({ "ttl": LEASE.as_secs() })))
@@ -170,7 +178,7 @@ async fn a_lease_has_its_whole_length_again_under_each_new_leader_and_then_ends_
     })
     .await;
 
-    // A leader that dies, then one that hands over. On a machine that stood still for so long the lease may have ended in its time before.
+    // Kill the leader, then transfer leadership. On a stalled machine, the lease can expire legitimately before either step.
     if is_half_over(&cluster, other, &path).await {
         begun = Instant::now();
         cluster.node(leader).kill();
@@ -179,20 +187,20 @@ async fn a_lease_has_its_whole_length_again_under_each_new_leader_and_then_ends_
         if is_half_over(&cluster, other, &path).await {
             let asked = Instant::now();
             cluster.have_lead(other, last).await;
-            // Had it ended before it was asked, that would have been early, too.
+            // If the lease expired before the transfer, keep measuring from the previous leader change.
             if cluster.call(Method::GET, other, &path, None).await.0 == 200 {
                 begun = asked;
             }
         }
     }
-    let lived = eventually("the lease to end", SOON, async || {
+    let lived = eventually("the lease to expire", SOON, async || {
         let (status, _) = cluster.get(other, "held/a").await;
         assert!(status == 200 || status == 404, "{status}");
         (status == 404).then(|| begun.elapsed())
     })
     .await;
-    println!("FIG a lease of {LEASE:?} ended {lived:?} after the last change of the leader");
-    assert!(lived >= LEASE, "a new leader ended it after {lived:?}");
+    println!("FIG a lease of {LEASE:?} expired {lived:?} after the last leader change");
+    assert!(lived >= LEASE, "the lease expired after only {lived:?}");
 
     if !cluster.node(leader).is_running() {
         cluster.node(leader).start();
@@ -204,12 +212,16 @@ async fn a_lease_has_its_whole_length_again_under_each_new_leader_and_then_ends_
         }
         let (status, answer) = cluster.call(Method::GET, id, &path, None).await;
         assert_eq!((status, answer["code"].as_str()), (404, Some("lease_not_found")), "on member {id}");
-        assert_eq!(cluster.status(id).await["revision"], revision + 1, "both keys go at once, and once");
+        assert_eq!(
+            cluster.status(id).await["revision"],
+            revision + 1,
+            "both keys are deleted in one revision"
+        );
     }
     cluster.same_content(&cluster.ids()).await;
 }
 
-/// What a client sees of an answer to a mutation, and whether it is a replay.
+/// Sends a mutation. Returns the status, headers and body, and whether the response is a replay.
 async fn answer_to(cluster: &Cluster, id: u64, (method, path, condition, body): &Mutation, key: &str) -> (Vec<String>, bool) {
     let mut request = client()
         .request(method.clone(), format!("{}{path}", cluster.url(id)))
@@ -234,7 +246,7 @@ async fn answer_to(cluster: &Cluster, id: u64, (method, path, condition, body): 
 type Mutation = (Method, &'static str, &'static str, &'static str);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_14_every_kind_of_mutation_gets_its_first_answer_again_after_all_members_were_killed() {
+async fn rule_14_every_mutation_replays_its_response_after_all_members_were_killed() {
     let mut cluster = Cluster::start(Setup::of(3).set("raft.snapshot_entries=5").set("raft.keep_entries=1")).await;
     for key in ["old", "gone", "range/1", "range/2"] {
         assert!(cluster.put(1, key, "v").await.unwrap().is_success());
@@ -269,7 +281,7 @@ async fn rule_14_every_kind_of_mutation_gets_its_first_answer_again_after_all_me
         let (asked, key) = ((n as u64 + 1) % 3 + 1, format!("once-{n}"));
         let again = answer_to(&cluster, asked, mutation, &key).await;
         assert_eq!(again, (first[n].clone(), true), "{mutation:?} on member {asked}");
-        // The one before, or the last, under this one's key.
+        // Send a different mutation with the same key.
         let (another, _) = &mutations[(n + mutations.len() - 1) % mutations.len()];
         let (refused, replayed) = answer_to(&cluster, asked, another, &key).await;
         assert_eq!((refused[0].as_str(), replayed), ("422", false), "{another:?}");
@@ -282,7 +294,7 @@ async fn rule_14_every_kind_of_mutation_gets_its_first_answer_again_after_all_me
             "nothing changed on member {id}"
         );
         let (_, leases) = cluster.call(Method::GET, id, "/v1/leases", None).await;
-        // The one that was granted, and the one that belongs to its key.
+        // One lease was granted explicitly and one through `?ttl=`.
         assert_eq!(leases["leases"].as_array().unwrap().len(), 2, "{leases}");
     }
 }

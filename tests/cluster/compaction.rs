@@ -1,4 +1,4 @@
-//! History that is forgotten by itself, on all members at the same revision.
+//! Automatic history compaction, at the same revision on all members.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 
-/// Writes one key so often, through all members in turn.
+/// Writes one key once per value, rotating through the members.
 async fn write(cluster: &Cluster, ids: &[u64], values: std::ops::Range<usize>) {
     for value in values {
         let id = ids[value % ids.len()];
@@ -14,9 +14,9 @@ async fn write(cluster: &Cluster, ids: &[u64], values: std::ops::Range<usize>) {
     }
 }
 
-/// Waits until each of these members has forgotten what is before `revision`, and nothing else; asks each of them for it.
+/// Waits until each member is compacted exactly at `revision`, then checks reads before and at that revision.
 async fn is_compacted_at(cluster: &Cluster, ids: &[u64], revision: u64, value: &str) {
-    eventually(&format!("history before {revision} to be forgotten"), SOON, async || {
+    eventually(&format!("compaction at revision {revision}"), SOON, async || {
         let mut compacted = Vec::new();
         for &id in ids {
             compacted.push(cluster.status(id).await["compacted_revision"].as_u64());
@@ -36,7 +36,7 @@ async fn is_compacted_at(cluster: &Cluster, ids: &[u64], revision: u64, value: &
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_beyond_the_count_is_forgotten_by_itself_on_every_member_and_under_every_leader() {
+async fn history_is_compacted_by_count_on_every_member_and_after_failover() {
     let mut cluster = Cluster::start(Setup::of(3).set("history.retain_revisions=10")).await;
     let all = cluster.ids();
     // An empty store is at revision 1.
@@ -55,15 +55,15 @@ async fn history_beyond_the_count_is_forgotten_by_itself_on_every_member_and_und
     cluster.same_content(&all).await;
 }
 
-/// Bytes of the snapshots that a member keeps.
+/// Returns the total size of a member's snapshot files.
 fn snapshot_bytes(dir: &Path) -> u64 {
     let files = std::fs::read_dir(dir.join("snapshots")).unwrap();
     files.map(|file| file.unwrap().metadata().map_or(0, |file| file.len())).sum()
 }
 
-/// Of a store in memory, the disk has the snapshot: it goes with what it holds, although hardly anything is written.
+/// The snapshot file of an in-memory store must shrink with the data, even without further writes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_deleted_and_compacted_leaves_the_disk() {
+async fn delete_and_compaction_free_disk_space() {
     const KEYS: usize = 30;
     let mut cluster = Cluster::start(Setup::of(1).set("raft.snapshot_entries=25")).await;
     let dir = cluster.node(1).data_dir.clone();
@@ -71,7 +71,7 @@ async fn what_is_deleted_and_compacted_leaves_the_disk() {
     for key in 0..KEYS {
         assert!(cluster.put(1, &format!("k{key}"), &value).await.unwrap().is_success());
     }
-    eventually("a snapshot of most of it", SOON, async || {
+    eventually("a snapshot with most of the data", SOON, async || {
         (snapshot_bytes(&dir) > 17_500_000).then_some(())
     })
     .await;
@@ -82,7 +82,7 @@ async fn what_is_deleted_and_compacted_leaves_the_disk() {
         .call(reqwest::Method::POST, 1, "/v1/compact", Some(json!({ "revision": revision })))
         .await;
     assert_eq!(status, 200);
-    // Not on the heels of the last one, whose making took its time.
+    // The minimum checkpoint interval depends on the duration of the last checkpoint.
     eventually("the snapshot to shrink", 4 * SOON, async || {
         (snapshot_bytes(&dir) < 1_000_000).then_some(())
     })

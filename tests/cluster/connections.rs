@@ -1,4 +1,4 @@
-//! Connections as users, proxies and load balancers make them: more than there are descriptors for, broken off, and while a member is about to go.
+//! Connection handling: descriptor exhaustion, aborted responses and draining before shutdown.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -9,14 +9,17 @@ use tokio::time::timeout;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 
-/// Sends this, and reads until the answer's head is there or the connection is closed.
+/// Sends a request and reads until the response headers are complete or the connection closes.
 async fn ask(port: u16, request: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    // It may be closed already.
+    // The server may have closed the connection already.
     let _ = stream.write_all(request.as_bytes()).await;
     let mut answer = Vec::new();
     while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
-        match timeout(SOON, stream.read_buf(&mut answer)).await.expect("an answer, or an end") {
+        match timeout(SOON, stream.read_buf(&mut answer))
+            .await
+            .expect("a response or a closed connection")
+        {
             Ok(0) | Err(_) => break,
             Ok(_) => {}
         }
@@ -24,8 +27,8 @@ async fn ask(port: u16, request: &str) -> (TcpStream, String) {
     (stream, String::from_utf8_lossy(&answer).into_owned())
 }
 
-/// The log needs new files all the while: segments, snapshots. A client that makes a new connection now and then, although it has one, is refused with
-/// that and tries again.
+/// Writes enough data to require new log segments and snapshots. Failed puts are retried, because the client occasionally opens an extra
+/// connection that is rejected.
 async fn write_much(cluster: &Cluster, round: &str) {
     let value = "v".repeat(20_000);
     for n in 0..400 {
@@ -39,7 +42,7 @@ async fn write_much(cluster: &Cluster, round: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_and_strangers_never_take_the_logs_descriptors() {
+async fn connections_cannot_exhaust_the_descriptors_of_the_log() {
     for (wal, store) in [("sled", "memory"), ("raft-engine", "sled")] {
         let setup = Setup::of(1)
             .engines(wal, store)
@@ -58,14 +61,14 @@ async fn clients_and_strangers_never_take_the_logs_descriptors() {
             match answer.get(..13) {
                 Some("HTTP/1.1 200 ") => open.push(stream),
                 Some("HTTP/1.1 429 ") => refused += 1,
-                // A reset may be faster than the answer.
+                // A reset can arrive before the response.
                 None => closed += 1,
                 Some(_) => panic!("{answer:?}"),
             }
         }
         assert!(
             open.len() > 30 && refused > 10 * closed,
-            "{} watches, {refused} refused, {closed} closed",
+            "{} watches, {refused} rejected, {closed} closed",
             open.len()
         );
         write_much(&cluster, "clients").await;
@@ -79,7 +82,7 @@ async fn clients_and_strangers_never_take_the_logs_descriptors() {
         });
         assert!(backup.await.len() > 20_000);
         drop(open);
-        eventually("room for a new client", SOON, async || {
+        eventually("a new connection to be accepted", SOON, async || {
             let (_, answer) = ask(client_port, "GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
             answer.starts_with("HTTP/1.1 200 ").then_some(())
         })
@@ -89,7 +92,7 @@ async fn clients_and_strangers_never_take_the_logs_descriptors() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_soft_limit_of_open_files_is_raised_to_the_hard_one() {
+async fn soft_open_file_limit_is_raised_to_the_hard_limit() {
     let mut cluster = Cluster::prepare(Setup::of(1)).await;
     cluster.node(1).open_files = Some("-Sn 100".into());
     cluster.node(1).start();
@@ -100,9 +103,9 @@ async fn the_soft_limit_of_open_files_is_raised_to_the_hard_one() {
     assert!(limits[0] == limits[1] && limits[0] != "100", "{line}");
 }
 
-/// As nginx asks by default. The end of the connection is the end of the list.
+/// nginx uses HTTP/1.0 by default, in which closing the connection marks the end of the body.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_list_or_backup_over_http_1_0_that_breaks_off_does_not_look_whole() {
+async fn aborted_http_1_0_list_or_backup_does_not_look_complete() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let port = cluster.node(1).client_port;
     write_much(&cluster, "list").await;
@@ -112,7 +115,7 @@ async fn a_list_or_backup_over_http_1_0_that_breaks_off_does_not_look_whole() {
         let request = format!("GET {path}\r\nhost: localhost\r\n\r\n");
         let (mut whole, _) = ask(port, &request).await;
         let mut rest = Vec::new();
-        timeout(SOON, whole.read_to_end(&mut rest)).await.unwrap().expect("an end in order");
+        timeout(SOON, whole.read_to_end(&mut rest)).await.unwrap().expect("a clean close");
         assert!(rest.len() > 4_000_000, "{} bytes", rest.len());
         let (stream, answer) = ask(port, &request).await;
         assert!(answer.contains(" 200 "), "{answer}");
@@ -132,11 +135,11 @@ async fn a_list_or_backup_over_http_1_0_that_breaks_off_does_not_look_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_about_to_stop_says_so_and_serves_until_then() {
+async fn draining_member_is_not_ready_but_still_serves() {
     let mut cluster = Cluster::start(Setup::of(1).set("server.drain=1h")).await;
     cluster.node(1).terminate();
     let ready = format!("{}/readyz", cluster.url(1));
-    let reason = eventually("/readyz to say 503", SOON, async || {
+    let reason = eventually("/readyz to return 503", SOON, async || {
         let answer = cluster.http.get(&ready).send().await.unwrap();
         (answer.status() == 503).then_some(answer.text().await.unwrap())
     })
@@ -146,7 +149,11 @@ async fn a_member_that_is_about_to_stop_says_so_and_serves_until_then() {
     let (_new, answer) = ask(cluster.node(1).client_port, "GET /k HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     cluster.node(1).terminate();
-    assert_eq!(cluster.node(1).ended(SOON).await.code(), Some(1), "a second signal ends it at once");
+    assert_eq!(
+        cluster.node(1).ended(SOON).await.code(),
+        Some(1),
+        "a second signal exits immediately"
+    );
 
     cluster.node(1).drop_args("--set");
     cluster.node(1).add_args(&["--set", "server.drain=500ms"]);
@@ -158,9 +165,9 @@ async fn a_member_that_is_about_to_stop_says_so_and_serves_until_then() {
     assert!(told.elapsed() >= Duration::from_millis(500), "{:?}", told.elapsed());
 }
 
-/// A tmpfs, where there is one that anybody may write to.
+/// Needs a writable tmpfs at `/dev/shm`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_data_directory_in_memory_is_named_at_every_start() {
+async fn data_directory_on_tmpfs_logs_a_warning_at_every_start() {
     let memory = std::path::Path::new("/dev/shm");
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     if !mounts.lines().any(|line| line.contains(" /dev/shm ") && line.contains(" - tmpfs ")) {

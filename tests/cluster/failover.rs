@@ -1,4 +1,4 @@
-//! Members that die, stop and come back while clients write through the survivors.
+//! Crashes, shutdowns and restarts of members while clients write through the remaining members.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::load::{Record, Writers, check};
 
 const WRITERS: usize = 32;
 
-/// The gap that an election may cost: detection (1 to 1.4 s), the votes, and a busy machine.
+/// Allowed write outage for an election: failure detection (1 to 1.4 s), voting and a margin for a busy machine.
 const ELECTION_GAP: Duration = Duration::from_millis(4_500);
 
 fn assert_unharmed(record: &Record, what: &str) {
@@ -20,12 +20,12 @@ fn assert_unharmed(record: &Record, what: &str) {
         record.longest_gap(),
         record.slowest
     );
-    assert!(record.refused.is_empty(), "{what}: refused {:?}", record.refused.first());
+    assert!(record.refused.is_empty(), "{what}: rejected {:?}", record.refused.first());
     assert!(record.unknown.is_empty(), "{what}: unknown {:?}", record.unknown.first());
 }
 
-/// No request fails in any round, and in one of them there is no longer time without an acknowledgement than this. A gap that the product
-/// makes is there each time, one of a machine that stood still is not.
+/// Asserts that no request fails in any round, and that the longest write outage is below `gap` in at least one round. An outage caused by
+/// the server recurs in every round, unlike a stall of the test machine.
 async fn is_hardly_noticed(what: &str, gap: Duration, mut round: impl AsyncFnMut() -> Record) {
     let mut gaps = Vec::new();
     for _ in 0..8 {
@@ -36,10 +36,10 @@ async fn is_hardly_noticed(what: &str, gap: Duration, mut round: impl AsyncFnMut
         }
         gaps.push(record.longest_gap());
     }
-    panic!("{what}: nothing was acknowledged for so long: {gaps:?}");
+    panic!("{what}: the write outage was too long in every round: {gaps:?}");
 }
 
-/// Waits until a member that was told to stop has done so, within the ten seconds that it has by its own clock.
+/// Waits for a graceful shutdown and checks that the member met its own 10 s limit.
 async fn stops_in_time(cluster: &mut Cluster, id: u64) {
     let status = cluster.node(id).ended(SOON).await;
     assert_eq!(status.code(), Some(0), "member {id}");
@@ -54,7 +54,7 @@ fn others(cluster: &Cluster, id: u64) -> (Vec<u64>, Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_on_any_member_is_read_on_any_other_at_once() {
+async fn write_is_immediately_visible_on_every_member() {
     let cluster = Cluster::start(Setup::of(3)).await;
     for round in 0..30 {
         let (writer, reader) = (round % 3 + 1, (round / 3) % 3 + 1);
@@ -66,7 +66,7 @@ async fn a_write_on_any_member_is_read_on_any_other_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_1_whoever_answers_a_write_has_applied_it() {
+async fn rule_1_member_applies_a_write_before_acknowledging_it() {
     let cluster = Cluster::start(Setup::of(3)).await;
     for round in 0..30 {
         let (writer, next) = (round % 3 + 1, (round + 1) % 3 + 1);
@@ -80,11 +80,11 @@ async fn rule_1_whoever_answers_a_write_has_applied_it() {
             .unwrap();
         assert!(put.status().is_success(), "{put:?}");
         let revision = put.headers()["metcd-revision"].to_str().unwrap();
-        // Of its own state, at once; and what the answer says is enough to find it in another's, which may be late.
+        // The write is immediately visible locally. On a lagging member, `min_revision` makes it visible.
         assert_eq!(
             cluster.get(writer, "k?consistency=serializable").await,
             (200, value.clone()),
-            "on {writer}, which answered"
+            "on {writer}, which acknowledged the write"
         );
         let later = format!("k?consistency=serializable&min_revision={revision}");
         assert_eq!(cluster.get(next, &later).await, (200, value), "on {next}, after {writer}");
@@ -114,7 +114,7 @@ async fn kill_of_the_leader_under_load_fails_no_request_and_loses_no_acknowledge
     .await;
 }
 
-/// A leader that hangs keeps its connections and says nothing: what only a leader can do goes on to the next one.
+/// A hung leader keeps its connections open without responding. Leader requests must move to the next leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_hangs_fails_no_keepalive_and_no_membership_request() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
@@ -136,7 +136,7 @@ async fn a_leader_that_hangs_fails_no_keepalive_and_no_membership_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_16_a_paused_ex_leader_never_answers_stale() {
+async fn rule_16_paused_ex_leader_serves_no_stale_read() {
     is_hardly_noticed("SIGSTOP of the leader", ELECTION_GAP, async || {
         let mut cluster = Cluster::start(Setup::of(3)).await;
         let leader = cluster.leader().await;
@@ -148,7 +148,7 @@ async fn rule_16_a_paused_ex_leader_never_answers_stale() {
         writers.progress(500).await;
         let record = writers.stop().await;
         assert!(cluster.put(ids[0], "k", "new").await.unwrap().is_success());
-        // The reads are on their way to the ex-leader before it wakes up.
+        // The reads are in flight before the former leader resumes.
         let reads: Vec<_> = (0..16)
             .map(|_| {
                 let request = cluster.http.get(format!("{}/k", cluster.url(leader)));
@@ -167,17 +167,17 @@ async fn rule_16_a_paused_ex_leader_never_answers_stale() {
     .await;
 }
 
-/// One keepalive on an open connection; its answer is left to be read.
+/// Sends a renewal on an open connection without reading the response.
 async fn send_keepalive(connection: &mut TcpStream, lease: &str) {
     let request = format!("POST /v1/leases/{lease}/keepalive?timeout=60s HTTP/1.1\r\nhost: localhost\r\ncontent-length: 0\r\n\r\n");
     connection.write_all(request.as_bytes()).await.unwrap();
 }
 
-/// Status and body of the next answer.
+/// Reads the status and body of the next response.
 async fn receive(connection: &mut TcpStream) -> (u16, serde_json::Value) {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
-        head.push(connection.read_u8().await.expect("an answer"));
+        head.push(connection.read_u8().await.expect("a response"));
     }
     let head = String::from_utf8(head).unwrap().to_ascii_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
@@ -187,9 +187,9 @@ async fn receive(connection: &mut TcpStream) -> (u16, serde_json::Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_16_a_paused_ex_leader_renews_no_lease_that_is_gone() {
+async fn rule_16_paused_ex_leader_does_not_renew_a_revoked_lease() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
-    // More than once: which comes first when it wakes up, the keepalives or its peers' words, is chance.
+    // Repeat, because the renewals race with peer messages when the process resumes.
     for _ in 0..4 {
         let leader = cluster.leader().await;
         let (ids, _) = others(&cluster, leader);
@@ -211,7 +211,7 @@ async fn rule_16_a_paused_ex_leader_renews_no_lease_that_is_gone() {
         let path = format!("/v1/leases/{lease}?timeout=60s");
         let (status, revoked) = cluster.call(reqwest::Method::DELETE, ids[0], &path, None).await;
         assert_eq!(status, 200, "{revoked}");
-        // On loopback what is written is there: the ex-leader finds them when it wakes up, on connections that it knows.
+        // Loopback delivers immediately, so the requests are waiting on accepted connections when the former leader resumes.
         for connection in &mut connections {
             send_keepalive(connection, lease).await;
         }
@@ -226,7 +226,7 @@ async fn rule_16_a_paused_ex_leader_renews_no_lease_that_is_gone() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_of_the_leader_hands_over_and_answers_what_is_in_flight() {
+async fn sigterm_transfers_leadership_and_completes_in_flight_requests() {
     is_hardly_noticed("SIGTERM of the leader", Duration::from_secs(1), async || {
         let mut cluster = Cluster::start(Setup::of(3)).await;
         let leader = cluster.leader().await;
@@ -237,15 +237,15 @@ async fn sigterm_of_the_leader_hands_over_and_answers_what_is_in_flight() {
         let begun = Instant::now();
         cluster.node(leader).terminate();
         stops_in_time(&mut cluster, leader).await;
-        println!("SIGTERM of the leader: ended after {:?}", begun.elapsed());
+        println!("SIGTERM of the leader: exited after {:?}", begun.elapsed());
         survivors.progress(500).await;
         let record = survivors.stop().await;
         let own = own.stop().await;
         let any = cluster.ids().into_iter().find(|&id| id != leader).unwrap();
-        // A request that meets the closing of its idle connection has no answer (HTTP/1.1 has no way around that); it was not begun.
+        // In HTTP/1.1, a request that races with the close of an idle connection gets no response. It must not have been executed.
         let there = cluster.all(any, "x").await;
         let dropped: Vec<_> = own.unknown.iter().filter(|key| there.contains_key(*key)).collect();
-        assert!(dropped.is_empty(), "carried out and not answered: {dropped:?}");
+        assert!(dropped.is_empty(), "applied without a response: {dropped:?}");
         check(&cluster, any, "w", &record).await;
         check(&cluster, any, "x", &own).await;
         record
@@ -254,7 +254,7 @@ async fn sigterm_of_the_leader_hands_over_and_answers_what_is_in_flight() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kill_of_a_follower_is_not_noticed_by_the_clients_of_the_others() {
+async fn follower_crash_does_not_affect_clients_of_other_members() {
     is_hardly_noticed("kill -9 of a follower", Duration::from_secs(1), async || {
         let mut cluster = Cluster::start(Setup::of(3)).await;
         let leader = cluster.leader().await;
@@ -276,7 +276,7 @@ async fn kill_of_a_follower_is_not_noticed_by_the_clients_of_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_killed_at_once_come_back_with_everything_acknowledged() {
+async fn acknowledged_writes_survive_a_crash_of_all_members() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let mut records = Vec::new();
     for round in 0..3 {
@@ -301,16 +301,16 @@ async fn all_killed_at_once_come_back_with_everything_acknowledged() {
     cluster.same_content(&cluster.ids()).await;
 }
 
-/// Reads a key of a member that is starting, until it is ready: before, it may refuse. How often it did.
+/// Reads a key from a starting member until it is ready. Returns the number of error responses.
 async fn refusals_until_ready(cluster: &Cluster, id: u64, key: &str, value: &str) -> usize {
     let mut refusals = 0;
     eventually(&format!("member {id} to be ready"), SOON, async || {
         let is_ready = cluster.get(id, "readyz").await.0 == 200;
         match cluster.get(id, &format!("{key}?timeout=300ms")).await {
-            // It does not listen yet.
+            // The member is not listening yet.
             (0, _) => {}
             (200, found) => assert_eq!(found, value, "{key} on member {id}"),
-            // There is a leader already, and it has not heard from it in time.
+            // The member has not heard from the leader within the timeout.
             (503 | 504, _) => refusals += 1,
             (status, answer) => panic!("{key} on member {id}: {status} {answer}"),
         }
@@ -321,10 +321,10 @@ async fn refusals_until_ready(cluster: &Cluster, id: u64, key: &str, value: &str
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_19_before_a_member_is_ready_it_gives_what_was_acknowledged_or_nothing() {
+async fn rule_19_starting_member_returns_the_acknowledged_value_or_an_error() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     for round in 0..3 {
-        // The one is overwritten in each round, the other is new.
+        // Each round overwrites one key and creates another.
         let (value, new) = (format!("v{round}"), format!("new{round}"));
         for number in 0..20 {
             let old = format!("old{number}");
@@ -343,15 +343,15 @@ async fn rule_19_before_a_member_is_ready_it_gives_what_was_acknowledged_or_noth
             .iter()
             .flat_map(|&id| ["k", &new].map(|key| refusals_until_ready(&cluster, id, key, &value)));
         let refusals: usize = futures_util::future::join_all(reads).await.into_iter().sum();
-        println!("all killed: {refusals} reads refused before all were ready");
+        println!("all killed: {refusals} reads failed before all were ready");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_terminated_at_once_end_in_order_within_ten_seconds() {
+async fn simultaneous_shutdown_is_graceful_within_ten_seconds() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     for round in 0..3 {
-        // Whoever waited for these writes' deadlines would be cut off in the middle of the stop.
+        // A member that waited for the deadlines of these writes would exceed its shutdown limit.
         let prefix = format!("r{round}-");
         let writers = Writers::start_patient(&cluster.urls(), WRITERS, &prefix);
         writers.progress(300).await;
@@ -365,7 +365,7 @@ async fn all_terminated_at_once_end_in_order_within_ten_seconds() {
         }
         for id in cluster.ids() {
             stops_in_time(&mut cluster, id).await;
-            println!("a stop of all: member {id} after {:?}", begun.elapsed());
+            println!("simultaneous shutdown: member {id} exited after {:?}", begun.elapsed());
         }
         let record = writers.stop().await;
         for node in &mut cluster.nodes {
@@ -377,7 +377,7 @@ async fn all_terminated_at_once_end_in_order_within_ten_seconds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_member_to_stop_answers_what_can_not_be_committed_any_more() {
+async fn last_member_fails_uncommittable_requests_at_shutdown() {
     for _ in 0..8 {
         if the_last_member_stops_with_a_proposal().await {
             return;
@@ -386,7 +386,7 @@ async fn the_last_member_to_stop_answers_what_can_not_be_committed_any_more() {
     panic!("no write was proposed before the leader stepped down");
 }
 
-/// `false`: it stood still, and stepped down before the first write came.
+/// Returns `false` if the machine stalled and the leader stepped down before the first write.
 async fn the_last_member_stops_with_a_proposal() -> bool {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
@@ -397,13 +397,13 @@ async fn the_last_member_stops_with_a_proposal() -> bool {
     let put = |key: &str| {
         let request = cluster.http.put(format!("{}/{key}?timeout=60s", cluster.url(leader))).body("v");
         tokio::spawn(async move {
-            let answer = request.send().await.expect("an answer");
+            let answer = request.send().await.expect("a response");
             let status = answer.status().as_u16();
             let problem: serde_json::Value = answer.json().await.unwrap_or_default();
             (status, problem["code"].to_string(), problem["outcome"].to_string())
         })
     };
-    // Handed to raft by a leader that has not noticed yet; and, when it has stepped down, never handed to anybody.
+    // The first write is proposed before the leader detects the quorum loss. The second arrives after it steps down and is never proposed.
     let proposed = put("early");
     eventually("the leader of a minority to step down", SOON, async || {
         cluster.status(leader).await["leader"].is_null().then_some(())
@@ -412,7 +412,7 @@ async fn the_last_member_stops_with_a_proposal() -> bool {
     let pending = cluster.status(leader).await["proposals_pending"].as_u64();
     let waiting = put("late");
     let read = cluster.http.get(format!("{}/late?timeout=60s", cluster.url(leader)));
-    // It may come too late to be taken in at all.
+    // The read can arrive after the listener has closed.
     let read = tokio::spawn(async move { read.send().await.map_or(503, |answer| answer.status().as_u16()) });
     eventually("the second write to wait", SOON, async || {
         (cluster.status(leader).await["proposals_pending"].as_u64() > pending).then_some(())
@@ -434,7 +434,7 @@ async fn the_last_member_stops_with_a_proposal() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sigterm_ends_watches_and_waits_with_their_reason() {
+async fn sigterm_closes_watches_and_long_polls_with_shutting_down() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
     let url = cluster.url(1);
@@ -448,7 +448,7 @@ async fn sigterm_ends_watches_and_waits_with_their_reason() {
     let events = get("/v1/watch?prefix=", "text/event-stream");
     let lines = get("/v1/watch?prefix=", "application/x-ndjson");
     let wait = get("/k?wait=20s", "*/*");
-    eventually("all of them to wait", SOON, async || {
+    eventually("all three watchers to be registered", SOON, async || {
         let metrics = cluster.get(1, "metrics").await.1;
         metrics.lines().any(|line| line == "metcd_watchers 3").then_some(())
     })
@@ -473,9 +473,9 @@ async fn sigterm_ends_watches_and_waits_with_their_reason() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_second_sigterm_ends_a_member_that_is_still_held_up() {
+async fn second_sigterm_aborts_a_blocked_shutdown() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
-    // A request that was taken in, and whose body goes on and never ends.
+    // An accepted request with a body that never completes.
     let mut held = TcpStream::connect(("127.0.0.1", cluster.node(1).client_port)).await.unwrap();
     let head = "PUT /k?timeout=25s HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 100000\r\n\r\n";
     held.write_all(head.as_bytes()).await.unwrap();
@@ -489,15 +489,15 @@ async fn a_second_sigterm_ends_a_member_that_is_still_held_up() {
     });
 
     cluster.node(1).terminate();
-    // Of two signals that come together the second is lost.
-    eventually("the first signal to be heard", SOON, async || {
+    // Two simultaneous signals can be coalesced.
+    eventually("the first signal to be handled", SOON, async || {
         cluster.node(1).log_text().contains("stopping in order").then_some(())
     })
     .await;
-    assert!(cluster.node(1).is_running(), "it waits for the request");
+    assert!(cluster.node(1).is_running(), "shutdown waits for the request");
     cluster.node(1).terminate();
     let status = cluster.node(1).ended(SOON).await;
-    assert_eq!(status.code(), Some(1), "at once, and not in order");
+    assert_eq!(status.code(), Some(1), "the second signal forces an exit");
     held.await.unwrap();
     let log = cluster.node(1).log_text();
     assert!(!log.contains("took too long"), "{log}");
@@ -507,7 +507,7 @@ async fn a_second_sigterm_ends_a_member_that_is_still_held_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_members_go_on_without_two() {
+async fn five_members_tolerate_two_failures() {
     is_hardly_noticed("kill -9 of two of five", ELECTION_GAP + Duration::from_secs(2), async || {
         let mut cluster = Cluster::start(Setup::of(5)).await;
         let leader = cluster.leader().await;
@@ -533,7 +533,7 @@ async fn five_members_go_on_without_two() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transfer_of_leadership_is_hardly_noticed() {
+async fn leadership_transfer_causes_only_a_brief_pause() {
     is_hardly_noticed("five transfers", Duration::from_millis(1_500), async || {
         let cluster = Cluster::start(Setup::of(3)).await;
         let writers = Writers::start(&cluster.urls(), WRITERS, "w");

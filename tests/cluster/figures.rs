@@ -1,11 +1,11 @@
-//! What `/metrics` says of members that are away and come back.
+//! Metrics for a member that goes down and catches up.
 
 use std::time::Duration;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::load::{Writers, check};
 
-/// A sample of a member's `/metrics`, by its name and labels.
+/// Returns a sample from a member's `/metrics` by name and labels.
 pub async fn sample(cluster: &Cluster, id: u64, name: &str) -> Option<f64> {
     let page = cluster.http.get(format!("{}/metrics", cluster.url(id))).send().await.ok()?;
     let page = page.text().await.ok()?;
@@ -13,14 +13,14 @@ pub async fn sample(cluster: &Cluster, id: u64, name: &str) -> Option<f64> {
     value.parse().ok()
 }
 
-/// What whoever leads now says of another member: nobody else does, and there may be an election at any time.
+/// Returns a peer metric from the current leader. Only the leader exports it, and an election can occur at any time.
 async fn of_peer(cluster: &Cluster, asked: u64, name: &str, id: u64) -> Option<f64> {
     let leader = cluster.status(asked).await["leader"].as_u64()?;
     sample(cluster, leader, &format!("metcd_peer_{name}{{id=\"{id}\"}}")).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_lag_of_a_member_that_is_away_grows_and_its_way_back_by_snapshot_is_counted() {
+async fn metrics_report_lag_and_snapshot_catch_up() {
     const INSTALLED: &str = "metcd_snapshot_duration_seconds_count{kind=\"install\"}";
     const SENT: &str = "metcd_snapshot_duration_seconds_count{kind=\"send\"}";
     let setup = Setup::of(3).set("raft.snapshot_entries=100").set("raft.keep_entries=20");
@@ -40,19 +40,19 @@ async fn the_lag_of_a_member_that_is_away_grows_and_its_way_back_by_snapshot_is_
         })
         .await;
     }
-    eventually("it to be seen as away", SOON, async || {
+    eventually("the killed member to be inactive", SOON, async || {
         (of_peer(&cluster, here, "active", away).await? == 0.0).then_some(())
     })
     .await;
-    eventually("the other one to be seen as there", SOON, async || {
+    eventually("the running follower to be active", SOON, async || {
         let leads = cluster.status(here).await["leader"] == here;
         let other = if leads { leader } else { here };
         (of_peer(&cluster, here, "active", other).await? == 1.0).then_some(())
     })
     .await;
-    // Only a snapshot brings it back then.
+    // After log compaction, the member needs a snapshot.
     let applied = cluster.status(leader).await["applied_index"].as_u64().unwrap();
-    eventually("the log to be cut", SOON, async || {
+    eventually("log compaction", SOON, async || {
         (cluster.status(leader).await["wal"]["first_index"].as_u64()? > applied).then_some(())
     })
     .await;
@@ -64,12 +64,12 @@ async fn the_lag_of_a_member_that_is_away_grows_and_its_way_back_by_snapshot_is_
     .await;
     let record = writers.stop().await;
     check(&cluster, away, "w", &record).await;
-    eventually("the transfer to be counted by whoever sent it", SOON, async || {
+    eventually("the sender to count the transfer", SOON, async || {
         let sent = sample(&cluster, leader, SENT).await? + sample(&cluster, here, SENT).await?;
         (sent >= 1.0).then_some(())
     })
     .await;
-    eventually("the lag to end", SOON, async || {
+    eventually("the lag to reach zero", SOON, async || {
         (of_peer(&cluster, here, "lag_entries", away).await? == 0.0).then_some(())
     })
     .await;

@@ -12,18 +12,18 @@ async fn status_of_put(cluster: &Cluster, key: &str) -> Option<u16> {
     Some(cluster.put(1, key, "v").await.ok()?.as_u16())
 }
 
-/// Values of a MiB that are deleted on a full disk.
+/// Number of 1 MiB values that are deleted on a full disk.
 const BULK: u64 = 40;
 
-/// What the metric says of member 1's disk.
+/// Returns `metcd_disk_full` of member 1.
 async fn disk_full(cluster: &Cluster) -> String {
     let (status, page) = cluster.get(1, "metrics").await;
     let line = page.lines().find_map(|line| line.strip_prefix("metcd_disk_full "));
     line.unwrap_or_else(|| panic!("{status}: {page}")).to_owned()
 }
 
-/// Nearly full: writes get 507, deletes and compaction go on, and room heals it. Full to the last byte: a member that is started on it
-/// serves what it has, and room heals that too.
+/// On a nearly full disk, writes fail with 507 while deletes and compaction work. On a completely full disk, a member starts and serves
+/// reads. In both cases, writes resume when space is freed.
 async fn lives_through_a_full_disk(wal: &'static str, store: &'static str) {
     let setup = Setup::of(1)
         .engines(wal, store)
@@ -39,7 +39,7 @@ async fn lives_through_a_full_disk(wal: &'static str, store: &'static str) {
     }
 
     disk.fill(120 << 20);
-    eventually("writes to be refused", SOON, async || {
+    eventually("writes to be rejected", SOON, async || {
         (status_of_put(&cluster, "k2").await? == 507).then_some(())
     })
     .await;
@@ -50,7 +50,7 @@ async fn lives_through_a_full_disk(wal: &'static str, store: &'static str) {
     let (status, answer) = cluster.call(Method::POST, 1, "/v1/compact", Some(json!({ "revision": 3 }))).await;
     assert_eq!(status, 200, "{answer}");
     disk.make_room();
-    eventually("writes to be taken again", SOON, async || {
+    eventually("writes to resume", SOON, async || {
         (status_of_put(&cluster, "k3").await? == 201).then_some(())
     })
     .await;
@@ -67,13 +67,13 @@ async fn lives_through_a_full_disk(wal: &'static str, store: &'static str) {
     cluster.ready(1).await;
     assert_eq!(cluster.get(1, "stays").await, (200, "v".to_owned()));
     assert_eq!(cluster.get(1, "k").await.0, 404);
-    eventually("writes to be refused", SOON, async || {
+    eventually("writes to be rejected", SOON, async || {
         (status_of_put(&cluster, "k4").await? == 507).then_some(())
     })
     .await;
     assert_eq!(disk_full(&cluster).await, "1");
     disk.make_room();
-    eventually("writes to be taken again", SOON, async || {
+    eventually("writes to resume", SOON, async || {
         (status_of_put(&cluster, "k5").await? == 201).then_some(())
     })
     .await;
@@ -82,7 +82,7 @@ async fn lives_through_a_full_disk(wal: &'static str, store: &'static str) {
     drop(disk);
 }
 
-/// On a disk that is nearly full deletes and compaction give room back by themselves: no further entry is needed, and nothing from outside.
+/// On a nearly full disk, deletes and compaction free space without further writes or operator action.
 async fn deletes_make_room(cluster: &Cluster, disk: &SmallDisk) {
     let mut seed = crate::harness::Seed(5);
     for n in 0..BULK {
@@ -90,8 +90,8 @@ async fn deletes_make_room(cluster: &Cluster, disk: &SmallDisk) {
         let value: Vec<u8> = (0..1 << 17).flat_map(|_| seed.next().to_le_bytes()).collect();
         assert_eq!(put.body(value).send().await.unwrap().status(), 201);
     }
-    eventually("writes to be refused", SOON, async || {
-        // Again and again: a snapshot may be under way, and give back what it took.
+    eventually("writes to be rejected", SOON, async || {
+        // Refill each time, because a snapshot in progress can release space.
         disk.fill(120 << 20);
         (status_of_put(cluster, "k3").await? == 507).then_some(())
     })
@@ -103,7 +103,7 @@ async fn deletes_make_room(cluster: &Cluster, disk: &SmallDisk) {
         .call(Method::POST, 1, "/v1/compact", Some(json!({ "revision": revision })))
         .await;
     assert_eq!(status, 200, "{answer}");
-    eventually("writes to be taken again", SOON, async || {
+    eventually("writes to resume", SOON, async || {
         (status_of_put(cluster, "k3").await? == 204).then_some(())
     })
     .await;
@@ -111,24 +111,24 @@ async fn deletes_make_room(cluster: &Cluster, disk: &SmallDisk) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sled_lives_through_a_full_disk() {
+async fn sled_survives_a_full_disk() {
     lives_through_a_full_disk("sled", "memory").await;
     lives_through_a_full_disk("sled", "sled").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn raft_engine_lives_through_a_full_disk() {
+async fn raft_engine_survives_a_full_disk() {
     lives_through_a_full_disk("raft-engine", "memory").await;
 }
 
 #[cfg(feature = "rocksdb")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rocksdb_lives_through_a_full_disk() {
+async fn rocksdb_survives_a_full_disk() {
     lives_through_a_full_disk("rocksdb", "rocksdb").await;
 }
 
-/// A member that is started while the disk has so little room that the start fails at this step or that: nothing that it leaves is in the way of
-/// the next start. Without the reserve, as after a start on a full disk.
+/// Varies the free space so that startup fails at different steps. No failed start may block the next start. The reserve file is removed,
+/// as after a start on a full disk.
 async fn starts_without_room(wal: &'static str, store: &'static str, step: usize) {
     const MOST: u64 = 128 << 10;
     const KEYS: usize = 50;
@@ -145,7 +145,7 @@ async fn starts_without_room(wal: &'static str, store: &'static str, step: usize
         let _ = std::fs::remove_file(cluster.node(1).data_dir.join("reserve"));
         disk.fill(room);
         cluster.node(1).start();
-        let served = eventually("it to serve or to end", SOON, async || {
+        let served = eventually("the member to serve or exit", SOON, async || {
             if !cluster.node(1).is_running() {
                 return Some(false);
             }
@@ -166,13 +166,13 @@ async fn starts_without_room(wal: &'static str, store: &'static str, step: usize
     cluster.node(1).start();
     cluster.ready(1).await;
     assert_eq!(cluster.all(1, "k").await.len(), KEYS);
-    println!("{wal}, {store}: {failed} starts had too little room");
+    println!("{wal}, {store}: {failed} starts failed for lack of space");
     cluster.node(1).kill();
     drop(disk);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_start_that_fails_on_a_full_disk_costs_nothing() {
+async fn failed_start_on_a_full_disk_loses_no_data() {
     starts_without_room("sled", "memory", 4 << 10).await;
     starts_without_room("sled", "sled", 16 << 10).await;
     starts_without_room("raft-engine", "memory", 16 << 10).await;
@@ -180,7 +180,7 @@ async fn a_start_that_fails_on_a_full_disk_costs_nothing() {
     starts_without_room("rocksdb", "rocksdb", 16 << 10).await;
 }
 
-/// Everything that was written is deleted again: the log holds most of it, and no write comes behind which it would be cut.
+/// Fills the disk and deletes all keys. The log holds most of the data and must be compacted without further writes.
 async fn takes_writes_again_when_all_is_deleted(wal: &'static str, store: &'static str) {
     let setup = Setup::of(1).engines(wal, store).set("limits.min_free_disk=96MiB");
     let mut cluster = Cluster::prepare(setup).await;
@@ -202,8 +202,8 @@ async fn takes_writes_again_when_all_is_deleted(wal: &'static str, store: &'stat
     assert_eq!((status, &deleted["deleted"]), (200, &written.into()), "{deleted}");
     let compact = json!({ "revision": deleted["revision"] });
     assert_eq!(cluster.call(Method::POST, 1, "/v1/compact", Some(compact)).await.0, 200);
-    // A snapshot on a full disk follows the one before after ten seconds or more.
-    eventually("writes to be taken again", 3 * SOON, async || {
+    // On a full disk, checkpoints are at least 10 s apart.
+    eventually("writes to resume", 3 * SOON, async || {
         (status_of_put(&cluster, "k").await? == 201).then_some(())
     })
     .await;
@@ -213,7 +213,7 @@ async fn takes_writes_again_when_all_is_deleted(wal: &'static str, store: &'stat
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_disk_takes_writes_again_when_all_is_deleted() {
+async fn small_disk_accepts_writes_after_all_keys_are_deleted() {
     takes_writes_again_when_all_is_deleted("sled", "memory").await;
     takes_writes_again_when_all_is_deleted("raft-engine", "memory").await;
     #[cfg(feature = "rocksdb")]
@@ -221,12 +221,12 @@ async fn a_small_disk_takes_writes_again_when_all_is_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_small_disk_takes_writes_unless_it_is_told_to_stay_free() {
+async fn small_disk_accepts_writes_unless_min_free_disk_is_too_high() {
     let mut cluster = Cluster::prepare(Setup::of(1)).await;
     let Some(disk) = SmallDisk::mount(&mut cluster, 200) else { return };
     cluster.node(1).start();
     cluster.ready(1).await;
-    // The disk is looked at every second.
+    // Free space is checked every second.
     let begun = Instant::now();
     while begun.elapsed() < Duration::from_secs(2) {
         assert!(matches!(status_of_put(&cluster, "k").await, Some(201 | 204)));
@@ -238,7 +238,7 @@ async fn a_small_disk_takes_writes_unless_it_is_told_to_stay_free() {
     cluster.node(1).add_args(&["--set", "limits.min_free_disk=256MiB"]);
     cluster.node(1).start();
     cluster.ready(1).await;
-    eventually("writes to be refused", SOON, async || {
+    eventually("writes to be rejected", SOON, async || {
         (status_of_put(&cluster, "k").await? == 507).then_some(())
     })
     .await;

@@ -1,4 +1,4 @@
-//! nginx, HAProxy and Varnish before members, where they are installed: one process each, on a free port of loopback, stopped when dropped.
+//! Runs nginx, HAProxy or Varnish in front of members, if installed. Each proxy uses a free loopback port and is stopped on drop.
 
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::harness::{SOON, free_port};
 
-/// A proxy that serves.
+/// A running proxy.
 pub struct Gateway {
     child: Child,
     pub port: u16,
@@ -17,7 +17,7 @@ pub struct Gateway {
 
 impl Drop for Gateway {
     fn drop(&mut self) {
-        // In order: varnishd has a child of its own to stop.
+        // Use SIGTERM, because varnishd must stop its child process.
         let _ = Command::new("kill").arg(self.child.id().to_string()).status();
         let deadline = Instant::now() + Duration::from_secs(10);
         while matches!(self.child.try_wait(), Ok(None)) {
@@ -28,13 +28,14 @@ impl Drop for Gateway {
             std::thread::sleep(Duration::from_millis(10));
         }
         if std::thread::panicking() {
-            println!("---- the proxy said ----\n{}", self.said());
+            println!("---- proxy log ----\n{}", self.said());
         }
     }
 }
 
 impl Gateway {
-    /// nginx as Debian ships it, with this as a file of `conf.d`; `{port}` is where it listens. `None` if it is not installed.
+    /// Starts nginx with Debian's defaults and `site` as a `conf.d` file. `{port}` is the listen port. Returns `None` if it is not
+    /// installed.
     pub fn nginx(site: &str) -> Option<Gateway> {
         let main = |dir: &Path| {
             let dir = dir.display();
@@ -51,14 +52,14 @@ impl Gateway {
         })
     }
 
-    /// HAProxy with a whole configuration.
+    /// Starts HAProxy with a complete configuration.
     pub fn haproxy(config: &str) -> Option<Gateway> {
         Gateway::start("haproxy", config, |dir| {
             vec!["-db".into(), "-f".into(), dir.join("site").display().to_string()]
         })
     }
 
-    /// Varnish as it comes, before one member.
+    /// Starts Varnish with its defaults in front of one member.
     pub fn varnish(member: u16) -> Option<Gateway> {
         let port = free_port();
         let vcl = format!("vcl 4.1;\nbackend default {{ .host = \"127.0.0.1\"; .port = \"{member}\"; }}\n# {{port}}\n");
@@ -76,11 +77,11 @@ impl Gateway {
     }
 
     fn start_at(port: u16, program: &str, config: &str, args: impl Fn(&Path) -> Vec<String>) -> Option<Gateway> {
-        assert!(config.contains("{port}"), "where is it to listen? {config}");
+        assert!(config.contains("{port}"), "the configuration has no port placeholder: {config}");
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("site"), config.replace("{port}", &port.to_string())).unwrap();
         let log = std::fs::File::create(dir.path().join("log")).unwrap();
-        // Where Debian has them, which is not in everybody's PATH.
+        // Debian installs the proxies in sbin, which is not in every PATH.
         let path = format!("{}:/usr/sbin:/usr/local/sbin", std::env::var("PATH").unwrap_or_default());
         let started = Command::new("env")
             .arg(format!("PATH={path}"))
@@ -98,9 +99,9 @@ impl Gateway {
         let deadline = Instant::now() + SOON;
         while TcpStream::connect(("127.0.0.1", port)).is_err() {
             if let Some(status) = gateway.child.try_wait().unwrap() {
-                assert_eq!(status.code(), Some(127), "{program} ended: {}", gateway.said());
-                // Written past the harness, which shows nothing of a test that passes.
-                let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: members behind {program}. It is not here");
+                assert_eq!(status.code(), Some(127), "{program} exited: {}", gateway.said());
+                // Write to stderr directly, because the test harness hides the output of passing tests.
+                let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: members behind {program}. It is not installed");
                 return None;
             }
             assert!(Instant::now() < deadline, "{program} does not listen: {}", gateway.said());

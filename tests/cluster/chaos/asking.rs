@@ -1,4 +1,4 @@
-//! A request, and what is known after it.
+//! Sends a request and classifies its outcome.
 
 use bytes::Bytes;
 use reqwest::header::{ETAG, HeaderMap};
@@ -7,34 +7,34 @@ use serde_json::Value;
 
 pub struct Done {
     pub status: u16,
-    /// What the answer reflects.
+    /// Store revision of the response.
     pub revision: u64,
-    /// Of the key.
+    /// Modification revision of the key.
     pub mod_revision: u64,
-    /// It is the answer to an earlier request with the same `Idempotency-Key`.
+    /// The response was replayed from an earlier request with the same `Idempotency-Key`.
     pub is_replayed: bool,
     pub body: Bytes,
 }
 
 pub enum Answer {
     Done(Done),
-    /// It was decided upon, and nothing was changed: `precondition_failed`, `not_found`, `lease_not_found`.
+    /// The request was evaluated and changed nothing: `precondition_failed`, `not_found` or `lease_not_found`.
     Refused {
         code: String,
         revision: u64,
     },
-    /// Nothing happened, and nothing will.
+    /// The request has not taken effect and never will.
     NotApplied,
-    /// Nobody knows.
+    /// The outcome is unknown.
     Unknown,
 }
 
-/// Asks once. What no server in trouble should answer is an error.
+/// Sends a request once. Fails on a response that no fault justifies.
 pub async fn ask(request: RequestBuilder) -> Result<Answer, String> {
     match request.send().await {
         Ok(response) if response.status().is_success() => Ok(done(response).await),
         Ok(response) => failed(response).await,
-        // Nobody has seen the request.
+        // The request was not sent.
         Err(error) if error.is_connect() => Ok(Answer::NotApplied),
         Err(_) => Ok(Answer::Unknown),
     }
@@ -74,9 +74,9 @@ async fn failed(response: Response) -> Result<Answer, String> {
             Ok(Answer::NotApplied)
         }
         ("timeout" | "internal", Some("unknown")) => Ok(Answer::Unknown),
-        // A read, which has no outcome to tell.
+        // Read errors have no `outcome` field.
         ("overloaded" | "no_leader" | "shutting_down" | "not_ready" | "timeout" | "internal", None) => Ok(Answer::Unknown),
-        _ => Err(format!("an answer that should not be: {status} {}", String::from_utf8_lossy(&body))),
+        _ => Err(format!("unexpected response: {status} {}", String::from_utf8_lossy(&body))),
     }
 }
 

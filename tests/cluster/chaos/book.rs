@@ -1,4 +1,4 @@
-//! What clients and watches have heard, as the oracles of the simulation (`tests/common`) take it.
+//! Records client responses and watch events for the oracles that the simulation also uses (`tests/common`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,8 +15,7 @@ use crate::common::linear::{Action, Checked, Expect, Linear};
 
 /// Keys in use at a time.
 pub const SLOTS: u64 = 6;
-/// A key is left for a new one after so many operations, or so many of unknown outcome: the search for an order never has too much to
-/// try, however long a run is and however much goes wrong.
+/// A key is retired after this number of operations or unknown outcomes. This bounds the linearizability search in runs of any length.
 const OPERATIONS_OF_A_KEY: u64 = 300;
 const UNKNOWN_OF_A_KEY: u64 = 6;
 
@@ -26,7 +25,7 @@ const ROUNDING: Micros = 2_000;
 pub const ACCOUNTS: usize = 4;
 pub const DEPOSIT: i64 = 100;
 
-/// When a request was first sent, and what was known then.
+/// Time of a request's first attempt, and the highest revision observed by then.
 #[derive(Clone, Copy)]
 pub struct Asked {
     pub at: Micros,
@@ -40,7 +39,7 @@ struct Slot {
     unknown: u64,
 }
 
-/// What happened, counted.
+/// Statistics of a run.
 #[derive(Debug, Default, Clone)]
 pub struct Tallies {
     pub operations: u64,
@@ -65,9 +64,9 @@ struct Inner {
     floor: Floor,
     slots: [Slot; SLOTS as usize],
     keys: BTreeSet<String>,
-    /// What watches of a prefix delivered, for the end.
+    /// Events of prefix watches, for the final check.
     watched: BTreeMap<String, Vec<(u64, Vec<KeyChange>)>>,
-    /// By the key that is attached to it.
+    /// Leases by attached key.
     leases: BTreeMap<String, Lease>,
     tallies: Tallies,
     fault: Option<String>,
@@ -75,9 +74,9 @@ struct Inner {
 
 #[derive(Default)]
 struct Lease {
-    /// It must live until then.
+    /// Earliest allowed expiry.
     until: Micros,
-    /// When somebody first heard of its end.
+    /// Time at which the expiry was first observed.
     gone: Option<Micros>,
 }
 
@@ -88,7 +87,7 @@ pub struct Book {
     inner: Mutex<Inner>,
 }
 
-/// An account as it was read: what the transaction that changes it compares, and what is on it.
+/// An account's balance and the revision that a transfer compares.
 #[derive(Clone, Copy)]
 pub struct Account {
     pub mod_revision: u64,
@@ -105,7 +104,7 @@ impl Book {
         }
     }
 
-    /// Later than whatever was noted before, were it within the same microsecond.
+    /// Returns a strictly increasing timestamp.
     pub fn now(&self) -> Micros {
         let elapsed = self.begun.elapsed().as_micros() as Micros;
         let later = |last: Micros| elapsed.max(last + 1);
@@ -115,7 +114,7 @@ impl Book {
         last.map_or(elapsed, later)
     }
 
-    /// A value that nobody else writes.
+    /// Returns a unique value.
     pub fn new_value(&self) -> u64 {
         self.last_value.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -141,7 +140,7 @@ impl Book {
         self.inner.lock().keys.clone()
     }
 
-    /// A request is about to be sent.
+    /// Records the start of a request.
     pub fn asked(&self) -> Asked {
         let mut inner = self.inner.lock();
         inner.tallies.operations += 1;
@@ -150,7 +149,7 @@ impl Book {
         Asked { at: self.now(), floor }
     }
 
-    /// What the oracle says; the first no is kept.
+    /// Runs a check and keeps the first violation.
     fn judge(&self, look: impl FnOnce(&mut Inner, Micros) -> Result<(), String>) {
         let now = self.now();
         let mut inner = self.inner.lock();
@@ -171,7 +170,7 @@ impl Book {
         self.inner.lock().tallies.clone()
     }
 
-    /// Nothing that was promised is broken so far.
+    /// Panics if a violation was recorded.
     pub fn check(&self) {
         if let Some(fault) = &self.inner.lock().fault {
             panic!("{fault}");
@@ -232,7 +231,7 @@ impl Book {
         });
     }
 
-    /// Gives the value that was read, and its revision.
+    /// Records a read and returns its revision and value.
     pub fn read(&self, asked: Asked, key: &str, is_linearizable: bool, answer: &Answer) -> Option<(u64, u64)> {
         let (revision, found) = seen(answer)?;
         let value = found.as_ref().and_then(|(_, text)| value_of(text));
@@ -248,7 +247,7 @@ impl Book {
         found.and_then(|(mod_revision, _)| Some((mod_revision, value?)))
     }
 
-    /// Every key, by one linearizable list of a member.
+    /// Records a linearizable list as a read of every key.
     pub fn read_all(&self, asked: Asked, found: &BTreeMap<String, (String, u64)>) {
         self.judge(|inner, now| {
             for key in &inner.keys {
@@ -259,13 +258,13 @@ impl Book {
         });
     }
 
-    /// A transaction that writes two keys if the first has a value.
+    /// Records a transaction that writes two keys if the first has the expected value.
     pub fn swap(&self, asked: Asked, (key, seen, value): (&str, u64, u64), (other, other_value): (&str, u64), answer: &Answer) {
         self.judge(|inner, now| {
             let texts = [text_of(value), text_of(other_value)];
             let (succeeded, revision) = match answer {
                 Answer::Done(done) => (succeeded(done)?, done.revision),
-                Answer::Refused { code, .. } => return Err(format!("a transaction was answered with {code}")),
+                Answer::Refused { code, .. } => return Err(format!("a transaction returned {code}")),
                 Answer::NotApplied => return inner.not_applied(&texts),
                 Answer::Unknown => {
                     inner.note_unknown(asked, key, Expect::Is(seen), Some(value));
@@ -289,7 +288,7 @@ impl Book {
         });
     }
 
-    /// The accounts in order, if they were read.
+    /// Checks a read of the bank and returns the accounts in order.
     pub fn bank(&self, asked: Asked, is_linearizable: bool, answer: &Answer) -> Option<Vec<Account>> {
         let Answer::Done(done) = answer else { return None };
         let list: Value = serde_json::from_slice(&done.body).unwrap_or(Value::Null);
@@ -323,7 +322,7 @@ impl Book {
         (accounts.len() == ACCOUNTS).then_some(accounts)
     }
 
-    /// A transaction that writes these if nothing has changed meanwhile.
+    /// Records a transaction that writes the accounts if they are unchanged.
     pub fn transfer(&self, asked: Asked, writes: &[(String, String)], answer: &Answer) {
         self.judge(|inner, _| {
             let texts: Vec<String> = writes.iter().map(|(_, text)| text.clone()).collect();
@@ -336,7 +335,7 @@ impl Book {
                     inner.floor.note(done.revision, asked.floor, true, "a transfer")
                 }
                 Answer::Done(_) => inner.refuse(&texts),
-                Answer::Refused { code, .. } => Err(format!("a transfer was answered with {code}")),
+                Answer::Refused { code, .. } => Err(format!("a transfer returned {code}")),
                 Answer::NotApplied => inner.not_applied(&texts),
                 Answer::Unknown => {
                     inner.tallies.unknown += 1;
@@ -346,7 +345,7 @@ impl Book {
         });
     }
 
-    /// A write of a key of somebody's own, which is not looked at for linearizability.
+    /// Records a write to a single-client key, which is excluded from the linearizability search.
     pub fn own_put(&self, asked: Asked, key: &str, text: &str, answer: &Answer) {
         self.judge(|inner, _| match answer {
             Answer::Done(done) => {
@@ -362,7 +361,7 @@ impl Book {
         });
     }
 
-    /// A read of such a key.
+    /// Records a read of a single-client key.
     pub fn own_read(&self, asked: Asked, key: &str, answer: &Answer) {
         let Some((revision, found)) = seen(answer) else { return };
         self.judge(|inner, _| {
@@ -372,7 +371,7 @@ impl Book {
         });
     }
 
-    /// A lease was granted or renewed, and lives until then.
+    /// Records that a grant or renewal guarantees the lease until `until`.
     pub fn promised(&self, key: &str, until: Micros) {
         self.judge(|inner, _| {
             let lease = inner.leases.entry(key.to_owned()).or_default();
@@ -381,7 +380,7 @@ impl Book {
         });
     }
 
-    /// An answer has shown that a lease has ended.
+    /// Records that a response showed an expired lease.
     pub fn gone(&self, key: &str) {
         self.judge(|inner, now| inner.note_gone(key, now));
     }
@@ -394,7 +393,7 @@ impl Book {
         self.judge(|inner, _| inner.history.note_refused(text));
     }
 
-    /// A watch of everything, or of a prefix, delivered a revision.
+    /// Records a revision that a watch delivered.
     pub fn watched(&self, prefix: &str, revision: u64, changes: Vec<KeyChange>) {
         self.judge(|inner, now| {
             inner.tallies.watched += 1;
@@ -409,13 +408,13 @@ impl Book {
         });
     }
 
-    /// The last revision up to `until` that changed a key of this prefix, as far as watches of everything have shown.
+    /// Returns the last revision up to `until` that changed the prefix, according to the unfiltered watches.
     pub fn last_change(&self, prefix: &str, until: u64) -> u64 {
         let changes = self.inner.lock().history.between(prefix, 1, until);
         changes.last().map_or(1, |(revision, _)| *revision)
     }
 
-    /// Everything that can only be seen at the end, which all watches have passed.
+    /// Runs the checks that need the complete history. All watches must have reached `end`.
     pub fn check_end(&self, end: u64) -> Result<Checked, String> {
         let mut inner = self.inner.lock();
         if let Some(fault) = inner.fault.take() {
@@ -425,10 +424,7 @@ impl Book {
         for (prefix, found) in &inner.watched {
             let found: Vec<_> = found.iter().filter(|(revision, _)| *revision <= end).cloned().collect();
             if found != inner.history.between(prefix, 1, end) {
-                return Err(format!(
-                    "a watch of {prefix} did not deliver exactly what changed: {} revisions",
-                    found.len()
-                ));
+                return Err(format!("the watch of {prefix} differs from the history: {} revisions", found.len()));
             }
         }
         inner.linear.check()
@@ -444,7 +440,7 @@ impl Inner {
         self.linear.note(key, asked.at, Micros::MAX, write(expect, to, None, None));
     }
 
-    /// Keys without a lease may go at any time.
+    /// Keys without a lease can be deleted at any time.
     fn note_gone(&mut self, key: &str, now: Micros) -> Result<(), String> {
         if let Some(lease) = self.leases.get_mut(key) {
             lease.gone.get_or_insert(now);
@@ -454,9 +450,9 @@ impl Inner {
 
     fn check_lease(&self, key: &str) -> Result<(), String> {
         match self.leases.get(key) {
-            Some(&Lease { until, gone: Some(gone) }) if gone + ROUNDING < until => {
-                Err(format!("{key} was gone at {gone} us, and its lease was promised until {until} us"))
-            }
+            Some(&Lease { until, gone: Some(gone) }) if gone + ROUNDING < until => Err(format!(
+                "{key} was deleted at {gone} us, but its lease was guaranteed until {until} us"
+            )),
             Some(_) | None => Ok(()),
         }
     }
@@ -471,7 +467,7 @@ impl Inner {
     }
 }
 
-/// Revision, and what a GET found there: the key's revision and value.
+/// Returns the store revision of a GET, and the key's revision and value if it exists.
 fn seen(answer: &Answer) -> Option<(u64, Option<(u64, String)>)> {
     match answer {
         Answer::Done(done) => {
@@ -485,7 +481,7 @@ fn seen(answer: &Answer) -> Option<(u64, Option<(u64, String)>)> {
 
 fn succeeded(done: &Done) -> Result<bool, String> {
     let body: Value = serde_json::from_slice(&done.body).unwrap_or(Value::Null);
-    let odd = || format!("a transaction was answered with {}", String::from_utf8_lossy(&done.body));
+    let odd = || format!("a transaction returned {}", String::from_utf8_lossy(&done.body));
     body["succeeded"].as_bool().ok_or_else(odd)
 }
 
@@ -540,12 +536,12 @@ mod tests {
         }
     }
 
-    /// What a watch of everything shows of a put.
+    /// Records the watch event of a put.
     fn shown(book: &Book, revision: u64, key: &str, value: u64) {
         book.watched("", revision, vec![(key.to_owned(), Some(text_of(value)))]);
     }
 
-    /// A key with the values 1 and 2, one after the other.
+    /// Records two puts of one key, with the values 1 and 2.
     fn two_puts() -> (Book, String) {
         let book = Book::new();
         let key = book.key(0);
@@ -557,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_is_accepted() {
+    fn valid_history_is_accepted() {
         let (book, key) = two_puts();
         book.read(book.asked(), &key, true, &done(200, 3, "v2"));
         book.read(book.asked(), &key, false, &done(200, 2, "v1"));
@@ -571,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_is_refused_with_whatever_revision_it_comes() {
+    fn stale_read_is_detected_at_any_revision() {
         for answer in [done(200, 3, "v1"), done(200, 2, "v1"), absent(3)] {
             let (book, key) = two_puts();
             book.read(book.asked(), &key, true, &answer);
@@ -580,43 +576,43 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_is_refused_without_a_look_at_revisions() {
+    fn stale_read_is_detected_by_the_linearizability_search() {
         let (book, key) = two_puts();
         book.read(book.asked(), &key, true, &done(200, 3, "v1"));
         assert!(book.inner.lock().linear.check().is_err());
     }
 
     #[test]
-    fn a_lost_write_is_refused() {
+    fn lost_write_is_detected() {
         let (book, key) = two_puts();
         book.put(book.asked(), &key, 3, Expect::Anything, &done(204, 4, ""));
-        assert!(book.check_end(3).is_err(), "no watch has it");
+        assert!(book.check_end(3).is_err(), "detected by a watch");
         book.read(book.asked(), &key, true, &done(200, 4, "v2"));
-        assert!(book.inner.lock().linear.check().is_err(), "nor a read");
+        assert!(book.inner.lock().linear.check().is_err(), "detected by a read");
     }
 
     #[test]
-    fn a_write_that_was_not_applied_and_is_seen_is_refused() {
+    fn visible_write_that_returned_not_applied_is_detected() {
         let (book, key) = two_puts();
         book.put(book.asked(), &key, 3, Expect::Anything, &Answer::NotApplied);
         book.read(book.asked(), &key, true, &done(200, 4, "v3"));
-        assert!(book.inner.lock().linear.check().is_err(), "a read has it");
+        assert!(book.inner.lock().linear.check().is_err(), "detected by a read");
         shown(&book, 4, &key, 3);
-        assert!(book.check_end(4).is_err(), "and a watch");
+        assert!(book.check_end(4).is_err(), "detected by a watch");
     }
 
     #[test]
-    fn a_write_that_happens_twice_is_refused() {
+    fn duplicate_write_is_detected() {
         let (book, key) = two_puts();
         shown(&book, 4, &key, 1);
-        assert!(book.check_end(4).is_err(), "a watch has it");
+        assert!(book.check_end(4).is_err(), "detected by a watch");
         book.read(book.asked(), &key, true, &done(200, 4, "v2"));
         book.read(book.asked(), &key, true, &done(200, 4, "v1"));
-        assert!(book.inner.lock().linear.check().is_err(), "and two reads");
+        assert!(book.inner.lock().linear.check().is_err(), "detected by two reads");
     }
 
     #[test]
-    fn a_condition_that_held_or_failed_against_the_value_is_refused() {
+    fn wrongly_evaluated_condition_is_detected() {
         let (book, key) = two_puts();
         book.put(book.asked(), &key, 3, Expect::Is(1), &done(204, 4, ""));
         assert!(book.inner.lock().linear.check().is_err());
@@ -630,7 +626,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_of_a_prefix_that_leaves_something_out_is_refused() {
+    fn gap_in_a_prefix_watch_is_detected() {
         let change = |value| vec![("k0-0".to_owned(), Some(text_of(value)))];
         let (book, _) = two_puts();
         book.watched("k", 2, change(1));
@@ -641,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bank_with_another_total_is_refused() {
+    fn wrong_bank_total_is_detected() {
         let list = |amounts: [i64; ACCOUNTS]| {
             let kv =
                 |(n, amount): (usize, &i64)| serde_json::json!({ "key": account(n), "value": format!("{amount}:{n}"), "mod_revision": 2 });
@@ -657,7 +653,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_ends_early_is_refused_whichever_is_known_first() {
+    fn early_lease_expiry_is_detected_in_either_order() {
         let far = 1 << 40;
         let book = Book::new();
         book.promised("lease/1", 0);
@@ -674,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_left_when_too_much_of_it_is_unknown() {
+    fn key_is_retired_after_too_many_unknown_outcomes() {
         let book = Book::new();
         let first = book.key(0);
         for value in 0..UNKNOWN_OF_A_KEY {

@@ -1,4 +1,4 @@
-//! Clients: each does one thing after the other, on any member, and tells the book what it heard.
+//! Chaos clients. Each sends one request at a time to a random member and records the response.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::book::{ACCOUNTS, Account, Book, DEPOSIT, SLOTS, account, text_of};
 use crate::common::linear::Expect;
 use crate::harness::{SOON, Seed, client, eventually};
 
-/// How long a client waits beyond what it has told the server: then it does not know.
+/// Time that a client waits beyond the server-side timeout before it records an unknown outcome.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Client {
@@ -36,7 +36,7 @@ impl Client {
         }
     }
 
-    /// Single keys, until told to stop.
+    /// Runs single-key operations until `stop` is set.
     pub async fn use_keys(mut self, stop: Arc<AtomicBool>) {
         while !stop.load(Ordering::Relaxed) {
             self.act().await;
@@ -44,7 +44,7 @@ impl Client {
         }
     }
 
-    /// Transfers and looks at the bank, until told to stop.
+    /// Reads the bank and makes transfers until `stop` is set.
     pub async fn use_bank(mut self, stop: Arc<AtomicBool>) {
         while !stop.load(Ordering::Relaxed) {
             let is_linearizable = self.seed.below(10) > 0;
@@ -57,7 +57,7 @@ impl Client {
         }
     }
 
-    /// Increments by rewriting: under one `Idempotency-Key` each, retried on any member until acknowledged, so the version counts them.
+    /// Rewrites a key, retrying each write with its `Idempotency-Key` until it is acknowledged. The key's version must equal the result.
     pub async fn count(mut self, counter: u64, stop: Arc<AtomicBool>) -> u64 {
         for number in 1.. {
             if stop.load(Ordering::Relaxed) {
@@ -77,14 +77,14 @@ impl Client {
             }
             self.think(10).await;
         }
-        unreachable!("numbers do not end")
+        unreachable!("the range is unbounded")
     }
 
     pub async fn think(&mut self, at_most: u64) {
         tokio::time::sleep(Duration::from_millis(1 + self.seed.below(at_most))).await;
     }
 
-    /// A request to any member, which is to be answered within some time.
+    /// Builds a request to a random member with a random timeout.
     pub fn request(&mut self, method: Method, path: &str) -> RequestBuilder {
         let url = &self.urls[self.seed.below(self.urls.len() as u64) as usize];
         let millis = 300 + self.seed.below(2_700);
@@ -100,7 +100,7 @@ impl Client {
         });
         match &answer {
             Answer::Done(done) if done.is_replayed => self.book.tally(|tallies| tallies.replayed += 1),
-            // Whoever refuses is asked again, but not at once.
+            // Back off before the next request.
             Answer::NotApplied => tokio::time::sleep(Duration::from_millis(20)).await,
             Answer::Done(_) | Answer::Refused { .. } | Answer::Unknown => {}
         }
@@ -168,7 +168,7 @@ impl Client {
             } else {
                 request
             };
-            // Absence is answered by itself.
+            // A delete of a missing key returns 404 without a condition.
             let expect = if expect == Expect::Present { Expect::Anything } else { expect };
             conditional(request, expect, revision)
         };
@@ -188,7 +188,7 @@ impl Client {
         self.book.swap(asked, (key, seen, value), (other, other_value), &answer);
     }
 
-    /// A write; under an `Idempotency-Key` it is mostly asked for again, on any member, until something is known.
+    /// Sends a write. With an `Idempotency-Key`, a failure is retried on a random member with a probability of 80%.
     async fn write(&mut self, make: impl Fn(&mut Client) -> RequestBuilder, is_retried: bool) -> Answer {
         let mut was_unknown = false;
         loop {
@@ -200,7 +200,7 @@ impl Client {
                 self.book.tally(|tallies| tallies.retries += 1);
                 continue;
             }
-            // What an earlier try may have done is not undone by a later refusal.
+            // A rejected retry does not rule out that an earlier attempt took effect.
             return if has_failed && was_unknown { Answer::Unknown } else { answer };
         }
     }
@@ -213,13 +213,13 @@ impl Client {
         self.book.bank(asked, is_linearizable, &answer)
     }
 
-    /// Before anybody looks.
+    /// Creates the accounts before the clients start.
     pub async fn found_bank(&mut self) {
         let writes: Vec<(String, String)> = (0..ACCOUNTS).map(|n| (account(n), format!("{DEPOSIT}:{n}-0"))).collect();
         let puts: Vec<Value> = writes.iter().map(|(key, text)| put(key, text)).collect();
         let asked = self.book.asked();
-        // Under its key it happens once, however often it is asked for.
-        let answer = eventually("the bank to be founded", SOON, async || {
+        // The idempotency key makes retries safe.
+        let answer = eventually("the accounts to be created", SOON, async || {
             let request = self.request(Method::POST, "/v1/txn").header("idempotency-key", "bank");
             let answer = self.ask(request.json(&json!({ "then": puts }))).await;
             matches!(answer, Answer::Done(_)).then_some(answer)

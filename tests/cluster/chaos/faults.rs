@@ -1,4 +1,4 @@
-//! What goes wrong, drawn from a seed.
+//! Seeded fault injection.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::TcpStream;
@@ -11,19 +11,19 @@ use super::MAX_DESCRIPTORS;
 use crate::harness::{Cluster, Seed, eventually};
 use crate::small_disk::SmallDisk;
 
-/// Every so many steps three kinds of fault are made to overlap, whatever is drawn.
+/// Interval in steps at which three fault kinds are forced to overlap.
 const STORM_EVERY: u64 = 25;
-/// How many kinds must have been in force at one instant.
+/// Number of fault kinds that must be active simultaneously at least once.
 pub const KINDS_AT_ONCE: usize = 3;
-/// The most that a link waits while a member comes and goes: a snapshot has to pass.
+/// Link delay during membership churn, short enough for a snapshot transfer.
 const SLOW_FOR_A_SNAPSHOT: Duration = Duration::from_millis(20);
 const CHURN_WITHIN: Duration = Duration::from_secs(120);
-/// The most that somebody else stands still or is cut off meanwhile.
+/// Maximum random duration of a pause or partition during churn.
 const DISTURBED_MILLIS: u64 = 1_000;
-/// Between two who are, looked at so many times in the middle.
+/// Mean number of polls between two such faults.
 const DISTURBED_EVERY: u64 = 40;
 
-/// Whether a member is gone; not everybody whom one asks can tell.
+/// Sends a removal request and returns whether the response confirms the removal.
 async fn is_removed(request: reqwest::RequestBuilder) -> bool {
     let Ok(answer) = request.send().await else { return false };
     let is_done = answer.status().is_success();
@@ -31,17 +31,17 @@ async fn is_removed(request: reqwest::RequestBuilder) -> bool {
     is_done || answer["code"] == "member_not_found"
 }
 
-/// What is wrong with a member at the moment.
+/// The active fault of a member.
 #[derive(Clone, Copy, PartialEq)]
 enum Fault {
     Killed,
-    /// It was killed, started, and will be killed again, perhaps before it serves.
+    /// Killed, restarted and killed again, possibly during startup.
     Starting,
-    /// Killed, to come back at another address for peers.
+    /// Killed and restarted with a new peer address.
     Moved,
     Paused,
     Isolated,
-    /// It cannot send to this one.
+    /// Cannot send to the given member.
     CutTo(u64),
     Full,
 }
@@ -62,34 +62,34 @@ impl Fault {
 
 const SLOW: &str = "slow links";
 const CHURN: &str = "membership churn";
-const CROWD: &str = "descriptors used up";
-/// Every so many steps one member meets one, whatever else is wrong with it or the others.
+const CROWD: &str = "descriptor exhaustion";
+/// Interval in steps between connection floods, regardless of other faults.
 const CROWD_EVERY: u64 = 6;
-/// To each of a member's listeners: more than it may have files open.
+/// Connections per listener in a flood. The number exceeds the member's file descriptor limit.
 const CROWD_SIZE: usize = MAX_DESCRIPTORS + 20;
-const SHUT_OUT: &str = "newcomer out of reach";
-/// Every so many kills a member comes back elsewhere.
+const SHUT_OUT: &str = "partitioned joining member";
+/// One in this number of kills also changes the address.
 const MOVE_EVERY: u64 = 2;
-/// So long a newcomer hears nothing, or is not heard.
+/// Duration of a joining member's one-way partition.
 const SHUT_OUT_FOR: Duration = Duration::from_secs(2);
 
 pub struct Faults {
     seed: Seed,
-    /// Where member 1 lives, if this may be arranged.
+    /// Disk of member 1, if it could be mounted.
     disk: Option<SmallDisk>,
-    /// By member, and until when.
+    /// Active fault of each member and its end time.
     current: BTreeMap<u64, (Fault, Instant)>,
-    /// Members whose links are slow, besides whatever else is wrong with them.
+    /// Members with slow links, in addition to any other fault.
     slow: BTreeMap<u64, Instant>,
-    /// Connections that say nothing, and until when.
+    /// Idle connections of each flood and their end time.
     crowds: Vec<(Vec<TcpStream>, Instant)>,
     is_churning: bool,
-    /// A newcomer, and whether it is the one that hears nothing; otherwise nobody hears it.
+    /// A joining member, and whether its inbound (`true`) or outbound links are blocked.
     shut_out: Option<(u64, bool)>,
-    /// Member 1 has met a full disk since it was started: it may end by itself.
+    /// The disk of member 1 has been full since its start, so it is allowed to exit.
     was_full: bool,
     counts: BTreeMap<&'static str, u64>,
-    /// Kinds in force at one instant → how many faults began to make it so many.
+    /// Histogram of the number of active fault kinds, sampled when a fault starts.
     at_once: BTreeMap<usize, u64>,
     steps: u64,
     next_id: u64,
@@ -113,7 +113,7 @@ impl Faults {
         }
     }
 
-    /// How long until the next step.
+    /// Returns the delay before the next step.
     pub fn pause(&mut self) -> Duration {
         Duration::from_millis(100 + self.seed.below(500))
     }
@@ -160,7 +160,7 @@ impl Faults {
             9 => {
                 let url = format!("{}/leader?timeout=2s", cluster.url(id));
                 let asked = cluster.http.post(url).json(&json!({ "id": id })).send();
-                // Refused without a leader, which is as good. A member that is stopped answers late, and the next fault does not wait.
+                // The result is irrelevant, and a paused member must not delay the next fault.
                 tokio::spawn(asked);
                 self.count("transfer");
             }
@@ -169,7 +169,7 @@ impl Faults {
         }
     }
 
-    /// Starts a member that ended because its disk was full. Nobody else ends by himself, but who comes and goes.
+    /// Restarts a member that exited because its disk was full. Any other exit is a failure, except for the churn member.
     pub fn tend(&mut self, cluster: &mut Cluster) {
         let (current, passing) = (&self.current, self.next_id);
         let well = cluster.ids().into_iter().filter(|&id| id != passing && !current.contains_key(&id));
@@ -178,7 +178,7 @@ impl Faults {
             if node.is_running() {
                 continue;
             }
-            assert!(id == 1 && self.was_full, "member {id} ended by itself");
+            assert!(id == 1 && self.was_full, "member {id} exited unexpectedly");
             self.was_full = false;
             node.kill();
             node.start();
@@ -189,7 +189,7 @@ impl Faults {
         ids[self.seed.below(ids.len() as u64) as usize]
     }
 
-    /// One kind for each of three members.
+    /// Injects three different faults into three members.
     fn storm(&mut self, cluster: &mut Cluster) {
         let mut ids = cluster.ids();
         for &id in &ids {
@@ -215,25 +215,25 @@ impl Faults {
             }
             (Fault::Paused, _) => cluster.node(id).pause(),
             (Fault::Isolated | Fault::CutTo(_), _) => {}
-            // Now and then it has room for a little.
+            // Leave 0 to 2 MiB free.
             (Fault::Full, Some(disk)) => disk.fill(self.seed.below(3) << 20),
             (Fault::Full, None) => return,
         }
         let millis = 200 + self.seed.below(3_000);
-        // A start takes no longer.
+        // Kill it again within the duration of a startup.
         let millis = if fault == Fault::Starting { millis / 10 } else { millis };
         self.note(cluster, id, fault, millis);
     }
 
-    /// It is in force from now on.
+    /// Records a fault as active.
     fn note(&mut self, cluster: &Cluster, id: u64, fault: Fault, millis: u64) {
         self.current.insert(id, (fault, Instant::now() + Duration::from_millis(millis)));
         self.cut_links(cluster);
         self.count(fault.name());
     }
 
-    /// While a member comes or goes: one other at a time, besides the dead one, is paused or cut off for a moment. Draws from a seed of its own,
-    /// for how often it is called depends on the machine.
+    /// During churn, briefly pauses or partitions one live member at a time. It uses a separate seed, because the number of calls depends
+    /// on timing.
     fn disturb(&mut self, cluster: &mut Cluster, dead: Option<u64>, seed: &mut Seed) {
         let now = Instant::now();
         let disturbed = self.current.iter().find(|(id, _)| Some(**id) != dead);
@@ -268,7 +268,7 @@ impl Faults {
         self.count(SLOW);
     }
 
-    /// Somebody takes every connection of a member that is to be had, on both its listeners.
+    /// Exhausts the connections of a member on both listeners.
     fn crowd(&mut self, cluster: &mut Cluster) {
         let ids = cluster.ids();
         let id = ids[(self.steps / CROWD_EVERY) as usize % ids.len()];
@@ -278,7 +278,7 @@ impl Faults {
         }
         let node = cluster.node(id);
         let ports = [node.client_port, node.peer_port];
-        // One that does not come about is one less.
+        // Stop at the first failed connection.
         let connections = ports
             .into_iter()
             .flat_map(|port| (0..CROWD_SIZE).map_while(move |_| TcpStream::connect(("127.0.0.1", port)).ok()));
@@ -286,7 +286,7 @@ impl Faults {
         self.count(CROWD);
     }
 
-    /// Exactly those that are to be cut now.
+    /// Blocks exactly the links that the active faults require.
     fn cut_links(&self, cluster: &Cluster) {
         let mut cut = HashSet::new();
         for (&id, &(fault, _)) in &self.current {
@@ -309,7 +309,7 @@ impl Faults {
         cluster.links.cut_exactly(cut);
     }
 
-    /// Something of this kind has begun.
+    /// Counts the start of a fault.
     fn count(&mut self, name: &'static str) {
         *self.counts.entry(name).or_insert(0) += 1;
         let mut kinds: BTreeSet<&str> = self.current.values().map(|(fault, _)| fault.name()).collect();
@@ -325,7 +325,7 @@ impl Faults {
         *self.at_once.entry(kinds.len()).or_insert(0) += 1;
     }
 
-    /// Everything is well again.
+    /// Heals all faults.
     pub fn end_all(&mut self, cluster: &mut Cluster) {
         for id in cluster.ids() {
             self.end(cluster, id);
@@ -363,15 +363,15 @@ impl Faults {
                 if let Some(disk) = &self.disk {
                     disk.make_room();
                 }
-                // A member whose writes fail ends, perhaps only now.
+                // A member whose writes failed can still exit after space is freed.
                 self.was_full = true;
                 self.tend(cluster);
             }
         }
     }
 
-    /// A member comes, catches up, and goes for ever. That takes a quorum, now and then: one member at the most stays dead meanwhile, links stay
-    /// slow, and one after the other of the rest stands still or is cut off for a moment.
+    /// Adds a member, waits for it to catch up and removes it. This needs an intermittent quorum: at most one member stays down, links stay
+    /// slow, and the remaining members are briefly paused or partitioned one at a time.
     async fn churn(&mut self, cluster: &mut Cluster) {
         let dead = self.current.iter().find(|(_, (fault, _))| *fault == Fault::Killed);
         let dead = dead.map(|(&id, _)| id);
@@ -393,12 +393,12 @@ impl Faults {
         eventually(&format!("{id} to be ready"), CHURN_WITHIN, async || {
             self.tend(cluster);
             self.disturb(cluster, dead, &mut seed);
-            assert!(cluster.node(id).is_running(), "member {id} ended instead of becoming ready");
+            assert!(cluster.node(id).is_running(), "member {id} exited instead of becoming ready");
             let answer = cluster.http.get(&readyz).send().await.ok()?;
             answer.status().is_success().then_some(())
         })
         .await;
-        // Until the leader has noticed who is dead, and that everybody else is not, it may refuse.
+        // The leader can reject the removal until it has determined which members are reachable.
         let url = format!("{}/members/{id}?timeout=20s", cluster.url(asked));
         let mut asking: Option<JoinHandle<bool>> = None;
         eventually(&format!("the removal of {id}"), CHURN_WITHIN, async || {
@@ -411,7 +411,7 @@ impl Faults {
             asking.take()?.await.ok()?.then_some(())
         })
         .await;
-        eventually(&format!("the end of {id}"), CHURN_WITHIN, async || {
+        eventually(&format!("member {id} to exit"), CHURN_WITHIN, async || {
             self.tend(cluster);
             self.disturb(cluster, dead, &mut seed);
             (!cluster.node(id).is_running()).then_some(())
@@ -426,7 +426,7 @@ impl Faults {
         }
     }
 
-    /// Starts a newcomer between which and the others only one direction works at first: it must not vote before both do.
+    /// Starts a joining member behind a one-way partition. It must not become a voter until both directions work.
     async fn begin_out_of_reach(&mut self, cluster: &mut Cluster, id: u64, asked: u64) {
         cluster.joiner(Some(id));
         self.shut_out = Some((id, id.is_multiple_of(2)));
@@ -450,7 +450,7 @@ impl Faults {
         kinds.iter().all(|kind| self.counts.contains_key(kind))
     }
 
-    /// Every kind that a short run with this seed is to have.
+    /// Asserts that each of these fault kinds occurred.
     pub fn check_kinds(&self, kinds: &[&str]) {
         for kind in kinds {
             assert!(self.counts.contains_key(kind), "no {kind}: {:?}", self.counts);
@@ -460,14 +460,14 @@ impl Faults {
     pub fn print(&self) {
         println!("faults: {:?}", self.counts);
         println!(
-            "kinds of fault in force at once (kinds: times): {:?}; {} times at least {KINDS_AT_ONCE}, at most {}",
+            "simultaneous fault kinds (kinds: times): {:?}; {} times at least {KINDS_AT_ONCE}, at most {}",
             self.at_once,
             self.at_once.range(KINDS_AT_ONCE..).map(|(_, times)| times).sum::<u64>(),
             self.at_once.keys().last().unwrap_or(&0)
         );
     }
 
-    /// If there was occasion.
+    /// Asserts that faults overlapped, if the run was long enough.
     pub fn check_overlap(&self) {
         let most = self.at_once.keys().last().copied().unwrap_or(0);
         assert!(

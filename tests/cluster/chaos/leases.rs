@@ -1,4 +1,4 @@
-//! Leases: each lives for its whole ttl after the last answered grant or renewal, and ends at last.
+//! Lease workload. Each lease must last its full TTL after the last acknowledged grant or renewal, and must eventually expire.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ struct Lease {
 }
 
 impl Client {
-    /// One lease after the other, until told to stop.
+    /// Uses one lease at a time until `stop` is set.
     pub async fn use_leases(mut self, stop: Arc<AtomicBool>) {
         while !stop.load(Ordering::Relaxed) {
             if let Some(lease) = self.grant().await {
@@ -39,7 +39,7 @@ impl Client {
         };
         let granted: Value = serde_json::from_slice(&done.body).unwrap_or(Value::Null);
         let Some(id) = granted["id"].as_str().map(str::to_owned) else {
-            self.book.fault(format!("a grant was answered with {granted}"));
+            self.book.fault(format!("a grant returned {granted}"));
             return None;
         };
         self.book.tally(|tallies| tallies.leases += 1);
@@ -72,7 +72,7 @@ impl Client {
         self.book.tally(|tallies| tallies.expired += 1);
     }
 
-    /// Whether the lease lives, as far as is known.
+    /// Renews the lease. Returns `false` if it is known to have expired.
     async fn renew(&mut self, lease: &Lease) -> bool {
         let asked = self.book.now();
         let request = self.request(Method::POST, &format!("/v1/leases/{}/keepalive", lease.id));

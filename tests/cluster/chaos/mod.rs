@@ -1,6 +1,7 @@
-//! Seeded, overlapping faults for a while: `scripts/chaos --seconds 300 --seed 1 --nodes 5`. What clients and watches hear is held against
-//! the oracles of the simulation (`tests/common`): each key is linearizable, by search; the history of revisions has no gap, and in it is
-//! what was acknowledged, once, and nothing that was answered `not_applied`.
+//! Chaos test with seeded, overlapping faults: `scripts/chaos --seconds 300 --seed 1 --nodes 5`.
+//!
+//! Responses and watch events are checked with the simulation's oracles (`tests/common`). Each key must be linearizable. The revision
+//! history must have no gaps, and must contain each acknowledged write once and no write that returned `not_applied`.
 
 mod asking;
 mod book;
@@ -30,13 +31,13 @@ const KEY_CLIENTS: u64 = 12;
 const BANK_CLIENTS: u64 = 2;
 const LEASE_CLIENTS: u64 = 6;
 const COUNTERS: u64 = 4;
-/// What is watched: everything, by three who begin with different members, and two prefixes.
+/// Watched prefixes. The three unfiltered watches start on different members.
 const WATCHED: [&str; 5] = ["", "", "", "counter", "k"];
-/// For the last leases to end, and the last requests to be answered, once everybody is well.
+/// Time limit for the last leases to expire and the last requests to complete after all faults are healed.
 const END_WITHIN: Duration = Duration::from_secs(120);
-/// For faults that a short run is to have and has not had yet.
+/// Extra time for required fault kinds that have not occurred yet.
 const KINDS_WITHIN: Duration = Duration::from_secs(180);
-/// How often it is looked at what the members take.
+/// Interval between resource usage checks.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
 
 fn parameter(name: &str, default: u64) -> u64 {
@@ -56,15 +57,14 @@ fn disk_bytes(dir: &std::path::Path) -> u64 {
         .sum()
 }
 
-/// What a member may take at the most, however long it runs: so much for itself, and so much for each write there ever was, all of which
-/// it keeps (history is kept for an hour).
+/// Memory and disk limit of a member: a fixed amount plus an amount per write, because history is retained for an hour.
 const OWN_BYTES: u64 = 192 << 20;
 const BYTES_PER_WRITE: u64 = 3 << 10;
 const MAX_DESCRIPTORS: usize = 300;
-/// More than a member takes in half an hour.
+/// Enough for a run of 30 minutes.
 const DISK_MEGABYTES: u64 = 2048;
 
-/// No member takes more than it may.
+/// Asserts that all members are within their resource limits.
 fn check_bounds(cluster: &mut Cluster, writes: u64) {
     let allowed = OWN_BYTES + writes * BYTES_PER_WRITE;
     for node in &mut cluster.nodes {
@@ -93,7 +93,7 @@ fn report(cluster: &Cluster, when: &str) {
     }
 }
 
-/// Everybody is asked for everything.
+/// Reads all keys from every member.
 async fn read_everything(cluster: &Cluster, book: &Book) {
     for id in cluster.ids() {
         let asked = book.asked();
@@ -112,17 +112,17 @@ fn summary(book: &Book, record: &Record) {
         record.longest_gap()
     );
     println!(
-        "clients: {} operations ({} refused, {} not applied, {} unknown), {} tried again under their Idempotency-Key, {} answered as before",
+        "clients: {} operations ({} rejected, {} not applied, {} unknown), {} retried with an Idempotency-Key, {} replayed",
         tallies.operations, tallies.refused, tallies.not_applied, tallies.unknown, tallies.retries, tallies.replayed
     );
     println!(
-        "bank: {} transfers, {} reads; leases: {} granted, {} renewals, {} ended; watches: {} streams, {} revisions delivered",
+        "bank: {} transfers, {} reads; leases: {} granted, {} renewals, {} expired; watches: {} streams, {} revisions delivered",
         tallies.transfers, tallies.bank_reads, tallies.leases, tallies.renewals, tallies.expired, tallies.streams, tallies.watched
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "as long as one likes: scripts/chaos"]
+#[ignore = "run by scripts/chaos"]
 async fn chaos() {
     let seconds = parameter("METCD_CHAOS_SECONDS", 60);
     let number = parameter("METCD_CHAOS_SEED", 1);
@@ -132,7 +132,7 @@ async fn chaos() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn chaos_for_a_short_while() {
+async fn short_chaos_run() {
     let kinds = [
         "kill -9",
         "killed start",
@@ -142,13 +142,13 @@ async fn chaos_for_a_short_while() {
         "one-way cut",
         "slow links",
         "membership churn",
-        "descriptors used up",
-        "newcomer out of reach",
+        "descriptor exhaustion",
+        "partitioned joining member",
     ];
     chaos_of(25, 7, Setup::of(3), &kinds).await.check_kinds(&kinds);
 }
 
-/// From now on clients may use all keys, and nothing else.
+/// Switches the clients to a user that has access to all keys and no other permission.
 async fn become_a_user(cluster: &Cluster) {
     let id = cluster.ids()[0];
     let all = json!({ "permissions": [{ "access": "readwrite", "prefix": "" }] });
@@ -165,7 +165,7 @@ async fn become_a_user(cluster: &Cluster) {
     secrets::sign_in(answer["token"].as_str().unwrap());
 }
 
-/// Goes on until there was every one of these kinds of fault: on a busy machine a member takes long to come and go.
+/// Runs until all `kinds` have occurred, even beyond `seconds`, because churn is slow on a busy machine.
 async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Faults {
     let (founders, is_secured) = (setup.founders, setup.secured);
     let secure = if is_secured { " --secure" } else { "" };
@@ -186,7 +186,7 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
     let book = Arc::new(Book::new());
     let someone = |salt: u64| Client::new(book.clone(), urls.clone(), number * 1_000 + salt);
     someone(0).found_bank().await;
-    // A serializable read by a member that is behind would find no bank.
+    // Otherwise a serializable read on a lagging member could find no accounts.
     cluster.same_content(&cluster.ids()).await;
 
     let writers = Writers::start_slow(&urls, 8, "w", Duration::from_millis(5));
@@ -249,7 +249,7 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
         clients.join_all().await;
         counters.join_all().await
     });
-    let counted = counted.await.expect("every client hears an answer and every lease ends");
+    let counted = counted.await.expect("every request completes and every lease expires");
     read_everything(&cluster, &book).await;
     someone(1).read_bank(true).await;
     report(&cluster, "at the end");
@@ -289,13 +289,14 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
     watches.join_all().await;
     let checked = book.check_end(end).unwrap_or_else(|fault| panic!("{fault}"));
     println!(
-        "checked: {} operations on {} keys for linearizability, {} given up; {end} revisions for gaps, order and repetition on {} watches",
+        "checked: {} operations on {} keys for linearizability, {} unchecked; {end} revisions for gaps, order and duplicates on \
+         {} watches",
         checked.operations,
         book.keys().len(),
         checked.given_up,
         positions.len()
     );
-    assert_eq!(checked.given_up, 0, "too much was unknown of some key");
+    assert_eq!(checked.given_up, 0, "a key had too many unknown outcomes");
     faults.check_overlap();
     faults
 }

@@ -1,4 +1,4 @@
-//! Watches from the first revision on, resumed on another member after each loss.
+//! Watches that start at the first revision and resume on another member after each disconnect.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -10,14 +10,14 @@ use super::book::Book;
 use crate::common::history::KeyChange;
 use crate::harness::client;
 
-/// A stream is left for another member's after so long at the latest.
+/// Maximum time before a watch switches to another member.
 const STREAM_FOR: Duration = Duration::from_secs(5);
 
 pub struct Watch {
     pub book: Arc<Book>,
-    /// Empty: everything.
+    /// An empty prefix matches all keys.
     pub prefix: &'static str,
-    /// Everything up to here was delivered. An empty store is at revision 1.
+    /// Revision up to which all events were delivered. An empty store is at revision 1.
     pub position: Arc<AtomicU64>,
     pub stop: Arc<AtomicBool>,
 }
@@ -44,13 +44,13 @@ impl Watch {
                         .fault(format!("revision {from} is compacted, though history is kept for an hour"));
                     return;
                 }
-                // Behind, in trouble, or gone.
+                // The member is lagging, unhealthy or down.
                 Ok(_) | Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }
     }
 
-    /// Reads a stream until it breaks off. A message that broke off is none.
+    /// Reads a stream until it closes. A truncated message is ignored.
     async fn read(&self, mut answer: reqwest::Response) {
         self.book.tally(|tallies| tallies.streams += 1);
         let mut text = Vec::new();
@@ -77,7 +77,7 @@ impl Watch {
         }
         let (revision, events) = message["revision"].as_u64().zip(message["events"].as_array()).ok_or_else(odd)?;
         let position = self.position.load(Ordering::Relaxed);
-        // Somebody changes something in every revision.
+        // Every revision changes at least one key.
         let is_next = if self.prefix.is_empty() {
             revision == position + 1
         } else {

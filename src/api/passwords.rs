@@ -1,8 +1,10 @@
-//! Passwords are slow to hash on purpose. One thread does it, after everybody else, and few can wait for it, fewer still from one address. Whoever
-//! comes with the same password meanwhile waits for the same answer: the connections of a program all sign in at once.
+//! Password hashing and verification. Argon2 is slow by design, so it runs on one low-priority thread behind a [`FairQueue`]. Concurrent
+//! checks of the same credentials share one hash, because the connections of a client often authenticate at the same time.
+
+mod queue;
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
@@ -15,32 +17,63 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use self::queue::{FairQueue, Source};
 use super::context::Context;
 use super::refusal::{Refusal, Refused};
 use crate::state::auth::reader::KnownPassword;
 
-/// How many may wait, besides the one that is being hashed.
-const WAITING: usize = 32;
-/// Of them, those from one address.
-const WAITING_FROM_ONE: usize = 4;
-/// Longest password: more is no safer, and somebody has to hash it.
+/// Longer passwords add cost and no security.
 pub(super) const MAX_PASSWORD_BYTES: usize = 1024;
-/// Of the thread, as `nice` counts it.
+/// The nice value of the hashing thread.
 #[cfg(target_os = "linux")]
 const PRIORITY: i32 = 10;
 
-type Work = Box<dyn FnOnce() + Send>;
-/// Whether a password is right, once that is known.
+/// Resolves to whether a password is correct.
 type Verdict = oneshot::Receiver<bool>;
 
-/// Hashes and compares passwords.
+/// Work for the hashing thread.
+enum Job {
+    Verify {
+        password: String,
+        hash: Option<String>,
+        result: oneshot::Sender<bool>,
+    },
+    Hash {
+        password: String,
+        result: oneshot::Sender<Option<String>>,
+    },
+}
+
+impl Job {
+    /// Returns false if all requests for the result have timed out or disconnected.
+    fn is_awaited(&self) -> bool {
+        match self {
+            Job::Verify { result, .. } => !result.is_closed(),
+            Job::Hash { result, .. } => !result.is_closed(),
+        }
+    }
+
+    fn run(self) {
+        // Sending fails only if the request was canceled.
+        match self {
+            Job::Verify { password, hash, result } => {
+                let _ = result.send(is_right(&password, hash.as_deref()));
+            }
+            Job::Hash { password, result } => {
+                let _ = result.send(hashed(&password, rand::random()));
+            }
+        }
+    }
+}
+
+/// Hashes and verifies passwords.
 pub(super) struct Passwords {
-    /// The thread begins when it is needed.
-    thread: Mutex<Option<SyncSender<Work>>>,
-    places: Arc<Places>,
-    /// What is being compared, as [`Passwords::keyed`] has it.
+    /// Wakes the hashing thread, which starts on first use and exits when this sender is dropped.
+    thread: Mutex<Option<SyncSender<()>>>,
+    queue: Arc<Mutex<FairQueue<Job>>>,
+    /// Pending checks, by the keyed hash of their credentials.
     underway: Mutex<HashMap<blake3::Hash, WeakShared<Verdict>>>,
-    /// The password of each user that was right the last time, by its id, as a hash that says nothing without `key`.
+    /// The ID and the keyed hash of the last verified password, by user ID.
     right: Mutex<HashMap<u64, (u64, blake3::Hash)>>,
     key: [u8; 32],
 }
@@ -49,14 +82,14 @@ impl Passwords {
     pub(super) fn new() -> Passwords {
         Passwords {
             thread: Mutex::new(None),
-            places: Arc::default(),
+            queue: Arc::new(Mutex::new(FairQueue::new())),
             underway: Mutex::default(),
             right: Mutex::default(),
             key: rand::random(),
         }
     }
 
-    /// Whether this password was right before, and is still the user's.
+    /// Returns whether this password was verified earlier and has not changed since.
     pub(super) fn remember(&self, given: &str, known: &KnownPassword) -> bool {
         let right = self.right.lock().get(&known.user).copied();
         // Compared in constant time.
@@ -72,7 +105,7 @@ impl Passwords {
         hasher.finalize()
     }
 
-    /// Whether a password is right. Of a user who has none, or is none, it is wrong and takes as long.
+    /// Verifies a password. The check takes the same time if the user does not exist or has no password.
     pub(super) async fn compare(
         &self,
         user: &str,
@@ -80,7 +113,7 @@ impl Passwords {
         known: Option<&KnownPassword>,
         context: &Context<'_>,
     ) -> Result<bool, Refused> {
-        // A longer one is nobody's, and is not kept while it waits.
+        // An oversized password cannot match, and must not use memory in the queue.
         let (given, known) = if given.len() > MAX_PASSWORD_BYTES {
             ("", None)
         } else {
@@ -109,112 +142,60 @@ impl Passwords {
             return Ok(verdict);
         }
         let (password, hash) = (given.to_owned(), known.map(|known| known.hash.clone()));
-        let verdict = self.begin(address, move || is_right(&password, hash.as_deref()))?.shared();
+        let (result, verdict) = oneshot::channel();
+        self.submit(Source::new(address, user), Job::Verify { password, hash, result })?;
+        let verdict = verdict.shared();
         underway.extend(verdict.downgrade().map(|verdict| (attempt, verdict)));
         Ok(verdict)
     }
 
-    /// What is kept of a new password.
+    /// Hashes a new password for storage.
     pub(super) async fn hash(&self, password: &str, context: &Context<'_>) -> Result<String, Refused> {
         let password = password.to_owned();
-        let hashed = wait(
-            self.begin(context.address, move || hashed(&password, rand::random()))?,
-            context.deadline,
-        )
-        .await?;
-        hashed.ok_or_else(|| Refusal::Internal.into())
+        let (result, hashed) = oneshot::channel();
+        self.submit(Source::new(context.address, ""), Job::Hash { password, result })?;
+        wait(hashed, context.deadline).await?.ok_or_else(|| Refusal::Internal.into())
     }
 
-    /// Has the thread do something, if there is a place to wait.
-    fn begin<T: Send + 'static>(
-        &self,
-        address: Option<IpAddr>,
-        work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<oneshot::Receiver<T>, Refused> {
-        let place = match address {
-            Some(address) => Some(self.places.take(address).ok_or(Refusal::TooManySignIns)?),
-            None => None,
-        };
-        let (answer, answered) = oneshot::channel();
-        let work = move || {
-            // It waits no more.
-            drop(place);
-            // Who has gone away needs no answer.
-            if !answer.is_closed() {
-                let _ = answer.send(work());
-            }
-        };
-        match self.thread()?.try_send(Box::new(work)) {
-            Ok(()) => Ok(answered),
-            Err(_) => Err(Refusal::TooManySignIns.into()),
-        }
+    fn submit(&self, source: Source, job: Job) -> Result<(), Refused> {
+        let wake = self.thread()?;
+        let mut queue = self.queue.lock();
+        queue.retain(Job::is_awaited);
+        queue.push(source, job);
+        drop(queue);
+        // A full channel already contains a wakeup.
+        let _ = wake.try_send(());
+        Ok(())
     }
 
-    fn thread(&self) -> Result<SyncSender<Work>, Refused> {
+    fn thread(&self) -> Result<SyncSender<()>, Refused> {
         let mut thread = self.thread.lock();
         if let Some(running) = &*thread {
             return Ok(running.clone());
         }
-        let (works, work) = sync_channel::<Work>(WAITING);
+        let (wake, woken) = sync_channel(1);
+        let queue = self.queue.clone();
         let begun = std::thread::Builder::new().name("passwords".into()).spawn(move || {
-            // Of this thread alone, where there is such a thing. It works as well without.
+            // On Linux this affects only the calling thread. A failure is harmless.
             #[cfg(target_os = "linux")]
             let _ = rustix::process::nice(PRIORITY);
-            work.into_iter().for_each(|work| work());
+            for () in woken {
+                std::iter::from_fn(|| queue.lock().pop()).filter(Job::is_awaited).for_each(Job::run);
+            }
         });
         if let Err(cause) = begun {
-            tracing::error!(%cause, "there is no thread that could compare passwords");
+            tracing::error!(%cause, "failed to start the password hashing thread");
             return Err(Refusal::Internal.into());
         }
-        *thread = Some(works.clone());
-        Ok(works)
+        *thread = Some(wake.clone());
+        Ok(wake)
     }
 }
 
-async fn wait<T>(answered: impl Future<Output = Result<T, oneshot::error::RecvError>>, deadline: Instant) -> Result<T, Refused> {
-    match timeout_at(deadline, answered).await {
-        Ok(answer) => answer.map_err(|_| Refusal::Internal.into()),
-        Err(_elapsed) => Err(Refusal::TooManySignIns.into()),
-    }
-}
-
-/// How many wait, by where they come from.
-#[derive(Default)]
-struct Places(Mutex<HashMap<IpAddr, usize>>);
-
-/// One of them, until it is dropped.
-struct Place(Arc<Places>, IpAddr);
-
-impl Places {
-    fn take(self: &Arc<Places>, address: IpAddr) -> Option<Place> {
-        let network = network_of(address);
-        let mut taken = self.0.lock();
-        let count = taken.entry(network).or_default();
-        if *count >= WAITING_FROM_ONE {
-            return None;
-        }
-        *count += 1;
-        Some(Place(self.clone(), network))
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        let mut taken = self.0.0.lock();
-        let left = taken.get(&self.1).map_or(0, |count| count - 1);
-        match left {
-            0 => taken.remove(&self.1),
-            left => taken.insert(self.1, left),
-        };
-    }
-}
-
-/// The address, or with IPv6 its network: who has one address there has 2^64 of them.
-fn network_of(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
-        address => address,
-    }
+/// Waits for a job. Reports overload if the deadline passes or the queue drops the job.
+async fn wait<T>(result: impl Future<Output = Result<T, oneshot::error::RecvError>>, deadline: Instant) -> Result<T, Refused> {
+    let result = timeout_at(deadline, result).await.ok().and_then(Result::ok);
+    result.ok_or_else(|| Refusal::TooManySignIns.into())
 }
 
 fn is_right(given: &str, hash: Option<&str>) -> bool {
@@ -227,7 +208,7 @@ fn is_right(given: &str, hash: Option<&str>) -> bool {
     }
 }
 
-/// Argon2id with 19 MiB and 2 passes, which is its default. `None` if it is too long.
+/// Hashes with the Argon2id defaults: 19 MiB and 2 passes. Returns `None` if the password is too long.
 fn hashed(password: &str, salt: [u8; 16]) -> Option<String> {
     let hash: PasswordHash = Argon2::default().hash_password_with_salt(password.as_bytes(), &salt).ok()?;
     Some(hash.to_string())
@@ -235,7 +216,6 @@ fn hashed(password: &str, salt: [u8; 16]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
     use std::time::Duration;
 
     use futures_util::future::join_all;
@@ -243,7 +223,6 @@ mod tests {
     use super::*;
     use crate::api::{Caller, Consistency, Stages};
 
-    /// Of a request from this machine.
     fn context(stages: &Stages) -> Context<'_> {
         Context {
             caller: Caller::Anybody,
@@ -255,7 +234,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_password_that_was_right_is_remembered_until_there_is_another() {
+    async fn a_verified_password_is_cached_until_it_changes() {
         let (passwords, stages) = (Passwords::new(), Stages::default());
         let context = &context(&stages);
         let hash = passwords.hash("correct horse", context).await.unwrap();
@@ -265,8 +244,8 @@ mod tests {
         assert!(!passwords.remember("correct horse", &known));
         assert!(!compare("battery staple", Some(&known)).await);
         assert!(!passwords.remember("battery staple", &known));
-        // The connections of a program.
-        let all = join_all((0..100).map(|_| compare("correct horse", Some(&known)))).await;
+        // Identical checks share one job, so they cannot overflow the queue.
+        let all = join_all((0..2 * queue::CAPACITY).map(|_| compare("correct horse", Some(&known)))).await;
         assert!(all.into_iter().all(|is_right| is_right));
         assert!(passwords.remember("correct horse", &known) && !passwords.remember("battery staple", &known));
         known.id = 8;
@@ -278,28 +257,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn few_can_wait_and_fewer_from_one_address() {
+    async fn a_full_queue_reports_overload_and_canceled_checks_free_it() {
         let passwords = Passwords::new();
-        let ((go_on, held), (begun, is_held)) = (mpsc::sync_channel::<()>(0), mpsc::sync_channel::<()>(1));
-        let hold = move || {
-            let _ = begun.send(());
-            held.recv().is_err()
-        };
-        let first = passwords.begin(None, hold).unwrap();
-        is_held.recv().unwrap();
-        // One too many from an address, one too many from a network, and one too many of all.
-        let one = (0..=WAITING_FROM_ONE).map(|_| "10.0.0.1".to_owned());
-        let network = (0..=WAITING_FROM_ONE).map(|host| format!("2001:db8::{host:x}"));
-        let others = (0..=WAITING - 2 * WAITING_FROM_ONE).map(|host| format!("10.0.1.{host}"));
-        let begin = |address: String| passwords.begin(Some(address.parse().unwrap()), || ());
-        let all: Vec<_> = one.chain(network).chain(others).map(begin).collect();
-        let refused: Vec<usize> = (0..all.len()).filter(|&at| all[at].is_err()).collect();
-        assert_eq!(refused, [WAITING_FROM_ONE, 2 * WAITING_FROM_ONE + 1, all.len() - 1]);
-        drop(go_on);
-        assert_eq!(first.await, Ok(true));
-        for waiting in all.into_iter().flatten() {
-            waiting.await.unwrap();
-        }
-        assert!(passwords.places.0.lock().is_empty());
+        // Without a thread, all jobs stay queued.
+        *passwords.thread.lock() = Some(sync_channel(1).0);
+        let begin = |n: usize| passwords.begin_comparing("alice", &n.to_string(), None, None).unwrap();
+        let poll = |verdict| wait(verdict, Instant::now() + Duration::from_secs(60)).now_or_never();
+        let pending: Vec<_> = (0..queue::CAPACITY).map(begin).collect();
+        assert_eq!(poll(begin(1000)).unwrap().unwrap_err().refusal, Refusal::TooManySignIns);
+        drop(pending);
+        assert!(poll(begin(1001)).is_none());
     }
 }

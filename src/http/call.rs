@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use bytes::Bytes;
-use http::header::{HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
+use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 use http::request::Parts;
 use prost::Message as _;
 use serde::de::DeserializeOwned;
@@ -152,7 +152,19 @@ impl<'a> Call<'a> {
         let begun = Instant::now();
         let body = self.body.read(limits, too_large).await;
         self.stages.note(|times| times.receive = begun.elapsed());
-        body
+        let body = body?;
+        // A form starts with its boundary. Storing it would add the boundary and the part headers to the value.
+        if body.starts_with(b"--") && self.is_multipart_form() {
+            let detail = "`multipart/form-data` is not supported: send the file as the request body (`curl --data-binary @FILE`)";
+            return Err(invalid(detail.to_owned()));
+        }
+        Ok(body)
+    }
+
+    fn is_multipart_form(&self) -> bool {
+        let content_type = self.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let media_type = content_type.and_then(|value| value.split(';').next());
+        media_type.is_some_and(|name| name.trim().eq_ignore_ascii_case("multipart/form-data"))
     }
 
     /// Parses the body as JSON, regardless of `Content-Type`.

@@ -335,3 +335,18 @@ fn a_coding_other_than_chunked_is_rejected() {
     let answer = server.send("PUT", "/a", &[("Transfer-Encoding", "Chunked")], b"1\r\nx\r\n0\r\n\r\n");
     assert_eq!((answer.status, server.get("/a").text()), (201, "x".into()));
 }
+
+#[test]
+fn a_form_upload_is_rejected_with_the_alternative() {
+    let server = Server::start();
+    let form = b"--b\r\nContent-Disposition: form-data; name=\"file\"\r\n\r\n{}\r\n--b--\r\n";
+    let content_type = [("Content-Type", "Multipart/Form-Data; boundary=b")];
+    for (method, target) in [("PUT", "/a"), ("POST", "/v1/txn")] {
+        let response = server.send(method, target, &content_type, form);
+        response.refused(400, "invalid_request");
+        assert!(response.text().contains("--data-binary"), "{response:?}");
+    }
+    // Neither the header nor the bytes are a form without the other.
+    assert_eq!(server.send("PUT", "/a", &[], form).status, 201);
+    assert_eq!(server.send("PUT", "/a", &content_type, b"value").status, 204);
+}

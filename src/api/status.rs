@@ -91,6 +91,20 @@ impl Api {
         caught_up.map_err(|_| Refusal::NotReady("not caught up with the commit index of the leader yet".to_owned()))
     }
 
+    /// Checks that this member serves serializable reads and is not about to shut down. Requires no leader.
+    pub fn ready_for_local_reads(&self) -> Result<(), Refusal> {
+        let node = self
+            .0
+            .access
+            .look(&Caller::Local, Request::Status)
+            .map_err(|refused| refused.refusal)?;
+        let life = &node.shared().life;
+        if !life.is_running() || life.is_draining() {
+            return Err(Refusal::NotReady("shutting down".to_owned()));
+        }
+        node.ensure_serving().map_err(|error| Refused::from(error).refusal)
+    }
+
     /// Checks that this member serves linearizable reads. Requires no credentials.
     pub async fn healthy(&self, deadline: Instant) -> Result<(), Refused> {
         self.0.access.catch_up(deadline).await?;

@@ -396,7 +396,7 @@ impl Scrape {
             (
                 "log_lines_dropped",
                 "Number of log lines dropped because the log disk or pipe was too slow",
-                app.log.as_ref().map_or(0, |log| log.dropped_lines()),
+                app.log.as_ref().map_or(0, |log| log.dropped_lines() as u64),
             ),
             (
                 "connections_accepted",

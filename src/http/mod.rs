@@ -37,6 +37,7 @@ mod ops;
 mod page;
 mod params;
 mod percent;
+mod probes;
 mod respond;
 mod route;
 mod sign_in;
@@ -81,20 +82,6 @@ use crate::etcd::{self, Etcd};
 use crate::serve::{Remote, ServeStats};
 use crate::telemetry::{ACCESS_TARGET, LogHandle};
 
-impl LogControl for LogHandle {
-    fn filter(&self) -> String {
-        LogHandle::filter(self)
-    }
-
-    fn set_filter(&self, filter: &str) -> Result<(), String> {
-        LogHandle::set_filter(self, filter)
-    }
-
-    fn dropped_lines(&self) -> u64 {
-        LogHandle::dropped_lines(self) as u64
-    }
-}
-
 /// The state shared by all handlers. Cheap to clone.
 #[derive(Clone)]
 pub struct AppState(Arc<App>);
@@ -111,24 +98,14 @@ pub(in crate::http) struct App {
     slow: SlowRequests,
     /// Number of anonymous requests served while authentication is enabled.
     anonymous: AtomicU64,
-    log: Option<Arc<dyn LogControl>>,
+    log: Option<Arc<LogHandle>>,
     started: Instant,
-}
-
-/// The tracing filter at run time: `GET` and `PUT /debug/log`.
-pub trait LogControl: Send + Sync {
-    /// The filter in force.
-    fn filter(&self) -> String;
-    /// Sets another one; the error says what is wrong with it.
-    fn set_filter(&self, filter: &str) -> Result<(), String>;
-    /// Lines lost since the start because the log's disk or pipe was too slow.
-    fn dropped_lines(&self) -> u64;
 }
 
 impl AppState {
     /// Creates the state from a validated configuration. `connections` holds the counters of the listener. Without `log`, `/debug/log`
     /// returns 404.
-    pub fn new(api: Api, config: Arc<Config>, connections: Arc<ServeStats>, log: Option<Arc<dyn LogControl>>) -> AppState {
+    pub fn new(api: Api, config: Arc<Config>, connections: Arc<ServeStats>, log: Option<Arc<LogHandle>>) -> AppState {
         AppState(Arc::new(App {
             member: HeaderValue::from(api.id()),
             guard: Guard::new(&config),
@@ -371,9 +348,9 @@ async fn dispatch(app: &Arc<App>, parts: &Parts, body: &mut RequestBody, target:
         (Route::Leader, "POST") => member::transfer(call).await,
         (Route::Leader, _) => member::leader(call).await,
         (Route::Root, _) => ops::welcome(call),
-        (Route::Health, _) => ops::health(call).await,
-        (Route::Livez, _) => ops::livez(call),
-        (Route::Readyz, _) => ops::readyz(call).await,
+        (Route::Health, _) => probes::health(call).await,
+        (Route::Livez | Route::LivezCheck, _) => probes::livez(call),
+        (Route::Readyz | Route::ReadyzCheck, _) => probes::readyz(call).await,
         (Route::Status, _) => ops::status(call),
         (Route::Version, _) => ops::version(call),
         (Route::Metrics, _) => ops::metrics(call),

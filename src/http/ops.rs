@@ -1,4 +1,4 @@
-//! Operational endpoints for operators, probes and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
+//! Operational endpoints for operators and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
 
 use http::{HeaderValue, StatusCode};
 use serde::Deserialize;
@@ -9,9 +9,10 @@ use super::error::{ApiError, Problem};
 use super::json::invalid;
 use super::member::cluster_id;
 use super::metrics as scrape_metrics;
-use super::{LogControl, respond};
-use crate::api::{Caller, Refusal, Role};
+use super::respond;
+use crate::api::{Refusal, Role};
 use crate::config::{StoreBackend, Ui};
+use crate::telemetry::LogHandle;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const OPENAPI: &str = include_str!("openapi.json");
@@ -38,71 +39,6 @@ pub(super) fn welcome(call: &mut Call<'_>) -> Reply {
          everything else   curl {url}/openapi.json\n"
     );
     Ok(respond::with_body(StatusCode::OK, respond::TEXT, text))
-}
-
-/// `GET /livez`
-pub(super) fn livez(call: &mut Call<'_>) -> Reply {
-    call.context()?;
-    call.params.flag("verbose")?;
-    call.params.finish()?;
-    Ok(respond::with_body(StatusCode::OK, respond::TEXT, "ok\n"))
-}
-
-/// `GET /readyz`
-pub(super) async fn readyz(call: &mut Call<'_>) -> Reply {
-    call.context()?;
-    let verbose = call.params.flag("verbose")?;
-    call.params.finish()?;
-    let api = &call.app.api;
-    // This route needs no credentials and returns only a part of the status.
-    let status = api.status(&Caller::Local)?.node;
-    let leader = status.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
-    let (applied, committed) = (status.applied_index, status.commit_index);
-    match api.ready(&status).await {
-        Ok(()) => {}
-        Err(Refusal::NotReady(reason)) if verbose => {
-            let seen = format!("{reason} (leader: {leader}, applied: {applied}, committed: {committed})");
-            return Err(Refusal::NotReady(seen).into());
-        }
-        Err(refusal) => return Err(refusal.into()),
-    }
-    if !verbose {
-        return Ok(respond::with_body(StatusCode::OK, respond::TEXT, "ready\n"));
-    }
-    let writes = match api.write_refusal() {
-        Some(reason) => format!("refused ({reason})"),
-        None => "ok".to_owned(),
-    };
-    let text = format!("leader: ok ({leader})\ncaught up: ok (applied {applied}, committed {committed})\nwrites: {writes}\nready\n");
-    Ok(respond::with_body(StatusCode::OK, respond::TEXT, text))
-}
-
-/// `GET /health`
-pub(super) async fn health(call: &mut Call<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
-    match call.app.api.healthy(context.deadline).await {
-        Ok(()) => Ok(respond::json(StatusCode::OK, &healthy(call.app.api.write_refusal()))),
-        Err(refused) => {
-            let mut problem = Problem::Refused(refused.refusal);
-            // 504 would suggest a gateway problem to a probe.
-            if let Problem::Refused(Refusal::Timeout(_)) = problem {
-                problem = Problem::Refused(Refusal::NotReady(problem.detail()));
-            }
-            Err(ApiError {
-                health: true,
-                ..problem.into()
-            })
-        }
-    }
-}
-
-/// A member that is low on disk space still serves reads.
-fn healthy(write_refusal: Option<String>) -> serde_json::Value {
-    match write_refusal {
-        Some(reason) => json!({"health": true, "writes_refused": reason}),
-        None => json!({"health": true}),
-    }
 }
 
 /// `GET /status`
@@ -207,7 +143,7 @@ pub(super) struct CompactJson {
     leap: bool,
 }
 
-/// Upper limit of a revision jump. Revisions are signed in the etcd API, and JSON numbers are exact only up to 2^53.
+/// Upper limit of a revision jump. The etcd API uses i64, and JSON numbers are exact only up to 2^53.
 const MAX_LEAP: u64 = 1 << 50;
 
 /// `POST /v1/compact`
@@ -264,7 +200,7 @@ pub(super) async fn set_log_filter(call: &mut Call<'_>) -> Reply {
     Ok(respond::with_body(StatusCode::OK, respond::TEXT, format!("{}\n", log.filter())))
 }
 
-fn log_control<'a>(call: &Call<'a>) -> Result<&'a dyn LogControl, ApiError> {
+fn log_control<'a>(call: &Call<'a>) -> Result<&'a LogHandle, ApiError> {
     call.app.api.may_see_log(&call.caller)?;
     call.app.log.as_deref().ok_or_else(|| Problem::UnknownRoute(None).into())
 }

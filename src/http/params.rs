@@ -6,6 +6,9 @@ use super::error::{ApiError, Problem};
 use super::percent;
 use crate::config::units::read_duration;
 
+/// The only parameter that can be repeated, as in etcd's probes.
+const EXCLUDE: &str = "exclude";
+
 /// The parameters of a request. A handler reads the supported parameters and calls [`finish`](Self::finish) before it has any effect.
 #[derive(Debug, Default)]
 pub(super) struct Params {
@@ -36,7 +39,7 @@ impl Params {
                 _ => Problem::InvalidRequest,
             };
             let value = decode(value, &shown(&name), broken)?;
-            if pairs.iter().any(|pair| pair.name == name) {
+            if name != EXCLUDE.as_bytes() && pairs.iter().any(|pair| pair.name == name) {
                 return Err(invalid(format!("the parameter `{}` is given twice", shown(&name))));
             }
             pairs.push(Pair {
@@ -60,6 +63,17 @@ impl Params {
         let pair = self.pairs.iter_mut().find(|pair| pair.name == name.as_bytes())?;
         pair.taken = true;
         Some(pair.value.clone())
+    }
+
+    /// Reads all values of `?exclude=`.
+    pub(super) fn excluded(&mut self) -> Vec<Vec<u8>> {
+        self.known.push(EXCLUDE);
+        let mut values = Vec::new();
+        for pair in self.pairs.iter_mut().filter(|pair| pair.name == EXCLUDE.as_bytes()) {
+            pair.taken = true;
+            values.push(pair.value.clone());
+        }
+        values
     }
 
     /// Returns whether a parameter has this value, without marking it as read.

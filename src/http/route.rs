@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::error::{ApiError, Problem};
 use super::percent;
+use super::probes::Check;
 use crate::etcd;
 
 /// An endpoint. Metrics are listed in this order.
@@ -73,8 +74,12 @@ pub(super) enum Route {
     Health,
     /// `/livez`
     Livez,
+    /// `/livez/{check}`
+    LivezCheck,
     /// `/readyz`
     Readyz,
+    /// `/readyz/{check}`
+    ReadyzCheck,
     /// `/status`
     Status,
     /// `/version`
@@ -97,7 +102,7 @@ pub(super) enum Route {
 
 impl Route {
     /// All routes, indexed by discriminant.
-    pub(super) const ALL: [Route; 40] = [
+    pub(super) const ALL: [Route; 42] = [
         Route::ShortKey,
         Route::Key,
         Route::Range,
@@ -128,7 +133,9 @@ impl Route {
         Route::Root,
         Route::Health,
         Route::Livez,
+        Route::LivezCheck,
         Route::Readyz,
+        Route::ReadyzCheck,
         Route::Status,
         Route::Version,
         Route::Metrics,
@@ -173,7 +180,9 @@ impl Route {
             Route::Root => "/",
             Route::Health => "/health",
             Route::Livez => "/livez",
+            Route::LivezCheck => "/livez/{check}",
             Route::Readyz => "/readyz",
+            Route::ReadyzCheck => "/readyz/{check}",
             Route::Status => "/status",
             Route::Version => "/version",
             Route::Metrics => "/metrics",
@@ -216,7 +225,9 @@ impl Route {
             | Route::Root
             | Route::Health
             | Route::Livez
+            | Route::LivezCheck
             | Route::Readyz
+            | Route::ReadyzCheck
             | Route::Status
             | Route::Version
             | Route::Metrics
@@ -239,7 +250,9 @@ impl Route {
             Route::Root
                 | Route::Health
                 | Route::Livez
+                | Route::LivezCheck
                 | Route::Readyz
+                | Route::ReadyzCheck
                 | Route::Version
                 | Route::OpenApi
                 | Route::Ui
@@ -292,6 +305,11 @@ pub(super) fn resolve(raw_path: &str) -> Result<Target, ApiError> {
         b"health" if first.len() == path.len() => whole(Route::Health),
         b"livez" if first.len() == path.len() => whole(Route::Livez),
         b"readyz" if first.len() == path.len() => whole(Route::Readyz),
+        b"livez" if &path[..] == b"livez/serializable_read" => whole(Route::LivezCheck),
+        b"readyz" if path.strip_prefix(b"readyz/").and_then(Check::named).is_some() => Target {
+            route: Route::ReadyzCheck,
+            argument: path.slice(b"readyz/".len()..),
+        },
         b"status" if first.len() == path.len() => whole(Route::Status),
         b"version" if first.len() == path.len() => whole(Route::Version),
         b"metrics" if first.len() == path.len() => whole(Route::Metrics),

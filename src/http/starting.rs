@@ -27,7 +27,7 @@ use super::guard::{self, Guard};
 use super::params::Params;
 use super::respond;
 use super::route::{self, Route};
-use super::{Arrived, Service, watch};
+use super::{Arrived, Service, probes, watch};
 use crate::api::Refusal;
 use crate::config::Config;
 use crate::etcd;
@@ -81,8 +81,10 @@ impl Inner {
         guard::check_head(parts)?;
         self.guard.check(parts, false)?;
         let route = route::resolve(parts.uri.path())?.route;
-        if route == Route::Livez && route.allows(&parts.method) {
-            return Ok(Some(respond::with_body(StatusCode::OK, respond::TEXT, "ok\n")));
+        if route.allows(&parts.method)
+            && let Some(response) = probes::during_startup(route, parts.uri.query())
+        {
+            return Ok(Some(response));
         }
         if route.is_data() {
             return Ok(None);
@@ -258,6 +260,22 @@ mod tests {
     fn put() -> Request<Body> {
         let request = Request::put("/k").header(header::HOST, "127.0.0.1");
         request.body(Body::from("v")).expect("a request")
+    }
+
+    #[tokio::test]
+    async fn only_liveness_probes_succeed_during_startup() {
+        for (target, status) in [
+            ("/livez?exclude=a&exclude=b", 200),
+            ("/livez/serializable_read", 200),
+            ("/health?exclude=NOSPACE&serializable=true", 200),
+            ("/health?serializable=false", 503),
+            ("/readyz?exclude=linearizable_read", 503),
+            ("/readyz/serializable_read", 503),
+        ] {
+            let request = Request::get(target).header(header::HOST, "127.0.0.1").body(Body::empty());
+            let Ok(response) = starting().call(request.unwrap()).await;
+            assert_eq!(response.status(), status, "{target}");
+        }
     }
 
     #[tokio::test]

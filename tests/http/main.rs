@@ -19,6 +19,7 @@ mod monitoring;
 mod observability;
 mod openapi;
 mod operations;
+mod probes;
 mod promql;
 mod ranges;
 mod schema;

@@ -41,7 +41,7 @@ fn plausible(document: &Value, parameter: &Value) -> String {
     match schema["type"].as_str() {
         Some("boolean") => "true",
         // A string may be the id of a lease.
-        Some("integer" | "string") => "1",
+        Some("integer" | "string" | "array") => "1",
         other => panic!("{other:?}: {parameter}"),
     }
     .to_owned()
@@ -88,6 +88,7 @@ fn the_server_accepts_the_documented_parameters() {
         let concrete = path
             .replace("{key}", "no-such-key")
             .replace("{id}", "99")
+            .replace("{check}", "serializable_read")
             .replace("{file}", "app.js");
         let methods = item.as_object().unwrap().iter();
         for (method, operation) in methods.filter(|(method, _)| !["parameters", "summary"].contains(&method.as_str())) {
@@ -327,6 +328,8 @@ fn the_member_itself(judge: &mut Judge) {
     ] {
         judge.get(200, path, path);
     }
+    judge.get(200, "/livez/serializable_read", "/livez/{check}");
+    judge.get(200, "/readyz/non_learner", "/readyz/{check}");
     judge.get(200, "/ui/app.js", "/ui/{file}");
     judge.send(200, "PUT /debug/log", "/debug/log", &[], "info");
     judge.send(400, "PUT /debug/log", "/debug/log", &[], "metcd=loud");

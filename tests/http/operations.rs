@@ -62,7 +62,7 @@ fn a_member_waiting_for_the_root_token_is_not_healthy() {
         let answer = server.get("/health");
         assert_eq!(answer.status, 503, "{answer:?}");
         health = answer.json();
-        health["reason"].as_str().unwrap().contains("has users")
+        health["reason"].as_str().unwrap().contains("requires authentication")
     });
     assert_eq!((&health["health"], &health["code"]), (&json!(false), &json!("not_ready")));
     server.get("/a").refused(503, "not_ready");

@@ -106,11 +106,14 @@ impl Server {
             .arg("serve")
             .arg("--data-dir")
             .arg(data.path().join("d"))
-            .args(["--listen-client", &client, "--listen-peer", &peer])
+            .args(["--listen-client", &client])
             // Password hashing has low priority, and the machine may be busy.
             .args(["--set", "limits.request_timeout=30s"]);
         if !settings.iter().any(|setting| setting.starts_with("wal.sync=")) {
             command.args(["--set", "wal.sync=false"]);
+        }
+        if !settings.iter().any(|setting| setting.starts_with("listen.peer=")) {
+            command.args(["--listen-peer", &peer]);
         }
         for setting in settings {
             command.args(["--set", setting]);

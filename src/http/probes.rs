@@ -1,0 +1,176 @@
+//! `/livez`, `/readyz` and `/health`, with etcd's parameters and single checks. None of them needs credentials.
+//!
+//! `/livez` and `/health?serializable=true` are liveness probes. They succeed without a quorum and during startup, because a restart
+//! helps in neither case. Unlike in etcd, a learner that has caught up passes `/readyz`, because it serves all requests.
+
+use axum::response::Response;
+use http::StatusCode;
+use serde_json::json;
+
+use super::call::{Call, Reply};
+use super::error::{ApiError, Problem};
+use super::params::Params;
+use super::respond;
+use super::route::Route;
+use crate::api::{Api, Caller, NodeStatus, Refusal, Role};
+
+/// A readiness check of etcd.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Check {
+    DataCorruption,
+    SerializableRead,
+    LinearizableRead,
+    NonLearner,
+}
+
+impl Check {
+    /// Parses a name in the path or in `?exclude=`.
+    pub(super) fn named(name: &[u8]) -> Option<Check> {
+        match name {
+            b"data_corruption" => Some(Check::DataCorruption),
+            b"serializable_read" => Some(Check::SerializableRead),
+            b"linearizable_read" => Some(Check::LinearizableRead),
+            b"non_learner" => Some(Check::NonLearner),
+            _ => None,
+        }
+    }
+
+    async fn run(self, api: &Api, status: &NodeStatus) -> Result<(), Refusal> {
+        match self {
+            Check::DataCorruption => status
+                .quarantined
+                .clone()
+                .map_or(Ok(()), |reason| Err(Refusal::Quarantined(reason))),
+            Check::SerializableRead => api.ready_for_local_reads(),
+            Check::LinearizableRead => api.ready(status).await,
+            Check::NonLearner if status.role == Role::Learner => Err(Refusal::NotReady("this member is a learner".to_owned())),
+            Check::NonLearner => Ok(()),
+        }
+    }
+}
+
+/// The query of a probe. As in etcd, a probe ignores options and excluded names that do not apply to it.
+struct Options {
+    verbose: bool,
+    serializable: bool,
+    excluded: Vec<Vec<u8>>,
+}
+
+impl Options {
+    fn parse(params: &mut Params) -> Result<Options, ApiError> {
+        let options = Options {
+            // `?verbose=1` is common in Kubernetes.
+            verbose: params.bytes("verbose").is_some_and(|value| value != b"false"),
+            serializable: params.flag("serializable")?,
+            excluded: params.excluded(),
+        };
+        params.finish()?;
+        Ok(options)
+    }
+
+    fn includes(&self, check: Check) -> bool {
+        !self.excluded.iter().any(|name| Check::named(name) == Some(check))
+    }
+}
+
+/// Responds to a liveness probe before the member has started. Returns `None` for all other requests.
+pub(super) fn during_startup(route: Route, query: Option<&str>) -> Option<Response> {
+    if matches!(route, Route::Livez | Route::LivezCheck) {
+        return Some(ok());
+    }
+    let is_liveness = route == Route::Health && Params::parse(query).and_then(|mut params| params.flag("serializable")) == Ok(true);
+    is_liveness.then(|| healthy(None))
+}
+
+/// `GET /livez` and `GET /livez/{check}`
+pub(super) fn livez(call: &mut Call<'_>) -> Reply {
+    call.context()?;
+    Options::parse(&mut call.params)?;
+    Ok(ok())
+}
+
+/// `GET /readyz` and `GET /readyz/{check}`
+pub(super) async fn readyz(call: &mut Call<'_>) -> Reply {
+    call.context()?;
+    let options = Options::parse(&mut call.params)?;
+    let api = &call.app.api;
+    // This route needs no credentials and returns only a part of the status.
+    let status = api.status(&Caller::Local)?.node;
+    let leader = status.leader.map_or_else(|| "none".to_owned(), |id| id.to_string());
+    let (applied, committed) = (status.applied_index, status.commit_index);
+    let single = Check::named(&call.argument);
+    let checks = match &single {
+        Some(check) => std::slice::from_ref(check),
+        None => &[Check::DataCorruption, Check::LinearizableRead, Check::SerializableRead],
+    };
+    for &check in checks {
+        if !options.includes(check) {
+            continue;
+        }
+        match check.run(api, &status).await {
+            Ok(()) => {}
+            Err(Refusal::NotReady(reason)) if options.verbose => {
+                let detail = format!("{reason} (leader: {leader}, applied: {applied}, committed: {committed})");
+                return Err(Refusal::NotReady(detail).into());
+            }
+            Err(refusal) => return Err(refusal.into()),
+        }
+    }
+    if single.is_some() {
+        return Ok(ok());
+    }
+    if !options.verbose {
+        return Ok(respond::with_body(StatusCode::OK, respond::TEXT, "ready\n"));
+    }
+    let result = if options.includes(Check::LinearizableRead) {
+        "ok"
+    } else {
+        "excluded"
+    };
+    let writes = api
+        .write_refusal()
+        .map_or_else(|| "ok".to_owned(), |reason| format!("refused ({reason})"));
+    let text =
+        format!("leader: {result} ({leader})\ncaught up: {result} (applied {applied}, committed {committed})\nwrites: {writes}\nready\n");
+    Ok(respond::with_body(StatusCode::OK, respond::TEXT, text))
+}
+
+/// `GET /health`
+pub(super) async fn health(call: &mut Call<'_>) -> Reply {
+    let context = call.context()?;
+    let options = Options::parse(&mut call.params)?;
+    let api = &call.app.api;
+    let checked = if !options.serializable {
+        api.healthy(context.deadline).await.map_err(|refused| refused.refusal)
+    } else if !options.excluded.iter().any(|alarm| alarm == b"CORRUPT")
+        // The status is unavailable until startup has loaded the users.
+        && let Ok(status) = api.status(&Caller::Local)
+    {
+        Check::DataCorruption.run(api, &status.node).await
+    } else {
+        Ok(())
+    };
+    let refusal = match checked {
+        Ok(()) => return Ok(healthy(api.write_refusal())),
+        // 504 would suggest a gateway problem to a probe.
+        Err(timeout @ Refusal::Timeout(_)) => Refusal::NotReady(Problem::Refused(timeout).detail()),
+        Err(refusal) => refusal,
+    };
+    Err(ApiError {
+        health: true,
+        ..refusal.into()
+    })
+}
+
+/// A member that is out of space still serves reads, so it is healthy even without `?exclude=NOSPACE`.
+fn healthy(write_refusal: Option<String>) -> Response {
+    let body = match write_refusal {
+        Some(reason) => json!({"health": true, "writes_refused": reason}),
+        None => json!({"health": true}),
+    };
+    respond::json(StatusCode::OK, &body)
+}
+
+fn ok() -> Response {
+    respond::with_body(StatusCode::OK, respond::TEXT, "ok\n")
+}

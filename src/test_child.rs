@@ -1,39 +1,39 @@
-//! Tests of the disk engines run in a process of their own that may be ended: their code is not ours, and was seen to stand still
-//! for ever (sled 0.34.7 in a lock among its own threads; RocksDB reading a damaged manifest again and again).
+//! Runs disk engine tests in a child process with a timeout. Third-party engines can hang: sled 0.34.7 can deadlock internally, and RocksDB
+//! can loop on a corrupted manifest.
 
 use std::io::Read;
 use std::process::{Command, Stdio};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
-/// Far beyond what a test of an engine takes on a busy machine.
+/// Much longer than any engine test takes on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(240);
-/// A fault that is seen once in twenty runs is not seen three times in a row; one of ours is.
+/// The engine hangs occur in about one of twenty runs. Three consecutive hangs indicate a bug in metcd.
 const ATTEMPTS: usize = 3;
 const CHILD: &str = "METCD_TEST_CHILD";
 
-/// Runs the body of the test of this name (its path without the crate) in a child process. A failed assertion fails the test; only a child
-/// that does not end is tried again, and that is printed.
+/// Runs `body` of the named test (its path without the crate) in a child process. A failed assertion fails the test. Only timeouts are
+/// retried, and each retry is printed.
 pub(crate) fn run(test: &str, body: impl FnOnce()) {
     if std::env::var_os(CHILD).is_some() {
         return body();
     }
     for attempt in 1..=ATTEMPTS {
         if let Some((passed, output)) = attempted(test) {
-            assert!(passed && output.contains("1 passed"), "{test} in a process of its own:\n{output}");
+            assert!(
+                passed && output.contains("1 passed"),
+                "{test} failed in the child process:\n{output}"
+            );
             return;
         }
-        eprintln!(
-            "{test}: the engine stood still for {} s (attempt {attempt} of {ATTEMPTS})",
-            DEADLINE.as_secs()
-        );
+        eprintln!("{test}: timed out after {} s (attempt {attempt} of {ATTEMPTS})", DEADLINE.as_secs());
     }
-    panic!("{test}: the engine stood still {ATTEMPTS} times");
+    panic!("{test}: timed out {ATTEMPTS} times");
 }
 
-/// Whether it passed, and what it printed; `None` if it did not end.
+/// Returns whether the child passed, and its output. Returns `None` on timeout.
 fn attempted(test: &str) -> Option<(bool, String)> {
-    let mut child = Command::new(std::env::current_exe().expect("this test's own file"))
+    let mut child = Command::new(std::env::current_exe().expect("path of the test binary"))
         .args(["--exact", test, "--nocapture"])
         .env(CHILD, "1")
         .stdin(Stdio::null())
@@ -57,11 +57,11 @@ fn attempted(test: &str) -> Option<(bool, String)> {
         match ended.recv_timeout(DEADLINE) {
             Ok(text) => output += &text,
             Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => {
-                child.kill().expect("our own child");
-                child.wait().expect("our own child");
+                child.kill().expect("kill the child");
+                child.wait().expect("wait for the child");
                 return None;
             }
         }
     }
-    Some((child.wait().expect("our own child").success(), output))
+    Some((child.wait().expect("wait for the child").success(), output))
 }

@@ -1,13 +1,13 @@
-//! The storage engines behind the state machine: a small, ordered, byte-keyed [`KvStore`] and its three implementations.
+//! Storage engines of the state machine: the ordered, byte-keyed [`KvStore`] trait and its three implementations.
 //!
 //! *Invariants*
-//! - [`KvStore::write`] is atomic: after a crash either the whole batch is there or nothing of it.
-//! - A batch is visible to every reader when `write` returns; it is *durable* only after [`KvStore::sync`]. The write-ahead log is
-//!   what makes a commit durable; the store only has to be durable before the log below it is compacted (rule 11).
-//! - What a `sync` covered survives a crash only in an engine that says so ([`KvStore::survives_crashes`]). One that does not is there again
-//!   only after [`KvStore::close`], and empty otherwise: never with a part of what it held.
-//! - Engines know nothing of revisions. Readers get a consistent view because the records they read are immutable and carry the
-//!   revision that made them (see [`crate::state`]); no engine needs snapshots of its own.
+//! - [`KvStore::write`] is atomic, even across a crash.
+//! - A batch is visible to all readers when `write` returns, and durable only after [`KvStore::sync`]. The write-ahead log makes commits
+//!   durable, so the store needs a sync only before log compaction (rule 11).
+//! - Synced data survives a crash only if [`KvStore::survives_crashes`] is true. Other engines reopen empty unless [`KvStore::close`] was
+//!   called. They never recover partial data.
+//! - Engines are unaware of revisions and need no snapshots of their own. Reads are consistent because records are immutable and carry
+//!   their revision (see [`crate::state`]).
 
 mod files;
 mod memory;
@@ -26,15 +26,14 @@ pub use scratch::Scratch;
 
 use crate::config::StoreBackend;
 
-/// Longest key of a record. A user's key has at most 4 KiB; escaping doubles it at worst, and the revision is added.
+/// Maximum length of a record key. A user key has at most 4 KiB, escaping can double it, and the revision is appended.
 pub const MAX_KEY_BYTES: usize = 12 * 1024;
 
-/// Opens the store in `dir`, which is created if it is not there. The memory engine keeps nothing but a note that the
-/// directory is its own.
+/// Opens or creates the store in `dir`. The memory engine writes only a marker file.
 ///
-/// `Refused` if the directory belongs to another engine or another format, if this build lacks the engine, or if an engine that
-/// [survives crashes](KvStore::survives_crashes) came back without records that a [`sync`](KvStore::sync) had covered; the text says what to
-/// do. One that does not is empty unless it was [closed](KvStore::close).
+/// Returns `Refused` with a remedy if the directory belongs to another engine or format, if this build lacks the engine, or if a
+/// [crash-safe](KvStore::survives_crashes) engine has lost [synced](KvStore::sync) records. Other engines are empty unless they were
+/// [closed](KvStore::close).
 pub fn open(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn KvStore>, StoreError> {
     match backend {
         StoreBackend::Memory => {
@@ -52,26 +51,26 @@ pub fn open(backend: StoreBackend, dir: &Path) -> Result<Arc<dyn KvStore>, Store
     }
 }
 
-/// Refuses a directory that [`open`] would refuse for its engine or format, and changes nothing in it.
+/// Checks the engine and format of a directory like [`open`], without modifying it.
 pub fn check(backend: StoreBackend, dir: &Path) -> Result<(), StoreError> {
     files::check(dir, backend.name())
 }
 
-/// A key space of the store. Engines keep the tables apart (a prefix byte will do) and each in byte order of its keys.
+/// A separate key space of the store, sorted in byte order. Engines can implement it with a prefix byte.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Table {
     /// Singletons: applied index and term, `ConfState`, revision counters, state hash, cluster time, identity.
     Meta = 1,
-    /// (user key, revision) → what a reader must know of that version without its value.
+    /// (user key, revision) → version metadata.
     Index = 2,
-    /// (revision, position) → key, value and metadata: the history, in the order in which it happened.
+    /// (revision, position) → key, value and metadata. This is the history in chronological order.
     Revision = 3,
     /// lease id → ttl and kind.
     Lease = 4,
     /// (lease id, user key) → nothing.
     LeaseKey = 5,
-    /// member id → what is applied of its proposals.
+    /// member ID → applied proposals.
     Session = 6,
     /// Idempotency-Key records.
     Idempotency = 7,
@@ -96,9 +95,9 @@ pub const TABLES: [Table; 9] = [
 
 /// One change in a [`WriteBatch`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields say what they are")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum Op {
-    /// Sets `key` to `value`, whatever was there.
+    /// Sets `key` to `value`, replacing any existing value.
     Put { table: Table, key: Vec<u8>, value: Arc<[u8]> },
     /// Removes `key`; nothing happens if it is absent.
     Delete { table: Table, key: Vec<u8> },
@@ -143,7 +142,7 @@ impl WriteBatch {
     }
 }
 
-/// Every engine's limit, checked before anything is changed.
+/// Enforces [`MAX_KEY_BYTES`] before any change is made.
 fn check_keys(batch: &WriteBatch) -> Result<(), StoreError> {
     match batch.ops.iter().find(|op| op.key().len() > MAX_KEY_BYTES) {
         Some(op) => Err(StoreError::Engine(format!(
@@ -154,7 +153,7 @@ fn check_keys(batch: &WriteBatch) -> Result<(), StoreError> {
     }
 }
 
-/// Which way a scan goes.
+/// Direction of a scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
     /// Ascending byte order.
@@ -169,51 +168,49 @@ pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 /// Called with key and value of each record of a scan.
 pub type Visitor<'a> = &'a mut (dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a);
 
-/// A local failure of the engine. It is never an answer for a client: the node stops (house rule: two kinds of failure).
+/// A local engine failure. It stops the member and is never the result of a command.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the fields say what they are")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum StoreError {
-    /// The operating system refused; the engine's own words are kept.
+    /// An I/O operation failed.
     #[error("store: {what}: {source}")]
     Io { what: String, source: std::io::Error },
-    /// The engine failed for a reason of its own.
+    /// An internal engine error.
     #[error("store: {0}")]
     Engine(String),
     /// A record fails its checksum or cannot be decoded.
-    #[error("store: damaged record: {0}")]
+    #[error("store: corrupted record: {0}")]
     Corrupt(String),
-    /// The directory cannot be used by this build or configuration; the text says why and what to do.
+    /// This build or configuration cannot use the directory. The message includes a remedy.
     #[error("store: {0}")]
     Refused(String),
 }
 
-/// An ordered byte-keyed store. See the module for what must hold.
+/// An ordered byte-keyed store. See the module documentation for the invariants.
 pub trait KvStore: Send + Sync + 'static {
     /// The value of `key`, or `None`.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Arc<[u8]>>, StoreError>;
 
-    /// Calls `visit` with each record of the range in order, until it breaks or the range ends.
+    /// Calls `visit` for each record of the range in order, until it breaks.
     ///
-    /// The visitor may run under the engine's read lock: it must be short, must not call the store, and callers cut long scans
-    /// into steps (a thousand records or 256 KiB) so that a writer never waits long. Records written while a scan goes on
-    /// may or may not be seen.
+    /// The visitor may run under the engine's read lock, so it must be fast and must not call the store. Callers split long scans into
+    /// steps (1,000 records or 256 KiB) to bound the writer's wait. Concurrent writes may or may not be visible.
     fn scan(&self, table: Table, range: KeyRange<'_>, order: Order, visit: Visitor<'_>) -> Result<(), StoreError>;
 
     /// Applies the batch atomically; visible to all readers on return, durable after the next [`sync`](Self::sync).
     fn write(&self, batch: WriteBatch) -> Result<(), StoreError>;
 
-    /// Makes everything written before the call durable (an fdatasync that covers it has returned).
-    /// The memory engine has nothing to do and keeps nothing: [`keeps_records`](Self::keeps_records) says so.
+    /// Makes all earlier writes durable with fdatasync. Does nothing in the memory engine (see [`keeps_records`](Self::keeps_records)).
     fn sync(&self) -> Result<(), StoreError>;
 
-    /// Whether what a [`sync`](Self::sync) covered is there after a crash or a power cut. If not, the node keeps snapshot files to rebuild
-    /// the store from, and cuts its log only behind them.
+    /// Whether [synced](Self::sync) data survives a crash or power failure. If not, the member keeps snapshot files to rebuild the store
+    /// and compacts its log only up to them.
     fn survives_crashes(&self) -> bool;
 
-    /// Whether what was written is there when the store is opened after a [`close`](Self::close).
+    /// Whether the data persists across [`close`](Self::close) and reopening.
     fn keeps_records(&self) -> bool;
 
-    /// The orderly end: makes everything durable, and nothing may be written afterwards. What was written can still be read.
+    /// Closes the store cleanly and makes all data durable. Only reads are allowed afterwards.
     fn close(&self) -> Result<(), StoreError> {
         self.sync()
     }
@@ -221,7 +218,7 @@ pub trait KvStore: Send + Sync + 'static {
     /// Removes every record of every table, durably. Used before a snapshot is loaded.
     fn clear(&self) -> Result<(), StoreError>;
 
-    /// Bytes held: on disk for a disk engine, an estimate of the heap for memory. For `/status`; cheap.
+    /// Returns the size on disk, or the estimated heap size of the memory engine. Cheap enough for `/status`.
     fn bytes(&self) -> u64;
 
     /// `memory`, `sled` or `rocksdb`: as in the configuration and in `/status`.

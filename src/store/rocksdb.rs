@@ -1,12 +1,14 @@
-//! The RocksDB engine.
+//! The RocksDB store engine.
 //!
-//! One column family, a tag byte in front of each key, and no log of RocksDB's own: the raft log is the durability, and
-//! [`sync`](KvStore::sync) flushes the memtable. Without a log a crash takes back whole memtables, newest first, so what is left is
-//! always a prefix of the batches.
+//! All tables share one column family, with a tag byte before each key. RocksDB's own WAL is disabled, because the Raft log provides
+//! durability. [`sync`](KvStore::sync) flushes the memtable. A crash loses only the newest memtables, so the surviving data is always a
+//! prefix of the batches.
 //!
 //! *Invariants*
-//! - Each batch carries its number under the key `0`, and the fence is raised after a flush: an engine that comes back behind it is refused.
-//! - Blocks are checksummed (XXH3) and verified on every read; paranoid checks make damage an error, never a shorter answer (rule 8).
+//! - Each batch stores its number under the key `0`, and the durability record is updated after a flush. Opening fails if the engine
+//!   recovers to an older batch.
+//! - Blocks are checksummed (XXH3) and verified on every read. With paranoid checks, corruption causes an error instead of missing data
+//!   (rule 8).
 
 use std::{ops::Bound, path::Path, sync::Arc};
 
@@ -19,17 +21,17 @@ use super::files::{StoreDir, io_error};
 use super::{KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
 
 const BLOCK_CACHE_BYTES: usize = 64 << 20;
-/// Four shards. By default there are 64 of 1 MiB, and the filter of one file, which earlier releases wrote whole, takes half of that: it was read from
-/// the file for every key.
+/// Four shards instead of the default 64 of 1 MiB. An unpartitioned filter written by an earlier release fills half of such a small shard
+/// and would be reread from disk for every key.
 const CACHE_SHARD_BITS: i32 = 2;
 const MEMTABLE_BYTES: usize = 16 << 20;
 const MAX_MEMTABLES: i32 = 3;
 const BATCH_KEY: &[u8] = &[0];
 
-/// See the module.
+/// The RocksDB [`KvStore`].
 pub struct RocksDbStore {
     files: StoreDir,
-    /// Replaced as a whole when the store is cleared.
+    /// Replaced when the store is cleared.
     db: RwLock<DB>,
     /// Serialises writers; holds the number of the newest batch.
     newest_batch: Mutex<u64>,
@@ -64,7 +66,7 @@ fn options() -> Options {
     blocks.set_block_cache(&Cache::new_lru_cache_opts(&cache));
     blocks.set_block_size(4 << 10);
     blocks.set_bloom_filter(10.0, false);
-    // In pieces, of which a read needs one.
+    // Partition indexes and filters, so that a read loads only one partition.
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);
     blocks.set_pin_top_level_index_and_filter(true);
@@ -86,8 +88,7 @@ fn options() -> Options {
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);
     options.set_paranoid_checks(true);
-    // History is deleted in the order in which it was written: files that are mostly tombstones are compacted at once, which
-    // gives their space back without anybody asking.
+    // History is deleted in write order. Compacting files that are mostly tombstones reclaims their space automatically.
     options.add_compact_on_deletion_collector_factory(4096, 1024, 0.5);
     options
 }
@@ -198,12 +199,12 @@ fn tagged(table: Table, key: &[u8]) -> Vec<u8> {
     [&[table as u8], key].concat()
 }
 
-/// The least engine key right behind `key`.
+/// Returns the smallest engine key greater than `key`.
 fn behind(table: Table, key: &[u8]) -> Vec<u8> {
     [&[table as u8], key, &[0]].concat()
 }
 
-/// The first engine key of the range.
+/// Returns the inclusive lower bound as an engine key.
 fn lower_bound(table: Table, low: Bound<&[u8]>) -> Vec<u8> {
     match low {
         Bound::Included(key) => tagged(table, key),
@@ -212,7 +213,7 @@ fn lower_bound(table: Table, low: Bound<&[u8]>) -> Vec<u8> {
     }
 }
 
-/// The first engine key behind the range.
+/// Returns the exclusive upper bound as an engine key.
 fn upper_bound(table: Table, high: Bound<&[u8]>) -> Vec<u8> {
     match high {
         Bound::Included(key) => behind(table, key),

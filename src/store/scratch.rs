@@ -1,6 +1,6 @@
-//! A store for a tool that rearranges a whole content once: on disk, so that its size is not the tool's memory, and gone with the tool.
+//! A temporary on-disk store for offline tools that process more data than fits in memory.
 //!
-//! Nothing in it is durable, and it says so ([`KvStore::survives_crashes`]): what is made of it is a snapshot file.
+//! It is not durable ([`KvStore::survives_crashes`]). Tools save their result as a snapshot file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,25 +8,25 @@ use std::sync::Arc;
 use super::sled::SledStore;
 use super::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch};
 
-/// Pages in memory: less than a server's, because a tool goes over everything once.
+/// Page cache size. Smaller than in the server, because tools make a single pass.
 const CACHE_BYTES: u64 = 16 << 20;
 
-/// See the module. Fields are dropped in order: the engine before its files.
+/// A store that is deleted on drop. The field order closes the engine before its files are removed.
 #[derive(Debug)]
 pub struct Scratch {
     inner: SledStore,
     _dir: Removed,
 }
 
-/// A directory that goes with its owner.
+/// Removes a directory on drop.
 #[derive(Debug)]
 struct Removed(PathBuf);
 
 impl Scratch {
-    /// An empty store in `dir`, which is removed with it. What an earlier one left there is removed first.
+    /// Creates an empty store in `dir`, deleting any previous contents.
     ///
     /// # Errors
-    /// The directory cannot be made or written.
+    /// Fails if the directory cannot be created or written.
     pub fn create(dir: &Path) -> Result<Arc<Scratch>, StoreError> {
         remove(dir).map_err(|source| StoreError::Io {
             what: format!("removing {}", dir.display()),
@@ -48,7 +48,7 @@ fn remove(dir: &Path) -> std::io::Result<()> {
 
 impl Drop for Removed {
     fn drop(&mut self) {
-        // What cannot be removed now is removed by the next tool that works here.
+        // If this fails, the next `create` removes the directory.
         let _ = remove(&self.0);
     }
 }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_begins_empty_and_leaves_nothing_behind() {
+    fn scratch_store_starts_empty_and_is_removed_on_drop() {
         let parent = tempfile::tempdir().expect("tempdir");
         let dir = parent.path().join("scratch");
         std::fs::create_dir(&dir).expect("create");

@@ -1,22 +1,21 @@
-//! The sled engine, hardened: sled 0.34 alone is not durable on Linux and can lose flushed data without a word. After a power cut it may also
-//! bring back any part of what was written since it was last synced, so what it holds is believed only after an orderly close.
+//! The sled store engine, with additional safeguards. sled 0.34 is not durable on Linux and can silently lose flushed data. After a power
+//! failure it can recover any subset of the unsynced writes, so its contents are trusted only after a clean close.
 //!
-//! Tree keys (one tree, so that `apply_batch` is atomic across tables):
+//! All tables share one tree, so that `apply_batch` is atomic across tables. Tree keys:
 //! ```text
-//! tag | key                    head: the record's first bytes, and how many there are in all
+//! tag | key                    head: total length and first bytes of the value
 //! tag + 0x80 | key | n (u16)   chunk n = 1, 2, … of a value longer than a head
 //! 0                            number of the newest batch
 //! ```
 //!
 //! *Invariants*
-//! - Every tree value carries a CRC32C over its tree key, the number of the batch that wrote it and its bytes, verified whenever it
-//!   is read (rule 8). A record whose chunks come from different batches is read again, and is damage if that persists.
-//! - `sync` is: sled's flush (which only writes), fsync of anything in `blobs/`, fdatasync of `db` by a descriptor of our own.
-//! - `close` syncs, once sled has nothing left to write, and leaves the mark `CLEAN` with the newest batch; nothing is written afterwards.
-//!   `open` takes the mark away before sled touches a file. A generation without its mark, or that is not at the batch of the mark, is
-//!   discarded: its owner rebuilds it from a snapshot and the log.
-//! - Values are cut at 4 KiB and segments are 2 MiB, so that a leaf of 17 records with the longest keys stays below sled's blob threshold (a quarter
-//!   of a segment). Only an inner node of long keys that differ late can exceed it; such blobs are synced like the rest.
+//! - Every tree value has a CRC32C over its tree key, batch number and bytes, which is verified on every read (rule 8). A record with
+//!   chunks from different batches is reread, and is reported as corrupted if the mismatch persists.
+//! - `sync` calls sled's flush (which only writes), then fsyncs `blobs/`, then fdatasyncs `db` through a separate descriptor.
+//! - `close` syncs all pending writes and creates the `CLEAN` marker with the newest batch number. No writes follow. `open` removes the
+//!   marker before sled touches a file. A generation without a matching marker is discarded and rebuilt from a snapshot and the log.
+//! - Values are split at 4 KiB and segments are 2 MiB, so a leaf of 17 records with the longest keys stays below sled's blob threshold (a
+//!   quarter of a segment). Only an inner node of keys with long common prefixes can exceed it, and such blobs are also synced.
 
 use std::{
     collections::BTreeMap,
@@ -36,7 +35,7 @@ use super::files::{StoreDir, disk_bytes, io_error, sync_dir};
 use super::{KeyRange, KvStore, Op, Order, StoreError, Table, Visitor, WriteBatch, check_keys};
 use crate::engines;
 
-/// Page cache, unless asked for otherwise.
+/// Default page cache size.
 pub(super) const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
 const SEGMENT_BYTES: usize = 2 << 20;
 /// Payload of a head or chunk; with headers a tree value stays within 4 KiB.
@@ -45,34 +44,34 @@ const CHUNK_BYTES: usize = 4096 - HEAD_HEADER;
 const HEAD_HEADER: usize = 16;
 /// CRC32C (u32), batch (u64).
 const CHUNK_HEADER: usize = 12;
-/// Tag bit of chunks behind the head.
+/// Tag bit of continuation chunks.
 const CHUNK_TAG: u8 = 0x80;
 const BATCH_KEY: &[u8] = &[0];
 const MAX_VALUE_BYTES: usize = CHUNK_BYTES * u16::MAX as usize;
-/// Reads of a record that changes meanwhile. Each repetition needs another write to exactly that record in between.
+/// Maximum attempts to read a record that is modified concurrently. Each retry requires another write to the same record.
 const READ_ATTEMPTS: usize = 100;
 
-/// See the module.
+/// The sled [`KvStore`].
 #[derive(Debug)]
 pub struct SledStore {
     files: StoreDir,
     cache_bytes: u64,
-    /// Replaced as a whole when the store is cleared.
+    /// Replaced when the store is cleared.
     engine: RwLock<Engine>,
     /// Serialises writers.
     writer: Mutex<Writer>,
-    /// Size of `blobs/` when it was last looked at.
+    /// Last measured size of `blobs/`.
     blob_bytes: AtomicU64,
 }
 
 #[derive(Debug)]
 struct Writer {
     newest_batch: u64,
-    /// The mark of an orderly close is on the disk: another write would make it a lie.
+    /// The `CLEAN` marker exists, so further writes are not allowed.
     closed: bool,
 }
 
-/// One generation: the database and our own descriptor of its file.
+/// One generation: the database and a separate descriptor for syncing its file.
 #[derive(Debug)]
 struct Engine {
     db: sled::Db,
@@ -94,7 +93,7 @@ impl SledStore {
                 if !was_new {
                     tracing::warn!(
                         store = %files.current().display(),
-                        "the sled store was not closed in order; it is rebuilt from the newest snapshot and the log"
+                        "the sled store was not closed cleanly, rebuilding it from the newest snapshot and the log"
                     );
                     files.discard()?;
                 }
@@ -150,7 +149,7 @@ impl Writer {
     }
 }
 
-/// Writes head and chunks; returns the number of chunks behind the head.
+/// Writes the head and chunks. Returns the number of continuation chunks.
 fn put_record(tree: &mut sled::Batch, op: &Op, head_key: &[u8], value: &[u8], number: u64) -> Result<usize, StoreError> {
     if value.len() > MAX_VALUE_BYTES {
         return Err(StoreError::Engine(format!(
@@ -190,7 +189,7 @@ impl Engine {
         Ok(Engine { db, file })
     }
 
-    /// Opens what was closed at `batch`; `None` if it is at another one or damaged, so that it is not what was closed.
+    /// Opens a generation that was closed at `batch`. Returns `None` if it is corrupted or at another batch.
     fn open_at(dir: &Path, cache_bytes: u64, batch: u64) -> Result<Option<Engine>, StoreError> {
         let opened = Engine::open(dir, cache_bytes).and_then(|engine| Ok((engine.newest_batch()?, engine)));
         match opened {
@@ -199,12 +198,12 @@ impl Engine {
                 tracing::warn!(
                     found,
                     closed = batch,
-                    "the sled store came back at another batch than it was closed at"
+                    "the sled store does not match the batch at which it was closed"
                 );
                 Ok(None)
             }
             Err(error @ StoreError::Corrupt(_)) => {
-                tracing::warn!(%error, "the sled store came back damaged");
+                tracing::warn!(%error, "the sled store is corrupted");
                 Ok(None)
             }
             Err(error) => Err(error),
@@ -218,15 +217,15 @@ impl Engine {
         Ok(unseal(BATCH_KEY, &value)?.0)
     }
 
-    /// Everything written before the call is on the disk when it returns.
+    /// Makes all earlier writes durable.
     fn sync(&self, dir: &Path) -> Result<(), StoreError> {
-        // Until nothing is left: what sled would otherwise write when it is dropped.
+        // Flush until idle, so that sled writes nothing when it is dropped.
         while self.db.flush().map_err(failed)? > 0 {}
         sync_files(&dir.join("blobs"))?;
         self.file.sync_data().map_err(|error| io_error("syncing", &dir.join("db"), error))
     }
 
-    /// The whole value whose head is `head`, or `None` if the record changed meanwhile.
+    /// Joins the chunks of a value. Returns `None` if the record was modified concurrently.
     fn assemble(&self, table: Table, key: &[u8], head: &Head<'_>) -> Result<Option<Vec<u8>>, StoreError> {
         let mut value = Vec::with_capacity(head.total);
         value.extend_from_slice(head.bytes);
@@ -242,7 +241,7 @@ impl Engine {
             value.extend_from_slice(bytes);
         }
         if value.len() != head.total {
-            return Err(damaged("the chunks do not add up", &head_key(table, key)));
+            return Err(damaged("the chunks do not match the total length", &head_key(table, key)));
         }
         Ok(Some(value))
     }
@@ -264,7 +263,7 @@ impl Engine {
         Err(damaged("chunks are missing", &head_key))
     }
 
-    /// Hands one record of a scan to the visitor. A record removed while the scan runs is left out.
+    /// Passes one record to the visitor. Skips a record that was removed concurrently.
     fn visit(&self, table: Table, tree_key: &[u8], sealed: &[u8], visit: Visitor<'_>) -> Result<ControlFlow<()>, StoreError> {
         let key = tree_key.get(1..).unwrap_or_default();
         let head = Head::decode(tree_key, sealed)?;
@@ -278,7 +277,7 @@ impl Engine {
     }
 }
 
-/// Syncs the files in a directory, and their names. One that vanishes meanwhile is sled's to remove.
+/// Syncs a directory and its files. Ignores files that sled removes concurrently.
 fn sync_files(dir: &Path) -> Result<(), StoreError> {
     let sync = || -> std::io::Result<()> {
         for entry in fs::read_dir(dir)? {
@@ -355,7 +354,7 @@ impl KvStore for SledStore {
         }
         let dir = self.files.current();
         self.engine.read().sync(&dir)?;
-        // sled's own snapshots of its page table are beside `db`.
+        // Also sync sled's page table snapshots, which are stored next to `db`.
         sync_files(&dir)?;
         self.files.mark_clean(writer.newest_batch)?;
         writer.closed = true;
@@ -435,7 +434,7 @@ impl<'a> Head<'a> {
         })
     }
 
-    /// Number of chunks behind the head.
+    /// Number of continuation chunks.
     fn chunks(&self) -> usize {
         self.total.div_ceil(CHUNK_BYTES).saturating_sub(1)
     }
@@ -534,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_closed_is_there_and_its_mark_is_gone_as_soon_as_it_is_open() {
+    fn closed_store_reopens_and_consumes_the_clean_marker() {
         let dir = tempfile::tempdir().unwrap();
         let mark = dir.path().join("CLEAN");
         for round in 0..3 {
@@ -550,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_13_what_was_not_closed_is_discarded_however_well_it_was_synced() {
+    fn rule_13_unclosed_store_is_discarded_even_if_synced() {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         write(&store, 0..10, 12, 100);
@@ -571,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_that_came_back_older_or_damaged_is_discarded() {
+    fn stale_or_corrupted_store_is_discarded() {
         type Harm = fn(&Path, &Path);
         let older: Harm = |db, before| assert!(fs::copy(before, db).unwrap() > 0);
         let truncated: Harm = |db, _| File::options().write(true).open(db).unwrap().set_len(SEGMENT_BYTES as u64).unwrap();
@@ -585,10 +584,10 @@ mod tests {
             write(&store, 10..1000, 12, 5000);
             store.close().unwrap();
             drop(store);
-            // sled gives its file back only a while after it was dropped.
+            // Wait until sled has released its file, which happens asynchronously after the drop.
             drop(engines::sled::open(sled::Config::new().segment_size(SEGMENT_BYTES), db.parent().unwrap()).unwrap());
             harm(&db, &before);
-            // sled answers some damage with a panic of its own: that ends the process, and serves nothing either.
+            // sled panics on some corruption. That is acceptable, because the process exits without serving data.
             let found = std::panic::catch_unwind(|| records(&open(dir.path())));
             assert!(matches!(found, Ok(0) | Err(_)), "{found:?}");
         }

@@ -1,8 +1,8 @@
-//! The half of a log that is the same in every engine: records, hash chain, meta record, fence, verification.
+//! The engine-independent part of the log: records, hash chain, meta record and verification.
 //!
-//! An engine is a [`Backend`]: it keeps opaque records by index and commits a [`Unit`] atomically and durably. [`Checked`] makes a
-//! [`Wal`] of it. What an engine says is never believed: each record is verified on every read, and at open the whole log is read
-//! and compared with the meta record, and the meta record with the fence.
+//! A [`Backend`] stores opaque records by index and commits a [`Unit`] atomically and durably. [`Checked`] implements [`Wal`] on top of it
+//! and does not trust the backend. Each record is verified on every read. On open, the entire log is checked against the meta record, and
+//! the meta record against the durability record.
 
 use std::ops::ControlFlow;
 
@@ -13,10 +13,10 @@ use super::{
     record::{Meta, Remove, Unit, decode_entry, encode_entry},
 };
 
-/// Called for each record with its index; `Break` ends the reading.
+/// Callback for each record and its index. `Break` stops the read.
 pub(crate) type Visit<'a> = dyn FnMut(u64, &[u8]) -> Result<ControlFlow<()>, WalError> + 'a;
 
-/// An engine that keeps records.
+/// A storage engine for log records.
 pub(crate) trait Backend: Send {
     /// As in [`Wal::engine`].
     fn name(&self) -> &'static str;
@@ -24,19 +24,19 @@ pub(crate) trait Backend: Send {
     /// The newest meta record as stored, `None` in a new directory.
     fn meta(&self) -> Result<Option<Vec<u8>>, WalError>;
 
-    /// What the fence had at open.
+    /// Returns the durability record found on open.
     fn fence(&self) -> Result<Option<Meta>, WalError>;
 
-    /// Notes what is durable now. Called after the commit returned.
+    /// Updates the durability record. Called after a commit has returned.
     fn raise_fence(&mut self, meta: &Meta) -> Result<(), WalError>;
 
-    /// Visits the records of `low..high` in ascending order, whichever exist.
+    /// Visits the existing records of `low..high` in ascending order.
     fn read(&self, low: u64, high: u64, visit: &mut Visit<'_>) -> Result<(), WalError>;
 
-    /// Carries the unit out. Atomic, and durable on return (unless the log was opened without sync).
+    /// Commits the unit atomically. It is durable on return, unless sync is disabled.
     fn commit(&mut self, unit: Unit) -> Result<(), WalError>;
 
-    /// At open, the whole log was read and is whole: what nothing was read from may go.
+    /// Called on open after the entire log has been verified. Files that were not read can be deleted.
     fn verified(&mut self) -> Result<(), WalError> {
         Ok(())
     }
@@ -60,7 +60,7 @@ pub(crate) struct Checked<B> {
 }
 
 impl<B: Backend> Checked<B> {
-    /// Reads and verifies everything. `Lost` if the engine is behind its fence or has a hole, `Corrupt` if a record is damaged.
+    /// Verifies the entire log. Returns `Lost` if acknowledged entries are missing, or `Corrupt` if a record is invalid.
     pub(crate) fn open(mut backend: B) -> Result<Self, WalError> {
         let meta = agree(backend.meta()?, backend.fence()?)?;
         verify(&backend, &meta)?;
@@ -125,20 +125,20 @@ impl<B: Backend> Checked<B> {
         )))
     }
 
-    /// Carries a unit out, raises the fence, and only then takes `meta` as the truth.
-    fn carry_out(&mut self, unit: Unit, meta: Meta) -> Result<(), WalError> {
+    /// Commits a unit, updates the durability record and adopts `meta`. A failure poisons the log.
+    fn execute(&mut self, unit: Unit, meta: Meta) -> Result<(), WalError> {
         let done = self.backend.commit(unit).and_then(|()| self.backend.raise_fence(&meta));
         self.poisoned = done.is_err();
         self.meta = meta;
         done
     }
 
-    /// Takes `meta` as the truth of the moment: a unit was staged in the backend.
+    /// Adopts `meta` after a unit was staged in the backend.
     pub(crate) fn adopt(&mut self, meta: Meta) {
         self.meta = meta;
     }
 
-    /// What was appended last, durable or not.
+    /// Returns the newest meta record, which may not be durable yet.
     pub(crate) fn meta(&self) -> &Meta {
         &self.meta
     }
@@ -151,22 +151,22 @@ impl<B: Backend> Checked<B> {
         &mut self.backend
     }
 
-    /// From now on every call fails.
+    /// Makes all further calls fail.
     pub(crate) fn poison(&mut self) {
         self.poisoned = true;
     }
 
-    /// An error once the log is poisoned.
+    /// Fails if the log is poisoned.
     pub(crate) fn check_usable(&self) -> Result<(), WalError> {
         match self.poisoned {
             true => Err(WalError::Engine(
-                "the log failed before or was closed, and takes nothing more".to_owned(),
+                "the log is unusable because it failed earlier or was closed".to_owned(),
             )),
             false => Ok(()),
         }
     }
 
-    /// Term and chain hash at `index`, which is the start or an entry. The term of the last entry is read too.
+    /// Returns the term and chain hash at `index`, which must be the log start or an entry. The term is `None` for the last entry.
     fn point(&self, index: u64) -> Result<(Option<u64>, u64), WalError> {
         if index == self.meta.start.index {
             return Ok((Some(self.meta.start.term), self.meta.start_chain));
@@ -196,7 +196,7 @@ impl<B: Backend> Checked<B> {
             remove: Remove::All,
             records: Vec::new(),
         };
-        self.carry_out(unit, meta)
+        self.execute(unit, meta)
     }
 }
 
@@ -208,7 +208,7 @@ impl<B: Backend> Wal for Checked<B> {
     fn append(&mut self, batch: &WalBatch) -> Result<(), WalError> {
         self.check_usable()?;
         match self.prepare(batch)? {
-            Some((unit, meta)) => self.carry_out(unit, meta),
+            Some((unit, meta)) => self.execute(unit, meta),
             None => Ok(()),
         }
     }
@@ -226,7 +226,7 @@ impl<B: Backend> Wal for Checked<B> {
         if low >= high {
             return Ok(entries);
         }
-        // What is before `low` is not read for this alone: elsewhere the first record's predecessor is not known.
+        // The predecessor's hash is known only at the log start. It is not worth an extra read elsewhere.
         let before = (low == self.meta.start.index + 1).then_some(self.meta.start_chain);
         let (mut bytes, mut chain, mut full) = (0_u64, before, false);
         self.backend.read(low, high, &mut |index, record| {
@@ -253,7 +253,7 @@ impl<B: Backend> Wal for Checked<B> {
         }
         if next > self.meta.last_index && chain != Some(self.meta.last_chain) {
             return Err(WalError::Corrupt(format!(
-                "entry {} is not the one that was acknowledged",
+                "entry {} differs from the acknowledged entry",
                 self.meta.last_index
             )));
         }
@@ -271,7 +271,7 @@ impl<B: Backend> Wal for Checked<B> {
         let (term, chain) = self.read_one(to.index)?;
         assert_eq!(
             term, to.term,
-            "wal: compaction to index {} names another term than the log has",
+            "wal: the term of the compaction index {} does not match the log",
             to.index
         );
         let meta = Meta {
@@ -286,7 +286,7 @@ impl<B: Backend> Wal for Checked<B> {
             remove: Remove::Prefix { to: to.index },
             records: Vec::new(),
         };
-        self.carry_out(unit, meta)
+        self.execute(unit, meta)
     }
 
     fn reset(&mut self, start: LogStart, hard_state: &HardState) -> Result<(), WalError> {
@@ -322,7 +322,7 @@ fn plain(hard_state: &HardState) -> HardState {
     }
 }
 
-/// The meta record of the engine, if the fence does not contradict it (rule 9).
+/// Decodes the engine's meta record and checks it against the durability record (rule 9).
 pub(super) fn agree(stored: Option<Vec<u8>>, fence: Option<Meta>) -> Result<Meta, WalError> {
     let fence = fence.unwrap_or_else(|| Meta::empty(0, LogStart::default(), HardState::default()));
     let meta = match stored {
@@ -336,21 +336,24 @@ pub(super) fn agree(stored: Option<Vec<u8>>, fence: Option<Meta>) -> Result<Meta
         )));
     }
     if meta.seq == fence.seq && meta != fence {
-        return Err(WalError::Corrupt(format!("log and fence differ about unit {}", meta.seq)));
+        return Err(WalError::Corrupt(format!(
+            "the log and its durability record differ at unit {}",
+            meta.seq
+        )));
     }
     Ok(meta)
 }
 
-/// Reads the whole log: contiguous, in chain, terms not falling, ending where the meta record says.
+/// Checks that indexes are contiguous, the hash chain is intact, terms never decrease, and the log ends at the meta record's last index.
 fn verify<B: Backend>(backend: &B, meta: &Meta) -> Result<(), WalError> {
     let (mut index, mut term, mut chain) = (meta.start.index, meta.start.term, meta.start_chain);
     backend.read(meta.start.index + 1, u64::MAX, &mut |at, record| {
         if at != index + 1 {
-            return Err(lost(format!("entry {} is missing, entry {at} is there", index + 1)));
+            return Err(lost(format!("entry {} is missing before entry {at}", index + 1)));
         }
         if at > meta.last_index {
             return Err(WalError::Corrupt(format!(
-                "entry {at} is behind the end of the log, {}",
+                "entry {at} is beyond the last index {}",
                 meta.last_index
             )));
         }
@@ -375,15 +378,15 @@ fn verify<B: Backend>(backend: &B, meta: &Meta) -> Result<(), WalError> {
     }
     match chain == meta.last_chain {
         true => Ok(()),
-        false => Err(WalError::Corrupt(format!("entry {index} is not the one that was acknowledged"))),
+        false => Err(WalError::Corrupt(format!("entry {index} differs from the acknowledged entry"))),
     }
 }
 
-/// Acknowledged data is gone: says so, and what to do.
+/// Builds the error for lost acknowledged data, including the remedy.
 pub(crate) fn lost(what: String) -> WalError {
     WalError::Lost(format!(
-        "{what}; this member may have voted for or promised what it no longer knows, so it must not go on under its id: \
-         remove it from the cluster, empty its data directory and let it join under a new id"
+        "{what}. This member may have lost votes or acknowledged entries, so it must not continue under its id: remove it from \
+         the cluster, empty its data directory and let it join under a new id"
     ))
 }
 
@@ -403,10 +406,10 @@ mod tests {
     /// Records by index, which a test changes under an open log.
     type Records = Arc<Mutex<BTreeMap<u64, Bytes>>>;
 
-    /// An engine that believes everything.
-    struct Credulous(Records);
+    /// A backend without any checks of its own.
+    struct UncheckedBackend(Records);
 
-    impl Backend for Credulous {
+    impl Backend for UncheckedBackend {
         fn name(&self) -> &'static str {
             "credulous"
         }
@@ -452,16 +455,16 @@ mod tests {
         }
     }
 
-    /// An open log of [`LAST`] entries, and what its engine holds.
-    fn opened() -> (Checked<Credulous>, Records) {
+    /// Returns an open log of [`LAST`] entries and its stored records.
+    fn opened() -> (Checked<UncheckedBackend>, Records) {
         let records = Records::default();
-        let mut log = Checked::open(Credulous(records.clone())).unwrap();
+        let mut log = Checked::open(UncheckedBackend(records.clone())).unwrap();
         let entries = (1..=LAST).map(|index| entry(index, b"as it was written")).collect();
         log.append(&WalBatch { entries, hard_state: None }).unwrap();
         (log, records)
     }
 
-    fn is_corrupt(log: &Checked<Credulous>, low: u64, high: u64) -> bool {
+    fn is_corrupt(log: &Checked<UncheckedBackend>, low: u64, high: u64) -> bool {
         match log.entries(low, high, u64::MAX) {
             Err(WalError::Corrupt(_)) => true,
             Ok(_) => false,
@@ -469,7 +472,7 @@ mod tests {
         }
     }
 
-    /// The record with another checksum: as if it had been written like this.
+    /// Recomputes the checksum of a modified record.
     fn sealed(mut record: Vec<u8>) -> Bytes {
         let crc = crc32c::crc32c(&record[4..]);
         record[..4].copy_from_slice(&crc.to_le_bytes());
@@ -477,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_8_every_bit_that_flips_under_an_open_log_is_noticed_when_it_is_read() {
+    fn rule_8_every_bit_flip_in_an_open_log_is_detected_on_read() {
         let (log, records) = opened();
         let intact = records.lock().clone();
         for (index, record) in &intact {
@@ -493,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn rule_8_a_record_with_a_fitting_checksum_in_the_wrong_place_is_noticed_when_it_is_read() {
+    fn rule_8_misplaced_record_with_a_valid_checksum_is_detected_on_read() {
         let (log, records) = opened();
         let intact = records.lock().clone();
         let fields = [
@@ -510,13 +513,13 @@ mod tests {
                 records.lock().insert(index, sealed(other));
                 assert!(is_corrupt(&log, 1, LAST + 1), "{field} of entry {index}");
             }
-            // One of another history, whole in itself: its successor does not fit, or behind the last one the end of the log.
+            // A valid record from another history breaks the chain at its successor or at the meta record.
             let prev = decode_entry(index, &intact[&index]).unwrap().prev;
             let (other, _) = encode_entry(&entry(index, b"of another history"), prev).unwrap();
             records.lock().insert(index, other);
             assert!(is_corrupt(&log, 1, LAST + 1), "content of entry {index}");
             records.lock().remove(&index);
-            assert!(is_corrupt(&log, 1, LAST + 1), "entry {index} is gone");
+            assert!(is_corrupt(&log, 1, LAST + 1), "entry {index} is missing");
             records.lock().insert(index, intact[&index].clone());
         }
         assert_eq!(log.entries(1, LAST + 1, u64::MAX).unwrap().len() as u64, LAST);

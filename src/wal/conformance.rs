@@ -1,4 +1,4 @@
-//! One suite for all engines. A test here is named after what every log must do; at the end it is run for each engine.
+//! Conformance tests for all log engines. The macros at the end run each test for each engine.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -22,42 +22,42 @@ use super::{
 
 mod torn;
 
-use torn::a_last_write_that_was_torn_at_any_byte_was_made_or_not;
+use torn::torn_last_write_is_atomic_at_every_byte;
 
 type Opened = Result<Box<dyn Wal>, WalError>;
 
-/// Small, so that the tests turn the journal over.
+/// Small sizes, so that the tests wrap the journal.
 const SLED_OPTIONS: Options = Options {
     sync: false,
     half_bytes: 64 * 1024,
     segment_bytes: 32 * 1024,
 };
 
-/// A place for one log, and how to open it.
-struct Place {
+/// Storage for one log and a function that opens it.
+struct Fixture {
     open: Box<dyn Fn() -> Opened>,
-    /// Turns to what a killed process leaves, while the log is open. `None` if the engine cannot be copied while it runs.
+    /// Simulates a kill of the process while the log is open.
     kill: Box<dyn FnMut()>,
     _dir: Option<tempfile::TempDir>,
 }
 
-fn memory_place() -> Place {
+fn memory_fixture() -> Fixture {
     let disk = Disk::new();
     let for_kill = disk.clone();
-    Place {
+    Fixture {
         open: Box::new(move || Ok(Box::new(memory::open(&disk)?))),
         kill: Box::new(move || for_kill.crash(usize::MAX)),
         _dir: None,
     }
 }
 
-/// A place in a directory. A kill copies the directory while the log is open and goes on in the copy.
-fn dir_place(open: fn(&Path) -> Opened) -> Place {
+/// Creates a fixture on disk. A kill copies the directory of the open log and continues with the copy.
+fn dir_fixture(open: fn(&Path) -> Opened) -> Fixture {
     let dir = tempfile::tempdir().unwrap();
     let current = std::rc::Rc::new(std::cell::RefCell::new(dir.path().join("0")));
     let for_kill = std::rc::Rc::clone(&current);
     let mut kills = 0;
-    Place {
+    Fixture {
         open: Box::new(move || open(&current.borrow())),
         kill: Box::new(move || {
             kills += 1;
@@ -69,7 +69,7 @@ fn dir_place(open: fn(&Path) -> Opened) -> Place {
     }
 }
 
-/// Copies a directory as it was at one moment, though threads of the engine write to it: until nothing changed meanwhile.
+/// Takes a consistent copy despite background writes, by retrying until no file changed during the copy.
 fn copy_when_still(from: &Path, to: &Path) {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
@@ -81,7 +81,7 @@ fn copy_when_still(from: &Path, to: &Path) {
         if copied && files.iter().all(same) {
             return;
         }
-        assert!(Instant::now() < deadline, "the log never comes to rest");
+        assert!(Instant::now() < deadline, "the log files keep changing");
         std::fs::remove_dir_all(to).unwrap();
     }
 }
@@ -99,7 +99,7 @@ fn open_rocksdb(dir: &Path) -> Opened {
     Ok(Box::new(Checked::open(super::rocksdb::RocksDbBackend::open(dir, false)?)?))
 }
 
-/// A generator whose sequence the seed decides.
+/// A seeded pseudorandom generator (SplitMix64).
 struct Random(u64);
 
 impl Random {
@@ -148,7 +148,7 @@ fn batch(entries: Vec<Entry>) -> WalBatch {
     WalBatch { entries, hard_state: None }
 }
 
-/// The log's content, read in pieces.
+/// Reads all entries in several batches.
 fn all(wal: &dyn Wal, start: u64, last: u64) -> Vec<Entry> {
     let mut found: Vec<Entry> = Vec::new();
     while start + (found.len() as u64) < last {
@@ -157,7 +157,7 @@ fn all(wal: &dyn Wal, start: u64, last: u64) -> Vec<Entry> {
     found
 }
 
-/// What a log must hold, kept beside it.
+/// The expected contents of a log.
 #[derive(Clone, Default)]
 struct Model {
     start: LogStart,
@@ -215,7 +215,7 @@ impl Model {
     }
 }
 
-fn an_empty_log_recovers_to_nothing(place: &mut Place) {
+fn an_empty_log_recovers_to_nothing(place: &mut Fixture) {
     for _ in 0..2 {
         let wal = (place.open)().unwrap();
         Model::default().check_recovered(wal.as_ref());
@@ -227,7 +227,7 @@ fn an_empty_log_recovers_to_nothing(place: &mut Place) {
     }
 }
 
-fn appended_entries_are_there_after_close_and_after_kill(place: &mut Place) {
+fn appended_entries_survive_close_and_kill(place: &mut Fixture) {
     let mut model = Model::default();
     for round in 0..4 {
         let mut wal = (place.open)().unwrap();
@@ -244,13 +244,13 @@ fn appended_entries_are_there_after_close_and_after_kill(place: &mut Place) {
     }
 }
 
-fn rule_10_appending_inside_the_log_replaces_its_end(place: &mut Place) {
+fn rule_10_appending_inside_the_log_replaces_its_end(place: &mut Fixture) {
     let mut model = Model::default();
     let mut wal = (place.open)().unwrap();
     model.append(wal.as_mut(), &batch(entries(1, 10, 1)));
     model.append(wal.as_mut(), &batch(entries(6, 7, 2)));
     model.check_entries(wal.as_ref());
-    assert_eq!(wal.entries(8, 9, u64::MAX).unwrap(), [], "nothing behind the new end");
+    assert_eq!(wal.entries(8, 9, u64::MAX).unwrap(), [], "no entries after the new last index");
     drop(wal);
     let mut wal = (place.open)().unwrap();
     model.check_recovered(wal.as_ref());
@@ -263,7 +263,7 @@ fn rule_10_appending_inside_the_log_replaces_its_end(place: &mut Place) {
     model.check_entries(wal.as_ref());
 }
 
-fn hard_state_comes_back_with_the_entries_of_its_batch(place: &mut Place) {
+fn hard_state_is_recovered_with_its_batch(place: &mut Fixture) {
     let mut model = Model::default();
     let mut wal = (place.open)().unwrap();
     model.append(
@@ -286,7 +286,7 @@ fn hard_state_comes_back_with_the_entries_of_its_batch(place: &mut Place) {
     model.check_entries(wal.as_ref());
 }
 
-fn reading_stops_at_the_size_and_gives_at_least_one(place: &mut Place) {
+fn reading_stops_at_the_size_and_gives_at_least_one(place: &mut Fixture) {
     let mut wal = (place.open)().unwrap();
     wal.append(&batch(entries(1, 10, 1))).unwrap();
     let size = u64::from(entry(5, 1, 100).compute_size());
@@ -300,7 +300,7 @@ fn reading_stops_at_the_size_and_gives_at_least_one(place: &mut Place) {
     assert_eq!(count(11, 12, u64::MAX), 0);
 }
 
-fn compaction_and_reset_survive_reopening(place: &mut Place) {
+fn compaction_and_reset_survive_reopening(place: &mut Fixture) {
     let mut model = Model::default();
     let mut wal = (place.open)().unwrap();
     model.append(wal.as_mut(), &batch(entries(1, 600, 1)));
@@ -338,7 +338,7 @@ fn compaction_and_reset_survive_reopening(place: &mut Place) {
     );
 }
 
-fn a_reset_to_below_a_compaction_keeps_its_new_entries(place: &mut Place) {
+fn a_reset_to_below_a_compaction_keeps_its_new_entries(place: &mut Fixture) {
     let mut model = Model::default();
     let mut wal = (place.open)().unwrap();
     for life in 0..10 {
@@ -363,7 +363,7 @@ fn a_reset_to_below_a_compaction_keeps_its_new_entries(place: &mut Place) {
     model.check_entries(wal.as_ref());
 }
 
-fn entries_and_batches_of_megabytes_come_back(place: &mut Place) {
+fn large_entries_and_batches_round_trip(place: &mut Fixture) {
     let mut model = Model::default();
     let mut wal = (place.open)().unwrap();
     model.append(
@@ -383,13 +383,13 @@ fn entries_and_batches_of_megabytes_come_back(place: &mut Place) {
     model.check_entries((place.open)().unwrap().as_ref());
 }
 
-fn stats_count_bytes(place: &mut Place) {
+fn stats_count_bytes(place: &mut Fixture) {
     let mut wal = (place.open)().unwrap();
     wal.append(&batch(vec![entry(1, 1, 100_000)])).unwrap();
     assert!(wal.stats().bytes >= 100_000, "{:?}", wal.stats());
 }
 
-fn a_random_history_matches_the_model(place: &mut Place) {
+fn a_random_history_matches_the_model(place: &mut Fixture) {
     for seed in 0..6 {
         println!("seed {seed}");
         let mut random = Random(seed);
@@ -411,7 +411,7 @@ fn a_random_history_matches_the_model(place: &mut Place) {
     }
 }
 
-fn random_step(random: &mut Random, model: &mut Model, wal: &mut Box<dyn Wal>, place: &mut Place) {
+fn random_step(random: &mut Random, model: &mut Model, wal: &mut Box<dyn Wal>, place: &mut Fixture) {
     let term = model.entries.last().map_or(model.start.term, |entry| entry.term) + random.below(2);
     match random.below(20) {
         0..=9 => {
@@ -449,7 +449,7 @@ fn random_step(random: &mut Random, model: &mut Model, wal: &mut Box<dyn Wal>, p
             if random.below(2) == 0 {
                 (place.kill)();
             }
-            // The old one is closed before the new one is opened.
+            // Close the old log before reopening it.
             *wal = Box::new(memory::open(&Disk::new()).unwrap());
             *wal = (place.open)().unwrap();
             model.check_recovered(wal.as_ref());
@@ -464,7 +464,7 @@ fn random_step(random: &mut Random, model: &mut Model, wal: &mut Box<dyn Wal>, p
     }
 }
 
-/// A closed log with a history, and what it holds.
+/// Writes and closes a log. Returns its expected contents.
 fn written(dir: &Path, open: fn(&Path) -> Opened) -> Model {
     let mut model = Model::default();
     for round in 0..3_u64 {
@@ -491,23 +491,23 @@ fn written(dir: &Path, open: fn(&Path) -> Opened) -> Model {
     model
 }
 
-/// Opens a damaged copy. It must refuse, or hold everything that was acknowledged: never less.
-fn refuses_or_holds_everything(dir: &Path, open: fn(&Path) -> Opened, model: &Model, what: &str) -> bool {
+/// Opens a corrupted copy. It must either fail (`false`) or contain all acknowledged data (`true`).
+fn fails_or_recovers_everything(dir: &Path, open: fn(&Path) -> Opened, model: &Model, what: &str) -> bool {
     let held = catch_unwind(AssertUnwindSafe(|| {
         let wal = open(dir).ok()?;
         let found = wal.recovered().clone();
         let entries = catch_unwind(AssertUnwindSafe(|| all(wal.as_ref(), found.start.index, found.last_index)));
         Some((found, entries.ok()?))
     }));
-    // A panic inside an engine ends the process with its message: refused.
+    // A panic in an engine exits the process, which counts as a rejection.
     let Ok(Some((found, entries))) = held else { return false };
     assert_eq!(
         (found.start, found.last_index),
         (model.start, model.last()),
-        "{what}: silently another log"
+        "{what}: the log bounds changed silently"
     );
-    assert_eq!(found.hard_state, model.hard_state, "{what}: silently another hard state");
-    assert!(entries == model.entries, "{what}: silently other entries");
+    assert_eq!(found.hard_state, model.hard_state, "{what}: the hard state changed silently");
+    assert!(entries == model.entries, "{what}: the entries changed silently");
     true
 }
 
@@ -523,7 +523,7 @@ fn files_below(dir: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Does `damage` to a copy of the log for each of its files and each of `rounds`.
+/// Applies `damage` to each file of a copied log, `rounds` times per file.
 fn damage_every_file(open: fn(&Path) -> Opened, rounds: u64, damage: impl Fn(&mut Vec<u8>, &mut Random, u64) -> bool) {
     let place = tempfile::tempdir().unwrap();
     let origin = place.path().join("origin");
@@ -539,7 +539,7 @@ fn damage_every_file(open: fn(&Path) -> Opened, rounds: u64, damage: impl Fn(&mu
             let mut content = std::fs::read(&file).unwrap();
             if damage(&mut content, &mut Random(round), round) {
                 std::fs::write(copy.join(&name), &content).unwrap();
-                match refuses_or_holds_everything(&copy, open, &model, &format!("{}, round {round}", name.display())) {
+                match fails_or_recovers_everything(&copy, open, &model, &format!("{}, round {round}", name.display())) {
                     true => harmless += 1,
                     false => refused += 1,
                 }
@@ -547,13 +547,13 @@ fn damage_every_file(open: fn(&Path) -> Opened, rounds: u64, damage: impl Fn(&mu
             std::fs::remove_dir_all(&copy).unwrap();
         }
     }
-    println!("{harmless} harmless, {refused} refused");
+    println!("{harmless} harmless, {refused} rejected");
     assert!(refused > 0);
 }
 
-fn a_flipped_bit_in_any_file_is_refused_or_harmless(open: fn(&Path) -> Opened) {
+fn bit_flip_in_any_file_is_detected_or_harmless(open: fn(&Path) -> Opened) {
     damage_every_file(open, 40, |content, random, round| {
-        // Half of the flips go where there is something.
+        // Most flips target nonzero bytes.
         let used: Vec<usize> = (0..content.len()).filter(|at| content[*at] != 0).collect();
         let at = match (content.len(), used.len()) {
             (0, _) => return false,
@@ -565,7 +565,7 @@ fn a_flipped_bit_in_any_file_is_refused_or_harmless(open: fn(&Path) -> Opened) {
     });
 }
 
-fn a_cut_file_is_refused_or_harmless(open: fn(&Path) -> Opened) {
+fn truncated_file_is_detected_or_harmless(open: fn(&Path) -> Opened) {
     damage_every_file(open, 6, |content, random, round| {
         let bytes = content.len();
         if bytes == 0 {
@@ -581,7 +581,7 @@ fn a_cut_file_is_refused_or_harmless(open: fn(&Path) -> Opened) {
     });
 }
 
-fn a_directory_of_another_engine_or_format_is_refused(open: fn(&Path) -> Opened) {
+fn directory_of_another_engine_or_format_is_rejected(open: fn(&Path) -> Opened) {
     let place = tempfile::tempdir().unwrap();
     let dir = place.path().join("log");
     drop(open(&dir).unwrap());
@@ -608,7 +608,7 @@ fn a_directory_of_another_engine_or_format_is_refused(open: fn(&Path) -> Opened)
     drop(held);
 }
 
-/// An open log in `dir` with an entry more than its copy in `old`.
+/// Returns an open log in `dir` that has one entry more than its copy in `old`.
 fn ahead_of_its_copy(open: fn(&Path) -> Opened, dir: &Path, old: &Path) -> Box<dyn Wal> {
     let mut wal = open(dir).unwrap();
     wal.append(&batch(entries(1, 3, 1))).unwrap();
@@ -619,7 +619,7 @@ fn ahead_of_its_copy(open: fn(&Path) -> Opened, dir: &Path, old: &Path) -> Box<d
     wal
 }
 
-fn an_engine_behind_its_fence_is_a_lost_disk(open: fn(&Path) -> Opened) {
+fn engine_behind_its_durability_record_reports_data_loss(open: fn(&Path) -> Opened) {
     let place = tempfile::tempdir().unwrap();
     let (dir, old) = (place.path().join("log"), place.path().join("old"));
     let wal = ahead_of_its_copy(open, &dir, &old);
@@ -631,14 +631,17 @@ fn an_engine_behind_its_fence_is_a_lost_disk(open: fn(&Path) -> Opened) {
     }
 }
 
-fn the_fence_of_an_open_log_follows_it(open: fn(&Path) -> Opened) {
+fn durability_record_follows_the_open_log(open: fn(&Path) -> Opened) {
     let place = tempfile::tempdir().unwrap();
     let (dir, old) = (place.path().join("log"), place.path().join("old"));
     let wal = ahead_of_its_copy(open, &dir, &old);
     let fence = dir.join("fence");
     let deadline = Instant::now() + Duration::from_secs(60);
     while fence::read(&fence).unwrap().0.last_index < 4 {
-        assert!(Instant::now() < deadline, "the fence stays behind while the log is open");
+        assert!(
+            Instant::now() < deadline,
+            "the durability record is not updated while the log is open"
+        );
         std::thread::yield_now();
     }
     std::fs::copy(&fence, old.join("fence")).unwrap();
@@ -664,13 +667,13 @@ macro_rules! suite {
             use super::*;
             suite!(@tests $place;
                 an_empty_log_recovers_to_nothing
-                appended_entries_are_there_after_close_and_after_kill
+                appended_entries_survive_close_and_kill
                 rule_10_appending_inside_the_log_replaces_its_end
-                hard_state_comes_back_with_the_entries_of_its_batch
+                hard_state_is_recovered_with_its_batch
                 reading_stops_at_the_size_and_gives_at_least_one
                 compaction_and_reset_survive_reopening
                 a_reset_to_below_a_compaction_keeps_its_new_entries
-                entries_and_batches_of_megabytes_come_back
+                large_entries_and_batches_round_trip
                 stats_count_bytes
                 a_random_history_matches_the_model
             );
@@ -679,25 +682,25 @@ macro_rules! suite {
     ($engine:ident, dir $open:expr) => {
         mod $engine {
             use super::*;
-            suite!(@child dir_place($open);
+            suite!(@child dir_fixture($open);
                 an_empty_log_recovers_to_nothing
-                appended_entries_are_there_after_close_and_after_kill
+                appended_entries_survive_close_and_kill
                 rule_10_appending_inside_the_log_replaces_its_end
-                hard_state_comes_back_with_the_entries_of_its_batch
+                hard_state_is_recovered_with_its_batch
                 reading_stops_at_the_size_and_gives_at_least_one
                 compaction_and_reset_survive_reopening
                 a_reset_to_below_a_compaction_keeps_its_new_entries
-                entries_and_batches_of_megabytes_come_back
+                large_entries_and_batches_round_trip
                 stats_count_bytes
                 a_random_history_matches_the_model
             );
             suite!(@dir $open;
-                a_flipped_bit_in_any_file_is_refused_or_harmless
-                a_cut_file_is_refused_or_harmless
-                a_directory_of_another_engine_or_format_is_refused
-                an_engine_behind_its_fence_is_a_lost_disk
-                the_fence_of_an_open_log_follows_it
-                a_last_write_that_was_torn_at_any_byte_was_made_or_not
+                bit_flip_in_any_file_is_detected_or_harmless
+                truncated_file_is_detected_or_harmless
+                directory_of_another_engine_or_format_is_rejected
+                engine_behind_its_durability_record_reports_data_loss
+                durability_record_follows_the_open_log
+                torn_last_write_is_atomic_at_every_byte
             );
         }
     };
@@ -706,7 +709,7 @@ macro_rules! suite {
     (@dir $open:expr; $($test:ident)*) => { $(#[test] fn $test() { in_a_child!($test, super::$test($open)); })* };
 }
 
-suite!(on_memory, memory_place());
+suite!(on_memory, memory_fixture());
 suite!(on_sled, dir open_sled);
 suite!(on_raft_engine, dir open_raft_engine);
 #[cfg(feature = "rocksdb")]

@@ -1,16 +1,14 @@
-//! The fence: a second witness, outside the engine, of how far the log was acknowledged.
+//! The durability record (the file `fence`): a copy of the newest meta record, stored outside the engine.
 //!
-//! An engine that finds damage at its end drops it as a torn write, and a log that ends early looks like a shorter log. The fence
-//! tells the two apart: it holds a copy of the newest meta record. A log whose sequence number is below the fence's has lost what it
-//! acknowledged (rule 9). The number only grows, also when a suffix is replaced or the log starts anew, so the fence never has to be
-//! lowered before a truncation, and an engine ahead of it is the normal case.
+//! Engines discard a corrupted tail as a torn write, so data loss looks like a shorter log. The durability record detects this: a log with
+//! a lower sequence number has lost acknowledged data (rule 9). The number increases even on truncation and reset, so the record never has
+//! to be lowered. The engine is normally ahead of it.
 //!
-//! The file is two 4 KiB slots, written in turn and synced before the other one is touched, so that a torn write costs one slot.
+//! The file has two 4 KiB slots. They are written alternately and each write is synced, so a torn write affects only one slot.
 //!
-//! **Not in the path of an append.** A unit is durable when the engine's own sync returned; the fence guards it against *later*
-//! damage. A thread writes it [`LAG`] after the first change and at close, so that no append waits for a second sync (it would cost
-//! about 100 µs each). What that gives up: if a unit is damaged on the medium *and* the process ends within [`LAG`] of its
-//! acknowledgement, the loss of that unit is not noticed.
+//! The record is not on the append path. A unit is durable after the engine's sync, and the record only detects *later* corruption. A
+//! background thread writes it [`LAG`] after the first change and on close, which saves a second sync (about 100 µs) per append. As a
+//! trade-off, the loss of a unit goes undetected if it is corrupted on disk *and* the process exits within [`LAG`] of its acknowledgement.
 
 use std::{
     fs::{File, OpenOptions},
@@ -33,10 +31,10 @@ use super::{
 const SLOT_BYTES: usize = 4096;
 const MAGIC: &[u8; 8] = b"mcfence1";
 
-/// How far the file may be behind the log.
+/// Delay before a change is written to the file.
 pub(crate) const LAG: Duration = Duration::from_millis(50);
 
-/// The open fence.
+/// The open durability record and its writer thread.
 pub(crate) struct Fence {
     found: Meta,
     shared: Arc<Shared>,
@@ -59,7 +57,7 @@ struct State {
 impl State {
     fn check(&self) -> Result<(), WalError> {
         match &self.failed {
-            Some(reason) => Err(WalError::Engine(format!("the fence cannot be written: {reason}"))),
+            Some(reason) => Err(WalError::Engine(format!("the durability record cannot be written: {reason}"))),
             None => Ok(()),
         }
     }
@@ -94,12 +92,12 @@ impl Fence {
         })
     }
 
-    /// What the file had when it was opened.
+    /// Returns the record found on open.
     pub(crate) fn found(&self) -> &Meta {
         &self.found
     }
 
-    /// Notes `meta` as durable; an error if an earlier write of the file failed.
+    /// Queues `meta` for writing. Fails if an earlier write failed.
     pub(crate) fn raise(&self, meta: &Meta) -> Result<(), WalError> {
         let mut state = self.shared.state.lock();
         state.check()?;
@@ -110,12 +108,12 @@ impl Fence {
         Ok(())
     }
 
-    /// An error if a write of the file failed.
+    /// Fails if a background write failed.
     pub(crate) fn check(&self) -> Result<(), WalError> {
         self.shared.state.lock().check()
     }
 
-    /// Writes what is newest and ends; an error if that, or a write before it, failed.
+    /// Writes the pending record and stops the thread. Fails if any write failed.
     pub(crate) fn close(&mut self) -> Result<(), WalError> {
         self.end();
         self.check()
@@ -125,7 +123,7 @@ impl Fence {
         self.shared.state.lock().closing = true;
         self.shared.changed.notify_all();
         if let Some(writer) = self.writer.take() {
-            // A panic of the writer leaves the fence behind the log, which is allowed.
+            // If the writer panicked, the record lags behind the log, which is allowed.
             let _ = writer.join();
         }
     }
@@ -143,7 +141,7 @@ impl Drop for Fence {
 }
 
 impl Shared {
-    /// Writes the newest meta record to the slots in turn until the fence is dropped.
+    /// Writes the newest meta record to alternating slots until closed.
     fn run(&self, file: &File, mut next_slot: u64, sync: bool) {
         while let Some(meta) = self.next() {
             let written = write_slot(file, next_slot, &meta, sync);
@@ -159,7 +157,7 @@ impl Shared {
         }
     }
 
-    /// Waits for a change, then [`LAG`] more so that many changes make one write. `None` when the fence is dropped and all is written.
+    /// Waits for a change, then for [`LAG`] to coalesce further changes. Returns `None` when closed with nothing pending.
     fn next(&self) -> Option<Meta> {
         let mut state = self.state.lock();
         while state.newest.is_none() && !state.closing {
@@ -189,13 +187,13 @@ pub(crate) fn read(path: &Path) -> Result<(Meta, u64), WalError> {
     let raw = read_own(path)?;
     slots(&raw).flatten().max_by_key(|(meta, _)| meta.seq).ok_or_else(|| {
         WalError::Corrupt(format!(
-            "{}: neither slot is intact, so it cannot be told what was acknowledged",
+            "{}: neither slot is intact, so the acknowledged state of the log is unknown",
             path.display()
         ))
     })
 }
 
-/// Whether a slot that was written is damaged: by a crash within its last write, or by the disk. The other one is a little older.
+/// Whether a used slot is torn or corrupted. The remaining slot may be slightly older.
 pub(crate) fn has_damage(path: &Path) -> Result<bool, WalError> {
     let raw = std::fs::read(path).map_err(io_error("read", path))?;
     let is_blank = |slot: &[u8]| slot.len() == SLOT_BYTES && slot.iter().all(|&byte| byte == 0);
@@ -203,7 +201,7 @@ pub(crate) fn has_damage(path: &Path) -> Result<bool, WalError> {
     Ok(raw.len() != 2 * SLOT_BYTES || written.into_iter().any(|(_, meta)| meta.is_none()))
 }
 
-/// The two slots, each with its number, as far as they are intact.
+/// Decodes both slots. Yields `None` for an invalid slot.
 fn slots(raw: &[u8]) -> impl Iterator<Item = Option<(Meta, u64)>> {
     let meta_bytes = slot_meta_bytes();
     raw.chunks(SLOT_BYTES).take(2).enumerate().map(move |(number, slot)| {
@@ -228,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_meta_is_there_after_close_and_one_damaged_slot_costs_only_the_newest() {
+    fn record_survives_close_and_falls_back_to_the_other_slot() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("fence");
         Fence::create(&path).unwrap();

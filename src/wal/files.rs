@@ -1,13 +1,13 @@
-//! A log directory: its lock, its marker file, and the syncs that creating and renaming need (rule 4).
+//! The log directory: its lock, its marker file, and the syncs required by creations and renames (rule 4).
 //!
 //! ```text
 //! LOCK         held by the process that has the log open
-//! FORMAT       engine, format version and a random id, one checksummed line; written last when a directory is made
-//! CREATING     there while a directory is made; with it and without FORMAT the directory holds nothing worth keeping
-//! fence        see the fence module
+//! FORMAT       engine, format version and a random ID in one checksummed line, written last during creation
+//! CREATING     present during creation (without FORMAT, the directory can be discarded)
+//! fence        the durability record
 //! journal-0/1  sled only, see sled::journal
 //! segments/    sled only, see sled::segments
-//! sled/ raft-engine/ rocksdb/   the engine's own files
+//! sled/ raft-engine/ rocksdb/   the engine's files
 //! ```
 
 use std::{
@@ -22,12 +22,12 @@ use std::{
 use super::WalError;
 use crate::disk::{self, Locked};
 
-/// Version of everything under a log directory that is ours. Since 2, sled may hold the places of large records instead of the records.
+/// Version of the log format. Since version 2, sled can store the location of a large record instead of the record.
 fn format_version(engine: &str) -> u32 {
     if engine == "sled" { 2 } else { 1 }
 }
 
-/// `map_err` helper: what was being done, to which path.
+/// `map_err` helper that adds the operation and path to an I/O error.
 pub(crate) fn io_error<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> WalError + 'a {
     move |source| WalError::Io {
         what: format!("{what} {}", path.display()),
@@ -35,14 +35,14 @@ pub(crate) fn io_error<'a>(what: &'a str, path: &'a Path) -> impl FnOnce(io::Err
     }
 }
 
-/// Reads a file that was made with the log. That it is not there any more is damage.
+/// Reads a required file of the log. A missing file is reported as corruption.
 pub(crate) fn read_own(path: &Path) -> Result<Vec<u8>, WalError> {
     let mut content = Vec::new();
     open_own(path)?.read_to_end(&mut content).map_err(io_error("read", path))?;
     Ok(content)
 }
 
-/// Opens a file that was made with the log, for reading.
+/// Opens a required file of the log for reading.
 pub(crate) fn open_own(path: &Path) -> Result<File, WalError> {
     File::open(path).map_err(|error| {
         if error.kind() == io::ErrorKind::NotFound {
@@ -58,7 +58,7 @@ pub(crate) fn sync_dir(dir: &Path) -> Result<(), WalError> {
     disk::sync_dir(dir).map_err(io_error("fsync directory", dir))
 }
 
-/// fsync of `dir`, everything below it, and its parent. For what an engine just created without syncing it.
+/// Recursively syncs `dir`. Used for files that an engine creates without syncing them.
 pub(crate) fn sync_tree(dir: &Path) -> Result<(), WalError> {
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let path = entry.map_err(io_error("list", dir))?.path();
@@ -73,19 +73,19 @@ pub(crate) fn sync_tree(dir: &Path) -> Result<(), WalError> {
     sync_dir(dir)
 }
 
-/// Lets the kernel forget what it holds of the files below `dir`, so that what is read next comes from the disk.
+/// Evicts the files below `dir` from the page cache, so that the next read comes from the disk.
 ///
-/// After a write failed the kernel may keep the pages and call them clean: they are read, and synced, as if the disk had them (rule 5). A log
-/// that came back from such pages would be acknowledged on top of what is lost with the next power cut. With `sync`, what waits to be
-/// written is written first; without, it may stay. It is advice: pages that another process maps stay.
-pub(crate) fn forget_cached(dir: &Path, sync: bool) -> Result<(), WalError> {
+/// After a failed write, the kernel may keep the pages and mark them clean, although the disk does not have them (rule 5). A log recovered
+/// from such pages would acknowledge entries that the next power failure loses. With `sync`, dirty pages are written first. Otherwise they
+/// may stay cached. Eviction is advisory and does not affect pages that another process has mapped.
+pub(crate) fn evict_page_cache(dir: &Path, sync: bool) -> Result<(), WalError> {
     for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
         let entry = entry.map_err(io_error("list", dir))?;
-        let (path, kind) = (entry.path(), entry.file_type().map_err(io_error("look at", &entry.path()))?);
+        let (path, kind) = (entry.path(), entry.file_type().map_err(io_error("stat", &entry.path()))?);
         if kind.is_dir() {
-            forget_cached(&path, sync)?;
+            evict_page_cache(&path, sync)?;
         }
-        // Whatever else lies there is not the log's, nor is what may not be read: if the log needs it, its engine says so.
+        // Skip special and unreadable files. The engine reports an error if it needs such a file.
         if !kind.is_file() {
             continue;
         }
@@ -97,16 +97,16 @@ pub(crate) fn forget_cached(dir: &Path, sync: bool) -> Result<(), WalError> {
             file.sync_data().map_err(io_error("fdatasync", &path))?;
         }
         if let Err(error) = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed) {
-            tracing::debug!(path = %path.display(), %error, "the kernel may still show what it kept of this file instead of what the disk has");
+            tracing::debug!(path = %path.display(), %error, "cannot evict the file from the page cache, reads may not reflect the disk");
         }
     }
     Ok(())
 }
 
-/// How long a size that was looked up is good enough for a status page.
-const SIZE_GOOD_FOR: Duration = Duration::from_secs(1);
+/// Cache lifetime of a directory size.
+const SIZE_CACHE_TTL: Duration = Duration::from_secs(1);
 
-/// Sum of the sizes of the files in some directories (not below). Asked after every batch, so it is looked up at most once a second.
+/// Total size of the files in some directories (not recursive). Cached, because it is queried after every batch.
 pub(crate) struct DirBytes {
     dirs: Vec<PathBuf>,
     known: Cell<Option<(Instant, u64)>>,
@@ -123,7 +123,7 @@ impl DirBytes {
     pub(crate) fn get(&self) -> u64 {
         let now = Instant::now();
         match self.known.get() {
-            Some((at, bytes)) if now.duration_since(at) < SIZE_GOOD_FOR => bytes,
+            Some((at, bytes)) if now.duration_since(at) < SIZE_CACHE_TTL => bytes,
             _ => {
                 let bytes = self.dirs.iter().map(|dir| dir_bytes(dir)).sum();
                 self.known.set(Some((now, bytes)));
@@ -143,7 +143,7 @@ fn dir_bytes(dir: &Path) -> u64 {
 pub(crate) struct Claim {
     dir: PathBuf,
     engine: &'static str,
-    /// Random, made with the directory: frames of another log are not taken for ours.
+    /// Random ID assigned at creation. Distinguishes this log's frames from frames of other logs.
     pub(crate) id: u64,
     /// The directory holds no log yet: the engine creates its files, then calls [`Claim::commit`].
     pub(crate) fresh: bool,
@@ -151,8 +151,8 @@ pub(crate) struct Claim {
 }
 
 impl Claim {
-    /// Locks `dir` (created if need be) for `engine`. `Refused` if it is in use, of another engine, of a newer format, or no log directory.
-    /// A log that exists is read from the disk, whatever an earlier process left in memory, unless `sync` is false.
+    /// Creates `dir` if necessary and locks it for `engine`. Returns `Refused` if it is in use, has another engine or a newer format, or is
+    /// not a log directory. With `sync`, an existing log is evicted from the page cache.
     pub(crate) fn take(dir: &Path, engine: &'static str, sync: bool) -> Result<Self, WalError> {
         make_dir(dir)?;
         let lock = lock(dir)?;
@@ -163,9 +163,9 @@ impl Claim {
             if format.version < format_version(engine) {
                 write_format(dir, engine, format.id)?;
             }
-            remove_if_there(&creating_path)?;
+            remove_if_exists(&creating_path)?;
             if sync {
-                forget_cached(dir, true)?;
+                evict_page_cache(dir, true)?;
             }
             return Ok(Self {
                 dir: dir.to_owned(),
@@ -179,7 +179,7 @@ impl Claim {
             empty(dir)?;
         } else if let Some(name) = first_foreign(dir)? {
             return Err(WalError::Refused(format!(
-                "{} is not a log directory: it holds {name} but no FORMAT file. Restore the file or name an empty directory",
+                "{} is not a log directory: it contains {name} but no FORMAT file. Restore the file or use an empty directory",
                 dir.display()
             )));
         }
@@ -194,21 +194,21 @@ impl Claim {
         })
     }
 
-    /// Makes a fresh directory a valid one, after everything in it is durable.
+    /// Completes the creation of a new directory by syncing it and writing the marker.
     pub(crate) fn commit(&mut self) -> Result<(), WalError> {
         if !self.fresh {
             return Ok(());
         }
         sync_tree(&self.dir)?;
         write_format(&self.dir, self.engine, self.id)?;
-        remove_if_there(&self.dir.join("CREATING"))?;
+        remove_if_exists(&self.dir.join("CREATING"))?;
         sync_dir(&self.dir)?;
         self.fresh = false;
         Ok(())
     }
 }
 
-/// Writes the marker of this program's version, durably and in one step.
+/// Atomically and durably writes the marker with the current format version.
 fn write_format(dir: &Path, engine: &str, id: u64) -> Result<(), WalError> {
     let version = format_version(engine);
     let head = format!("metcd-wal format={version} engine={engine} id={id:016x}");
@@ -217,9 +217,9 @@ fn write_format(dir: &Path, engine: &str, id: u64) -> Result<(), WalError> {
     disk::write_atomically(&path, line.as_bytes()).map_err(io_error("write", &path))
 }
 
-/// What the marker says.
+/// Contents of the `FORMAT` file.
 pub(crate) struct Format {
-    /// At most what this program writes.
+    /// Never newer than the version of this build.
     version: u32,
     /// Name of the engine.
     pub(crate) engine: String,
@@ -227,10 +227,10 @@ pub(crate) struct Format {
     pub(crate) id: u64,
 }
 
-/// Reads the marker; with `engine` given, another one is refused.
+/// Reads the marker. If `engine` is given, the marker must match it.
 pub(crate) fn read_format(path: &Path, engine: Option<&str>) -> Result<Format, WalError> {
     let raw = fs::read(path).map_err(io_error("read", path))?;
-    let damaged = || WalError::Corrupt(format!("{} is not a marker of this program or is damaged", path.display()));
+    let damaged = || WalError::Corrupt(format!("{} is corrupted or is not a metcd log marker", path.display()));
     let text = std::str::from_utf8(&raw).map_err(|_| damaged())?;
     let rest = text.strip_prefix("metcd-wal format=").ok_or_else(damaged)?;
     let (version, _) = rest.split_once(' ').ok_or_else(damaged)?;
@@ -239,7 +239,7 @@ pub(crate) fn read_format(path: &Path, engine: Option<&str>) -> Result<Format, W
     let newest = format_version(named.unwrap_or_default());
     if version > newest {
         return Err(WalError::Refused(format!(
-            "{} has format {version}, this program knows up to {newest}: use the newer program",
+            "{} has format {version}, but this build supports up to {newest}: use the newer release",
             path.display()
         )));
     }
@@ -304,7 +304,7 @@ fn names(dir: &Path) -> Result<Vec<String>, WalError> {
         .collect()
 }
 
-/// Removes what an interrupted creation left.
+/// Removes the leftovers of an interrupted creation.
 fn empty(dir: &Path) -> Result<(), WalError> {
     for name in names(dir)?.iter().filter(|name| *name != "LOCK" && *name != "CREATING") {
         let path = dir.join(name);
@@ -318,7 +318,7 @@ fn empty(dir: &Path) -> Result<(), WalError> {
     sync_dir(dir)
 }
 
-fn remove_if_there(path: &Path) -> Result<(), WalError> {
+fn remove_if_exists(path: &Path) -> Result<(), WalError> {
     match fs::remove_file(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(io_error("remove", path)(e)),
         _ => Ok(()),

@@ -4,7 +4,7 @@
 
 use super::record::{self, Meta, Unit};
 
-/// An entry record, a meta record and a unit: as they come, and behind a checksum that fits.
+/// Decodes the input as an entry record, a meta record and a unit, both unchanged and with a valid checksum.
 pub(crate) fn wal_records(data: &[u8]) {
     let Some((index, payload)) = data.split_first_chunk::<8>() else {
         return;
@@ -12,7 +12,7 @@ pub(crate) fn wal_records(data: &[u8]) {
     let index = u64::from_le_bytes(*index);
     read_entry(index, payload);
     read_entry(index, &sealed_entry(index, payload));
-    // It must only not panic.
+    // Only check that decoding does not panic.
     let _ = Meta::decode(payload);
     if let Some(meta) = Meta::decode(&sealed(payload)) {
         assert_eq!(Meta::decode(&meta.encode()), Some(meta));
@@ -33,7 +33,7 @@ fn read_entry(index: u64, bytes: &[u8]) {
     assert!(record::decode_entry(index, &again).is_ok_and(|read| read.entry == decoded.entry && read.prev == decoded.prev));
 }
 
-/// Checksum in front.
+/// Prepends a valid checksum.
 fn sealed(content: &[u8]) -> Vec<u8> {
     let mut bytes = crc32c::crc32c(content).to_le_bytes().to_vec();
     bytes.extend_from_slice(content);

@@ -1,6 +1,6 @@
-//! A look into a log directory that changes nothing in it.
+//! Read-only inspection of a log directory.
 //!
-//! The engines repair and write when they open, so a copy is opened, made beside the system's temporary files and removed afterwards.
+//! Engines modify their files on open, so a temporary copy is opened instead.
 
 use std::{
     fs::{self, File, Permissions, TryLockError},
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::{
     Wal, WalError, fence,
-    files::{forget_cached, io_error, read_format},
+    files::{evict_page_cache, io_error, read_format},
 };
 use crate::config::WalEngine;
 use crate::disk::Locked;
@@ -24,19 +24,19 @@ pub struct Inspected {
     _copy: TempDir,
 }
 
-/// What the directory's own files say, whether or not the log can be opened.
+/// Metadata that is available even if the log cannot be opened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
     /// The engine that the marker file names.
     pub engine: String,
-    /// What the fence says was acknowledged, or why it cannot be read.
+    /// The durability record, or the error from reading it.
     pub fence: Result<FenceFacts, String>,
 }
 
-/// The newest state that the fence knows to be acknowledged.
+/// The newest acknowledged state according to the durability record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FenceFacts {
-    /// Number of atomic changes the log had seen.
+    /// Number of atomic changes to the log.
     pub seq: u64,
     /// Term of the hard state.
     pub term: u64,
@@ -44,32 +44,35 @@ pub struct FenceFacts {
     pub vote: u64,
     /// Index of the last entry.
     pub last_index: u64,
-    /// One of its two copies is damaged: what it had noted last may be missing here.
+    /// Whether one of the two slots is corrupted. The reported state may then be outdated.
     pub is_damaged: bool,
 }
 
 impl Inspected {
-    /// What is known without opening the log.
+    /// Returns the metadata read without opening the log.
     #[must_use]
     pub fn facts(&self) -> &Facts {
         &self.facts
     }
 
-    /// The log, opened and verified as the server would, or why it would refuse it.
+    /// Returns the verified log, or the error that the server would report.
     pub fn wal(&self) -> Result<&dyn Wal, &WalError> {
         self.wal.as_deref()
     }
 }
 
-/// The error as it would be told of the log itself: nobody finds the copy.
+/// Replaces the path of the temporary copy with the original path in an error.
 fn in_place_of(error: WalError, copy: &Path, dir: &Path) -> WalError {
-    let told = |text: String| text.replace(&copy.display().to_string(), &dir.display().to_string());
+    let relocate = |text: String| text.replace(&copy.display().to_string(), &dir.display().to_string());
     match error {
-        WalError::Io { what, source } => WalError::Io { what: told(what), source },
-        WalError::Engine(text) => WalError::Engine(told(text)),
-        WalError::Corrupt(text) => WalError::Corrupt(told(text)),
-        WalError::Lost(text) => WalError::Lost(told(text)),
-        WalError::Refused(text) => WalError::Refused(told(text)),
+        WalError::Io { what, source } => WalError::Io {
+            what: relocate(what),
+            source,
+        },
+        WalError::Engine(text) => WalError::Engine(relocate(text)),
+        WalError::Corrupt(text) => WalError::Corrupt(relocate(text)),
+        WalError::Lost(text) => WalError::Lost(relocate(text)),
+        WalError::Refused(text) => WalError::Refused(relocate(text)),
         WalError::Compacted { .. } => error,
     }
 }
@@ -77,11 +80,11 @@ fn in_place_of(error: WalError, copy: &Path, dir: &Path) -> WalError {
 /// Copies the log in `dir` and opens the copy.
 ///
 /// # Errors
-/// When `dir` is no log directory, is in use by a server, or cannot be copied. Damage inside the log is no error here: see [`Inspected::wal`].
+/// Fails if `dir` is not a log directory, is in use, or cannot be copied. Corruption is reported by [`Inspected::wal`].
 pub fn inspect(dir: &Path) -> Result<Inspected, WalError> {
     let format = read_format(&dir.join("FORMAT"), None)?;
     let _lock = lock_shared(&dir.join("LOCK"))?;
-    forget_cached(dir, false)?;
+    evict_page_cache(dir, false)?;
     let copy = copy_of(dir)?;
     let fence = fence::read(&dir.join("fence"))
         .map_err(|e| e.to_string())
@@ -96,7 +99,7 @@ pub fn inspect(dir: &Path) -> Result<Inspected, WalError> {
         "sled" => WalEngine::Sled,
         "raft-engine" => WalEngine::RaftEngine,
         "rocksdb" => WalEngine::RocksDb,
-        other => return Err(WalError::Refused(format!("this program knows no engine {other}"))),
+        other => return Err(WalError::Refused(format!("unknown log engine {other}"))),
     };
     let wal = super::open_quietly(engine, copy.path(), false).map_err(|error| in_place_of(error, copy.path(), dir));
     Ok(Inspected {

@@ -1,9 +1,9 @@
-//! The engine of the simulation: deterministic, single-threaded, on a disk that can crash.
+//! The deterministic, single-threaded log engine of the simulation.
 //!
-//! A [`Disk`] outlives the log: it is one append-only sequence of bytes, of which a prefix is synced. Power cuts, torn records, flipped
-//! bits and failing calls are done to the disk; then the log is opened again with [`open`] and has to cope, through the same
-//! verification as the engines on real disks. Between [`MemoryWal::append_unsynced`] and [`MemoryWal::sync`] a simulator can let time
-//! pass. The fence of this engine is raised with every sync, so loss and damage are always noticed.
+//! A [`Disk`] is an append-only byte sequence with a synced prefix, and outlives the log. Tests inject power failures, torn writes, bit
+//! flips and I/O errors, then reopen the log with [`open`], which runs the same verification as the real engines. The simulator can advance
+//! time between [`MemoryWal::append_unsynced`] and [`MemoryWal::sync`]. The durability record is updated on every sync, so loss and
+//! corruption are always detected.
 
 use std::{collections::BTreeMap, io, ops::ControlFlow, sync::Arc, time::Duration};
 
@@ -19,15 +19,15 @@ use super::{
 
 const FRAME_HEADER_BYTES: usize = 16;
 const MAGIC: u32 = 0x6d63_6d66;
-/// The file is rewritten at a compaction when it is larger than this and twice what lives.
+/// Compaction rewrites the file if it exceeds both this size and twice the live data.
 const REWRITE_BYTES: usize = 64 * 1024;
 
-/// Which call fails.
+/// Operation at which a fault is injected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultAt {
-    /// A write; nothing of it reaches the disk.
+    /// A write. No data reaches the disk.
     Write,
-    /// A sync; what was written stays unsynced.
+    /// A sync. The written data remains unsynced.
     Sync,
 }
 
@@ -52,8 +52,8 @@ impl Disk {
         Self::default()
     }
 
-    /// A power cut. Of the unsynced bytes the first `keep` survive (`usize::MAX`: all of them, as when only the process dies); a cut inside
-    /// a record leaves it torn. The log that was open on this disk is dead: all its calls fail.
+    /// Simulates a power failure that preserves the first `keep` unsynced bytes, possibly tearing a record. `usize::MAX` simulates a
+    /// process crash. All further calls on the open log fail.
     pub fn crash(&self, keep: usize) {
         let mut state = self.0.lock();
         let kept = state.synced + keep.min(state.file.len() - state.synced);
@@ -69,7 +69,7 @@ impl Disk {
         self.0.lock().file.len()
     }
 
-    /// Bytes of [`Disk::bytes`] that a power cut would not take.
+    /// Returns the number of bytes that a power failure can lose.
     #[must_use]
     pub fn unsynced_bytes(&self) -> usize {
         let state = self.0.lock();
@@ -88,12 +88,12 @@ impl Disk {
         }
     }
 
-    /// Syncs that were tried, whether they succeeded or not.
+    /// Returns the number of completed syncs.
     pub fn syncs(&self) -> u64 {
         self.0.lock().syncs
     }
 
-    /// Lets the call after the next `after` calls of this kind fail, once, for example with `StorageFull` (ENOSPC) or `Other` (EIO).
+    /// Injects one failure after `after` more calls of this kind, such as `StorageFull` (ENOSPC) or `Other` (EIO).
     pub fn fail(&self, at: FaultAt, after: u64, kind: io::ErrorKind) {
         self.0.lock().faults.push((at, after, kind));
     }
@@ -169,7 +169,7 @@ impl MemoryWal {
         &self.0.meta().hard_state
     }
 
-    /// The disk below.
+    /// Returns the underlying disk.
     #[must_use]
     pub fn disk(&self) -> &Disk {
         &self.0.backend().disk
@@ -214,7 +214,7 @@ struct MemoryBackend {
 }
 
 impl MemoryBackend {
-    /// Replays the disk. A torn last frame is dropped; a damaged one before an intact one is `Corrupt`.
+    /// Replays the disk. A torn last frame is discarded. An invalid frame before a valid frame is `Corrupt`.
     fn open(disk: &Disk) -> Result<Self, WalError> {
         let mut state = disk.0.lock();
         let mut log = Self {
@@ -229,7 +229,9 @@ impl MemoryBackend {
             at += bytes;
         }
         if (at + 1..state.file.len()).any(|later| decode_frame(&state.file[later..]).is_some()) {
-            return Err(WalError::Corrupt(format!("the frame at byte {at} is damaged and others follow")));
+            return Err(WalError::Corrupt(format!(
+                "the frame at byte {at} is invalid, but valid frames follow"
+            )));
         }
         state.file.truncate(at);
         state.synced = at;
@@ -265,7 +267,7 @@ impl MemoryBackend {
         Ok(())
     }
 
-    /// Replaces the file by one frame with everything that lives, as an atomic rename would.
+    /// Atomically replaces the file with one frame that contains all live records.
     fn rewrite(&mut self, seq: u64) {
         let mut state = self.disk.0.lock();
         let live: usize = self.records.values().map(Bytes::len).sum();
@@ -322,7 +324,7 @@ impl Backend for MemoryBackend {
     }
 
     fn check_background(&self) -> Result<(), WalError> {
-        // Nothing is written behind an append.
+        // This engine has no background writes.
         Ok(())
     }
 
@@ -334,14 +336,14 @@ impl Backend for MemoryBackend {
         let state = self.disk.0.lock();
         WalStats {
             bytes: state.file.len() as u64,
-            // Time does not pass here.
+            // Simulated syncs take no time.
             sync_time: Duration::ZERO,
             syncs: state.syncs,
         }
     }
 }
 
-/// Frame: magic, CRC32C of the rest, length of the unit, 0; then the unit.
+/// Frame layout: magic, CRC32C of the rest, length of the unit (u64), unit.
 fn encode_frame(unit: &Unit, file: &mut Vec<u8>) {
     let start = file.len();
     file.extend_from_slice(&[0; FRAME_HEADER_BYTES]);

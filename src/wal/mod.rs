@@ -1,17 +1,22 @@
-//! The write-ahead log: raft's entries and hard state, durable before anything is said about them.
+//! The write-ahead log. Raft entries and hard state are durable before they are acknowledged.
 //!
 //! *Invariants*
-//! - When [`Wal::append`] returns `Ok`, everything in the batch, and everything before it, survives a power cut (rules 2 and 5):
-//!   an fdatasync that covers it has returned. The fence, which guards it against later damage, follows within 50 ms.
-//! - Entries and hard state of one batch are one atomic unit (rule 6); appending at index i removes all entries ≥ i in the same unit (rule 10).
-//! - Every record is checksummed and verified whenever it is read (rule 8). Damage is an error, never a shorter log.
-//! - A failed write or sync poisons the log: the caller ends the process, nothing is retried (rule 5), and the next one reads from the disk,
-//!   not what the kernel kept of a write that failed (as far as the kernel forgets when it is asked to: not what another process maps).
+//! - When [`Wal::append`] returns `Ok`, an fdatasync has covered the batch and all earlier batches (rules 2 and 5). The durability record,
+//!   which detects later corruption, follows within 50 ms.
+//! - The entries and hard state of a batch are one atomic unit (rule 6). Appending at index i removes all entries ≥ i in the same unit
+//!   (rule 10).
+//! - Every record is checksummed and verified on every read (rule 8). Corruption causes an error, never a shorter log.
+//! - A failed write or sync poisons the log. The caller exits the process without a retry (rule 5). The next process evicts the page cache
+//!   before reading, except for pages that another process has mapped.
 //!
-//! The parts, downwards: [`open`] chooses an engine · `checked` is what all engines share (records in a hash chain, a meta record in each
-//! atomic unit, verification) · `record` is the bytes · `fence` is a witness outside the engine of what was acknowledged · `files` is
-//! the directory, its lock and its marker · `sled` (with a journal before it and segments beside it), `raft_engine`, `rocksdb` and [`memory`] keep records ·
-//! [`inspect`] looks into a log without changing it.
+//! Structure:
+//! - [`open`] selects an engine.
+//! - `checked` implements the hash chain, meta record and verification for all engines.
+//! - `record` defines the encoding.
+//! - `fence` stores the durability record outside the engine.
+//! - `files` manages the directory, its lock and its marker.
+//! - `sled` (with a journal and segments), `raft_engine`, `rocksdb` and [`memory`] store the records.
+//! - [`inspect`] reads a log without modifying it.
 
 mod checked;
 #[cfg(test)]
@@ -34,7 +39,7 @@ use raft::eraftpb::{Entry, HardState};
 
 use crate::config::WalEngine;
 
-/// What one sync makes durable.
+/// Entries and hard state that are made durable by one sync.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct WalBatch {
     /// Consecutive entries. If the first has index i, every older entry with index ≥ i is removed first.
@@ -43,7 +48,7 @@ pub struct WalBatch {
     pub hard_state: Option<HardState>,
 }
 
-/// The point just before the first entry: where a snapshot or compaction ended.
+/// The position before the first entry, set by a snapshot or log compaction.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LogStart {
     /// Index of the last entry that is no longer in the log. The first entry has `index + 1`.
@@ -52,45 +57,45 @@ pub struct LogStart {
     pub term: u64,
 }
 
-/// What a log holds when it is opened, after every record was verified.
+/// The verified state of a log on open.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Recovered {
     /// The durable hard state (default if none was ever written).
     pub hard_state: HardState,
-    /// Where the log begins.
+    /// The position before the first entry.
     pub start: LogStart,
     /// Index of the last entry; equal to `start.index` when the log is empty.
     pub last_index: u64,
 }
 
-/// For `/status` and the metrics.
+/// Log statistics for `/status` and the metrics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WalStats {
     /// Bytes on disk (or in memory, for the in-memory engine).
     pub bytes: u64,
-    /// fdatasync (or equal) calls that have returned since the start.
+    /// Completed fdatasync or equivalent calls since startup.
     pub syncs: u64,
-    /// Time that appends and compactions spent waiting for their syncs. The write counts, too, where it waits for the disk.
+    /// Time that appends and compactions spent in syncs, including synchronous writes.
     pub sync_time: Duration,
 }
 
-/// Why a log could not be opened, read or written.
+/// Error opening, reading or writing the log.
 #[derive(Debug, thiserror::Error)]
-#[expect(missing_docs, reason = "the fields say what they are")]
+#[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum WalError {
-    /// The operating system refused. Poisons the log.
+    /// An I/O operation failed. Poisons the log.
     #[error("wal: {what}: {source}")]
     Io { what: String, source: std::io::Error },
-    /// The engine failed for a reason of its own. Poisons the log.
+    /// An internal engine error. Poisons the log.
     #[error("wal: {0}")]
     Engine(String),
     /// A record fails its checksum, its hash chain or its order; the text names the first bad index.
-    #[error("wal: damaged: {0}")]
+    #[error("wal: corrupted: {0}")]
     Corrupt(String),
-    /// The engine came back behind its fence, or with a hole: acknowledged data is gone (rule 9). The text names the way out.
+    /// Acknowledged data is missing, because the log has a gap or is behind its durability record (rule 9). The message includes a remedy.
     #[error("wal: lost data: {0}")]
     Lost(String),
-    /// Entries below the log's start were asked for.
+    /// The requested entries were compacted.
     #[error("wal: entry {index} is compacted (the log begins after {start})")]
     Compacted { index: u64, start: u64 },
     /// The directory belongs to another engine or a newer format, or this build lacks the engine.
@@ -98,59 +103,61 @@ pub enum WalError {
     Refused(String),
 }
 
-/// One engine. It is owned by the WAL thread; nothing here is called from two threads at once.
+/// A write-ahead log. It is owned by the WAL thread and never used concurrently.
 pub trait Wal: Send {
-    /// What was found at open. Stays as it was then.
+    /// Returns the state found on open. Later writes do not update it.
     fn recovered(&self) -> &Recovered;
 
-    /// Writes the batch and makes it durable (see the module). An entry whose index is not ≤ last + 1, or not above the start, is a bug: panics.
+    /// Writes the batch and makes it durable. Panics if the entries would leave a gap or are not after the log start.
     fn append(&mut self, batch: &WalBatch) -> Result<(), WalError>;
 
     /// Entries `low..high`, at least one, then as many as fit in `max_bytes` (sum of protobuf sizes).
     /// `Compacted` if `low` is not above the start; entries missing inside the log are `Corrupt`.
     fn entries(&self, low: u64, high: u64, max_bytes: u64) -> Result<Vec<Entry>, WalError>;
 
-    /// Removes the entries up to and including `to.index`, durably recording the new start first. In small steps where the engine
-    /// would stall otherwise. The caller has made a snapshot or store at ≥ `to.index` durable (rule 11).
+    /// Durably records the new log start, then removes the entries up to and including `to.index`, incrementally if the engine would
+    /// otherwise stall. A snapshot or the store must already be durable at `to.index` or later (rule 11).
     fn compact(&mut self, to: LogStart) -> Result<(), WalError>;
 
-    /// Empties the log after a snapshot was installed: it begins anew after `start`, with `hard_state`. One atomic unit, durable on return.
+    /// Atomically and durably resets the log to `start` and `hard_state` after a snapshot was installed.
     fn reset(&mut self, start: LogStart, hard_state: &HardState) -> Result<(), WalError>;
 
-    /// An error if what is written behind the appends (the fence, what sled is given) could not be made durable. The next append says so,
-    /// too: this is for a log to which nothing is appended (rule 5).
+    /// Fails if a background write (durability record or sled checkpoint) failed. The next append also reports this, but an idle log must
+    /// be polled (rule 5).
     fn check_background(&self) -> Result<(), WalError>;
 
-    /// The end: makes durable what is still written behind the appends (the fence, what sled is given), and says so if that fails. Nothing may be
-    /// appended afterwards. A log that is dropped without it does the same and says nothing. What the engines' libraries do with their files
-    /// when they are dropped after that was durable before.
+    /// Completes all background writes and reports their errors. No appends may follow. Dropping the log also completes them, but ignores
+    /// errors. Durability does not depend on any writes that the engine libraries perform on drop.
     fn close(&mut self) -> Result<(), WalError>;
 
-    /// The figures; cheap. Sizes of files may be a second old.
+    /// Returns statistics. This is cheap, and file sizes can be up to one second old.
     fn stats(&self) -> WalStats;
 
     /// `sled`, `raft-engine`, `rocksdb` or `memory`.
     fn engine(&self) -> &'static str;
 }
 
-/// Opens the log in `dir`, creating it if the directory is empty or missing, and verifies every record.
+/// Opens the log in `dir` and verifies every record. Creates the log if the directory is empty or missing.
 ///
-/// With `sync` false nothing is synced: a power cut loses data. For tests.
+/// If `sync` is false, a power failure can lose data. Use this only in tests.
 ///
 /// # Errors
-/// `Refused`: the directory is of another engine or a newer format, is in use, or this build lacks the engine. `Lost`: acknowledged data
-/// is gone (rule 9). `Corrupt`: a record is damaged. In these cases the directory's entries are left as they are.
+/// - `Refused` if the directory is in use, has another engine or a newer format, or this build lacks the engine.
+/// - `Lost` if acknowledged data is missing (rule 9).
+/// - `Corrupt` if a record is invalid.
+///
+/// In these cases, the stored entries remain unchanged.
 pub fn open(engine: WalEngine, dir: &Path, sync: bool) -> Result<Box<dyn Wal>, WalError> {
     if !sync {
-        tracing::warn!(path = %dir.display(), "wal.sync = false: a power cut loses acknowledged writes");
+        tracing::warn!(path = %dir.display(), "wal.sync = false: a power failure can lose acknowledged writes");
     }
     open_quietly(engine, dir, sync)
 }
 
-/// Refuses a directory that [`open`] would refuse for its engine or format, and changes nothing in it. One without a log is none of these.
+/// Checks the engine and format of a directory like [`open`], without modifying it. A directory without a log passes.
 ///
 /// # Errors
-/// `Refused`, or what is wrong with the marker.
+/// Returns `Refused`, or the error from reading the marker.
 pub fn check(engine: WalEngine, dir: &Path) -> Result<(), WalError> {
     let marker = dir.join("FORMAT");
     if marker.exists() {
@@ -159,7 +166,7 @@ pub fn check(engine: WalEngine, dir: &Path) -> Result<(), WalError> {
     Ok(())
 }
 
-/// As [`open`], without a word about a log that is not synced.
+/// Like [`open`], without the warning about disabled syncs.
 fn open_quietly(engine: WalEngine, dir: &Path, sync: bool) -> Result<Box<dyn Wal>, WalError> {
     Ok(match engine {
         WalEngine::Sled => Box::new(checked::Checked::open(sled::SledBackend::open(dir, sled::Options::new(sync))?)?),
@@ -168,11 +175,11 @@ fn open_quietly(engine: WalEngine, dir: &Path, sync: bool) -> Result<Box<dyn Wal
     })
 }
 
-/// Opens the sled engine with another size of its journal's halves (default: 8 MiB). A small journal restores less after a
-/// power cut and leaves more to sled, and its segments are small, too; tests use that to put sled's own losses to the proof.
+/// Opens the sled engine with a custom size of the journal halves (default: 8 MiB) and proportional segments. A small journal repairs less
+/// after a power failure, which tests use to expose data loss in sled.
 ///
 /// # Errors
-/// As for [`open`].
+/// See [`open`].
 pub fn open_sled_with_journal(dir: &Path, sync: bool, half_bytes: u64) -> Result<Box<dyn Wal>, WalError> {
     Ok(Box::new(checked::Checked::open(sled::SledBackend::open(
         dir,

@@ -1,11 +1,12 @@
-//! TiKV's raft-engine as the log.
+//! Log backend for TiKV's raft-engine.
 //!
-//! Records are its entries, under a *region* per life of the log: a reset moves to the next region number, so that one atomic batch both ends the
-//! old life and begins the new one. Meta record and region number are its key-values under region [`META_REGION`].
+//! Records are stored as entries of one *region*. A reset switches to the next region, so that one atomic batch discards the old log and
+//! starts the new log. The meta record and the region number are key-values of [`META_REGION`].
 //!
-//! What raft-engine 0.4 leaves to us: it does not sync the directory when it creates its first files (later ones it does), so that is
-//! done at open; the sync of an empty batch does nothing, so every unit is a batch of its own; its recovery cuts the last file
-//! at the first damaged batch, whatever follows, which the fence notices.
+//! Workarounds for raft-engine 0.4:
+//! - It does not sync the directory after creating its first files, so this is done on open.
+//! - Syncing an empty batch has no effect, so each unit is written and synced as one batch.
+//! - Recovery truncates the last file at the first corrupted batch, even if valid batches follow. The durability record detects this.
 
 use std::{
     ops::ControlFlow,
@@ -29,12 +30,12 @@ const META_REGION: u64 = 1;
 const META_KEY: &[u8] = b"meta";
 const REGION_KEY: &[u8] = b"region";
 const FILE_BYTES: u64 = 16 * 1024 * 1024;
-/// Files are purged when the log is larger; two files can hold live entries that lie between.
+/// Log size above which files are purged. Live entries can span two files.
 const PURGE_BYTES: u64 = 64 * 1024 * 1024;
 /// Entries fetched at once.
 const FETCH_ENTRIES: u64 = 64;
 
-/// An entry of raft's carries our record as its data.
+/// Each record is stored as the data of a Raft entry.
 struct Stored;
 
 impl MessageExt for Stored {
@@ -45,7 +46,7 @@ impl MessageExt for Stored {
     }
 }
 
-/// The backend; see the module.
+/// The raft-engine [`Backend`].
 pub(crate) struct RaftEngineBackend {
     engine: Engine,
     region: u64,
@@ -73,7 +74,7 @@ impl RaftEngineBackend {
             batch_compression_threshold: ReadableSize(0),
             target_file_size: ReadableSize(FILE_BYTES),
             purge_threshold: ReadableSize(PURGE_BYTES),
-            // A recycled file would end in frames of an older life.
+            // A recycled file would end with stale frames.
             enable_log_recycle: false,
             ..Config::default()
         };
@@ -85,7 +86,7 @@ impl RaftEngineBackend {
         let region = match engine.get(META_REGION, REGION_KEY) {
             Some(raw) => u64::from_le_bytes(
                 raw.try_into()
-                    .map_err(|_| WalError::Corrupt("the region number is damaged".to_owned()))?,
+                    .map_err(|_| WalError::Corrupt("the region number is invalid".to_owned()))?,
             ),
             None => META_REGION + 1,
         };
@@ -145,7 +146,7 @@ impl Backend for RaftEngineBackend {
     fn commit(&mut self, unit: Unit) -> Result<(), WalError> {
         let mut batch = LogBatch::with_capacity(unit.records.len() + 4);
         match unit.remove {
-            // Entries that begin inside the log replace its end.
+            // raft-engine truncates automatically when new entries overlap the log.
             Remove::Nothing | Remove::Suffix { .. } => {}
             Remove::Prefix { to } => batch.add_command(self.region, Command::Compact { index: to + 1 }),
             Remove::All => {
@@ -196,7 +197,7 @@ impl Backend for RaftEngineBackend {
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "whatever else the engine says is its own")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are internal to the engine")]
 fn engine_error(error: ::raft_engine::Error) -> WalError {
     match error {
         ::raft_engine::Error::Io(source) => WalError::Io {

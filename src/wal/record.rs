@@ -1,11 +1,11 @@
-//! The bytes of an entry record, of the meta record and of a unit, the same in every engine.
+//! Encoding of entry records, meta records and units, shared by all engines.
 //!
-//! An entry record is a 32-byte header and the entry as protobuf. Everything behind the CRC32C is covered by it; `prev` is the
-//! chain hash of the record before, and the chain hash of a record is XXH3 over all but the CRC, so over `prev` too: two logs with
-//! equal hashes at an index are equal up to it, and a record out of an older life of the log does not fit between its neighbours.
+//! An entry record is a 32-byte header followed by the protobuf entry. The CRC32C covers all bytes after it. The chain hash is the XXH3 of
+//! the same bytes, which include `prev`, the chain hash of the previous record. Two logs with equal hashes at an index are therefore equal
+//! up to that index, and a stale record breaks the chain.
 //!
-//! The meta record says, in the same atomic unit as the entries, what the log must hold: hard state, start, last index and the last
-//! chain hash, under a sequence number that grows with every unit and never falls.
+//! The meta record is written atomically with the entries. It contains the hard state, log start, last index, last chain hash and a
+//! sequence number that increases with every unit.
 
 use bytes::Bytes;
 use protobuf::Message;
@@ -31,7 +31,7 @@ pub(crate) struct Decoded {
     pub chain: u64,
 }
 
-/// Encodes `entry` behind `prev`; returns the record and its chain hash.
+/// Encodes `entry` with the predecessor hash `prev`. Returns the record and its chain hash.
 pub(crate) fn encode_entry(entry: &Entry, prev: u64) -> Result<(Bytes, u64), WalError> {
     let payload_bytes = entry.compute_size() as usize;
     let total = HEADER_BYTES + payload_bytes;
@@ -51,7 +51,7 @@ pub(crate) fn encode_entry(entry: &Entry, prev: u64) -> Result<(Bytes, u64), Wal
     Ok((Bytes::from(record), chain))
 }
 
-/// Length of the record that begins with `head`, if `head` holds so much of it.
+/// Reads the length field of a record, if `head` is long enough.
 pub(crate) fn record_length(head: &[u8]) -> Option<usize> {
     Some(u32::from_le_bytes(head.get(4..8)?.try_into().ok()?) as usize)
 }
@@ -66,7 +66,7 @@ pub(crate) fn decode_entry(index: u64, record: &[u8]) -> Result<Decoded, WalErro
     let mut fields = Fields(header);
     let crc = fields.u32().unwrap_or_default();
     if crc != crc32c::crc32c(&record[4..]) {
-        return Err(damaged("checksum differs"));
+        return Err(damaged("checksum mismatch"));
     }
     let _length = fields.u32();
     let (stored_index, stored_term, prev) = match (fields.u64(), fields.u64(), fields.u64()) {
@@ -75,7 +75,7 @@ pub(crate) fn decode_entry(index: u64, record: &[u8]) -> Result<Decoded, WalErro
     };
     let entry = Entry::parse_from_bytes(payload).map_err(|e| damaged(&format!("not an entry: {e}")))?;
     if stored_index != index || entry.index != index || entry.term != stored_term {
-        return Err(damaged(&format!("the record is of index {stored_index}, term {stored_term}")));
+        return Err(damaged(&format!("the record has index {stored_index} and term {stored_term}")));
     }
     Ok(Decoded {
         size: payload.len() as u64,
@@ -85,14 +85,14 @@ pub(crate) fn decode_entry(index: u64, record: &[u8]) -> Result<Decoded, WalErro
     })
 }
 
-/// What the log holds after a unit.
+/// The state of the log after a unit.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Meta {
     /// Number of the unit; 0 is the empty log of a new directory.
     pub seq: u64,
     /// The hard state.
     pub hard_state: HardState,
-    /// Where the log begins.
+    /// The position before the first entry.
     pub start: LogStart,
     /// Chain hash at `start`.
     pub start_chain: u64,
@@ -169,7 +169,7 @@ impl Meta {
     }
 }
 
-/// Chain hash of a log that begins after `start` and knows nothing older.
+/// Returns the initial chain hash of an empty log at `start`.
 fn genesis(start: LogStart) -> u64 {
     let mut raw = [0; 16];
     raw[..8].copy_from_slice(&start.index.to_le_bytes());
@@ -177,7 +177,7 @@ fn genesis(start: LogStart) -> u64 {
     xxh3_64(&raw)
 }
 
-/// What a unit removes before its records are put.
+/// Entries that a unit removes before its records are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Remove {
     /// Nothing.
@@ -197,9 +197,9 @@ pub(crate) struct Unit {
     pub seq: u64,
     /// The encoded meta record.
     pub meta: Vec<u8>,
-    /// What goes.
+    /// Entries to remove.
     pub remove: Remove,
-    /// What comes: index and entry record, ascending.
+    /// Indexes and records to append, in ascending order.
     pub records: Vec<(u64, Bytes)>,
 }
 
@@ -254,7 +254,7 @@ impl Unit {
     }
 }
 
-/// Little-endian fields off the front of a slice; `None` when it is too short.
+/// Cursor that reads little-endian fields. Methods return `None` if the input is too short.
 pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_record_comes_back_and_every_flipped_bit_is_seen() {
+    fn entry_record_round_trips_and_detects_every_bit_flip() {
         let (record, chain) = encode_entry(&entry(7, 3, b"hello"), 42).unwrap();
         let decoded = decode_entry(7, &record).unwrap();
         assert_eq!(
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn meta_and_unit_come_back_and_damage_is_seen() {
+    fn meta_and_unit_round_trip_and_detect_corruption() {
         let hard_state = HardState {
             term: 5,
             vote: 2,
@@ -340,7 +340,7 @@ mod tests {
         unit.encode(&mut out);
         assert_eq!(Unit::decode(&out), Some(unit));
         for cut in 0..out.len() {
-            assert_eq!(Unit::decode(&out[..cut]), None, "cut at {cut}");
+            assert_eq!(Unit::decode(&out[..cut]), None, "truncated at {cut}");
         }
     }
 }

@@ -1,7 +1,8 @@
-//! RocksDB as the log (cargo feature `rocksdb`).
+//! Log backend for RocksDB (Cargo feature `rocksdb`).
 //!
-//! A unit is one write batch, written with `sync`. RocksDB syncs the files and directories it creates. Its own log is recovered up to the first
-//! damage: a write that a power cut has torn. If the fence knows of more, it was no torn write, and the log is refused as it is.
+//! Each unit is one synced write batch. RocksDB syncs the files and directories that it creates. Its own WAL is recovered up to the first
+//! invalid record, which is treated as a torn write. If the durability record shows later acknowledged data, opening fails and the log
+//! remains unchanged.
 
 use std::{
     ops::ControlFlow,
@@ -24,10 +25,10 @@ const META_KEY: &[u8] = b"m";
 const MEMTABLE_BYTES: usize = 16 * 1024 * 1024;
 const LOG_BYTES: u64 = 32 * 1024 * 1024;
 const KEY_BYTES: usize = 9;
-/// A log with fewer entries is short.
+/// If fewer entries remain after log compaction, disk space is reclaimed immediately.
 const SHORT_LOG: usize = 64;
 
-/// The backend; see the module.
+/// The RocksDB [`Backend`].
 pub(crate) struct RocksDbBackend {
     db: DB,
     write: WriteOptions,
@@ -73,12 +74,12 @@ fn open_db(files: &Path, fence: &Path) -> Result<DB, WalError> {
         Err(error) if error.kind() == ::rocksdb::ErrorKind::Corruption => {}
         opened => return opened.map_err(engine_error),
     }
-    // To write, RocksDB gives up whatever is behind the damage: not before it is known that nothing there was acknowledged.
+    // Opening for writing discards all data after the invalid record. First check in read-only mode that none of it was acknowledged.
     let up_to_the_damage = options(DBRecoveryMode::PointInTime);
     let found = DB::open_for_read_only(&up_to_the_damage, files, false).map_err(engine_error)?;
     agree(found.get(META_KEY).map_err(engine_error)?, Some(fence::read(fence)?.0))?;
     drop(found);
-    tracing::info!(path = %files.display(), "the last write to the log was torn and is left out: nobody was told that it was made");
+    tracing::info!(path = %files.display(), "discarded a torn write at the end of the log that was never acknowledged");
     DB::open(&up_to_the_damage, files).map_err(engine_error)
 }
 
@@ -118,8 +119,9 @@ impl RocksDbBackend {
         Ok(!entries.valid())
     }
 
-    /// So little is left of a log only on a disk that is nearly full: RocksDB would keep what it has of the rest, some 100 MB, until more is written.
-    fn give_back(&self) -> Result<(), WalError> {
+    /// Reclaims disk space. The log is compacted this far only if the disk is nearly full, and RocksDB would otherwise retain about 100 MB
+    /// until more data is written.
+    fn reclaim_space(&self) -> Result<(), WalError> {
         self.db.flush().map_err(engine_error)?;
         self.db.compact_range(Some(entry_key(0)), Some(entry_key(u64::MAX)));
         Ok(())
@@ -150,7 +152,7 @@ impl Backend for RocksDbBackend {
         for item in self.db.iterator_opt(IteratorMode::From(&entry_key(low), Direction::Forward), read) {
             let (key, record) = item.map_err(engine_error)?;
             let index = key.strip_prefix(b"e").and_then(|rest| rest.try_into().ok()).map(u64::from_be_bytes);
-            let index = index.ok_or_else(|| WalError::Corrupt(format!("strange key {key:?}")))?;
+            let index = index.ok_or_else(|| WalError::Corrupt(format!("invalid key {key:?}")))?;
             if visit(index, &record)? == ControlFlow::Break(()) {
                 break;
             }
@@ -177,10 +179,10 @@ impl Backend for RocksDbBackend {
             self.sync_time += begun.elapsed();
         }
         if let Remove::Prefix { to } = unit.remove {
-            // Whole files below the start go at once instead of waiting for a compaction.
+            // Delete files below the log start immediately instead of waiting for a RocksDB compaction.
             self.db.delete_file_in_range(entry_key(0), entry_key(to)).map_err(engine_error)?;
             if self.is_short_behind(to)? {
-                self.give_back()?;
+                self.reclaim_space()?;
             }
         }
         Ok(())
@@ -203,7 +205,7 @@ impl Backend for RocksDbBackend {
     }
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "whatever else the engine says is its own")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other errors are internal to the engine")]
 fn engine_error(error: ::rocksdb::Error) -> WalError {
     match error.kind() {
         ::rocksdb::ErrorKind::Corruption => WalError::Corrupt(error.into_string()),

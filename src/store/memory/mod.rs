@@ -48,7 +48,7 @@ pub struct MemoryStore {
 impl MemoryStore {
     /// An empty store.
     pub fn new() -> MemoryStore {
-        let room = |table| match table {
+        let capacity = |table| match table {
             Table::Revision => LARGE_PAGE,
             Table::Meta
             | Table::Index
@@ -60,7 +60,7 @@ impl MemoryStore {
             | Table::Auth => SMALL_PAGE,
         };
         MemoryStore {
-            tables: TABLES.map(|table| RwLock::new(table::Table::new(room(table)))),
+            tables: TABLES.map(|table| RwLock::new(table::Table::new(capacity(table)))),
             writing: Mutex::new(()),
             heap: AtomicU64::new(0),
         }

@@ -1,14 +1,14 @@
-//! One page: neighbouring records of a table, packed into a single allocation.
+//! A slotted page: adjacent records of a table, packed into a single allocation.
 //!
 //! ```text
 //! prefix | record … | free | entry …
-//! entry  = head: the next two bytes of the key, zeros if it ends before | where its record is (u16)
-//! record = length of the key behind the prefix | length of the value (varints) | key behind the head | value
+//! entry  = head (the two key bytes after the prefix, zero-padded) | record offset (u16)
+//! record = key length without the prefix | value length (varints) | key after the head | value
 //! ```
 //!
-//! What all keys of the page begin with is there once. Records lie as they came; the entries lie from the end in the order of their keys, and a
-//! search finds most of its way among them without a look at a record. A value too long to be packed lies in the table's
-//! [`Slab`](super::table::Slab), and the record holds its slot (u32) instead.
+//! The common prefix of all keys is stored once. Records are in insertion order. Entries are in key order and grow from the end of the
+//! page, so most comparisons do not need to read a record. A value that is too long to pack is stored in the table's
+//! [`Slab`](super::table::Slab), and the record holds its slot (u32).
 
 use std::cmp::Ordering;
 use std::ops::Range;
@@ -16,78 +16,78 @@ use std::ops::Range;
 /// Longest value that is packed into a page. Longer ones are shared, never copied.
 pub(super) const MAX_PACKED_VALUE: usize = 1024;
 
-/// Value length of a record whose value lies in the slab.
+/// Sentinel value length for a value stored in the slab.
 const IN_SLAB: usize = MAX_PACKED_VALUE + 1;
-/// Bytes of a head.
 const HEAD: usize = 2;
-/// Bytes of an entry.
 const ENTRY: usize = HEAD + size_of::<u16>();
 
-/// A value as a page holds it.
+/// Representation of a value in a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stored<'a> {
-    /// The bytes themselves, at most [`MAX_PACKED_VALUE`].
+    /// Inline bytes, at most [`MAX_PACKED_VALUE`].
     Packed(&'a [u8]),
     /// A slot of the slab.
     Slot(u32),
 }
 
-/// See the module.
+/// A page of packed records.
 ///
-/// *Invariants*: the entries are those of whole records, and their keys ascend. Places fit into 16 bits: what does not fit into a page's room splits
-/// it first, so that even with the longest keys one stays below 54 KiB.
+/// *Invariants*: each entry points to a complete record, and keys ascend. Offsets fit into 16 bits, because a full page is split before an
+/// insert and stays below 54 KiB even with the longest keys.
 #[derive(Debug, Default)]
 pub(super) struct Page {
     bytes: Box<[u8]>,
-    /// Bytes that it is allocated for, at most 16 KiB; it is split when a record does not fit. All pages of a table being allocated at this size,
-    /// they use each other's holes in the heap: with pages that grew as needed a load of a million records took 10 % more.
-    room: u16,
+    /// Nominal size, at most 16 KiB. The page is split when a record does not fit. Equal allocation sizes limit heap fragmentation: pages
+    /// that grow on demand use 10 % more memory for a million records.
+    capacity: u16,
     count: u16,
     prefix_len: u16,
-    /// Where the free space begins.
+    /// Offset of the free space.
     used: u16,
-    /// Bytes of removed records in front of it.
+    /// Bytes of removed records before `used`.
     dead: u16,
 }
 
-/// A record as it lies in a page.
+/// A decoded record.
 struct Record<'a> {
-    /// Of its key behind the prefix.
+    /// Key length without the prefix.
     key_len: usize,
-    /// Of that what is behind the head.
+    /// Key bytes after the head.
     tail: &'a [u8],
     value: Stored<'a>,
-    /// Bytes of it.
+    /// Encoded size.
     len: usize,
 }
 
 impl Page {
-    /// An empty one.
-    pub(super) fn new(room: u16) -> Page {
-        Page { room, ..Page::default() }
+    pub(super) fn new(capacity: u16) -> Page {
+        Page {
+            capacity,
+            ..Page::default()
+        }
     }
 
-    /// One for a record behind all others of this page, and for what comes between them: it has in common what those two have.
+    /// Creates the following page for a key above all keys of this page. Its prefix is shared with this page's last key.
     pub(super) fn next(&self, key: &[u8], value: Stored<'_>) -> Page {
         let shared = common(&self.key(self.len() - 1), key);
         let needed = shared + record_len(key.len() - shared, value) + ENTRY;
-        let mut next = Page::allocated(self.room, &key[..shared], needed.max(self.room()));
+        let mut next = Page::allocated(self.capacity, &key[..shared], needed.max(self.capacity()));
         next.insert(0, key, value);
         next
     }
 
-    fn room(&self) -> usize {
-        usize::from(self.room)
+    fn capacity(&self) -> usize {
+        usize::from(self.capacity)
     }
 
-    /// Whether a record fits; an empty page takes any.
-    pub(super) fn has_room_for(&self, key: &[u8], value: Stored<'_>) -> bool {
-        self.len() == 0 || self.size_with(key, value) <= self.room()
+    /// Whether a record fits. An empty page accepts any record.
+    pub(super) fn fits(&self, key: &[u8], value: Stored<'_>) -> bool {
+        self.len() == 0 || self.size_with(key, value) <= self.capacity()
     }
 
-    /// Whether so little is in it that it should join a neighbour.
+    /// Whether the page should be merged with a neighbor.
     pub(super) fn is_sparse(&self) -> bool {
-        self.size() < self.room() * 3 / 8
+        self.size() < self.capacity() * 3 / 8
     }
 
     /// Number of records.
@@ -95,22 +95,22 @@ impl Page {
         usize::from(self.count)
     }
 
-    /// Bytes of all that is in it.
+    /// Bytes in use.
     pub(super) fn size(&self) -> usize {
         usize::from(self.used - self.dead) + self.len() * ENTRY
     }
 
-    /// The same with one more record, whose key may leave less in common.
+    /// Upper bound on the size after inserting a record, which may shorten the prefix.
     fn size_with(&self, key: &[u8], value: Stored<'_>) -> usize {
         let shared = self.shared_with(key);
-        self.size_behind(shared) + record_len(key.len() - shared, value) + ENTRY
+        self.size_with_prefix(shared) + record_len(key.len() - shared, value) + ENTRY
     }
 
-    /// The same if so little of the prefix were in common: at most.
-    fn size_behind(&self, shared: usize) -> usize {
+    /// Upper bound on the size with a prefix of `shared` bytes.
+    fn size_with_prefix(&self, shared: usize) -> usize {
         match usize::from(self.prefix_len) - shared {
             0 => self.size(),
-            // A length may take another byte, and a short key more of its head.
+            // Each key grows by `more` bytes, and its length may need another byte.
             more => self.size() + self.len() * (more + 1),
         }
     }
@@ -124,7 +124,7 @@ impl Page {
         &self.bytes[..usize::from(self.prefix_len)]
     }
 
-    /// How much of the prefix a key begins with: nearly always all.
+    /// Length of the common prefix of the page and `key`.
     fn shared_with(&self, key: &[u8]) -> usize {
         if key.starts_with(self.prefix()) {
             self.prefix().len()
@@ -133,7 +133,7 @@ impl Page {
         }
     }
 
-    /// Head and place of record `i`.
+    /// Returns the head and offset of record `i`.
     #[inline]
     fn entry(&self, i: usize) -> ([u8; HEAD], usize) {
         let at = self.bytes.len() - (i + 1) * ENTRY;
@@ -167,13 +167,13 @@ impl Page {
         self.record_at(self.entry(i).1).value
     }
 
-    /// Writes over `key` what all keys begin with, for [`read`](Self::read).
+    /// Sets `key` to the page prefix, in preparation for [`read`](Self::read).
     pub(super) fn begin(&self, key: &mut Vec<u8>) {
         key.clear();
         key.extend_from_slice(self.prefix());
     }
 
-    /// The value of record `i`. Its key is in `key` afterwards, in which [`begin`](Self::begin) and other reads of this page were before.
+    /// Returns the value of record `i` and writes its key to `key`, which must have been prepared by [`begin`](Self::begin).
     #[inline]
     pub(super) fn read(&self, i: usize, key: &mut Vec<u8>) -> Stored<'_> {
         let (head, place) = self.entry(i);
@@ -196,7 +196,7 @@ impl Page {
         key
     }
 
-    /// Where `key` is (`Ok`), or where it would have to be inserted (`Err`).
+    /// Returns the index of `key` (`Ok`) or its insertion point (`Err`).
     pub(super) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let Some(key) = key.strip_prefix(self.prefix()) else {
             return Err(if key < self.prefix() { 0 } else { self.len() });
@@ -213,7 +213,7 @@ impl Page {
         Err(low)
     }
 
-    /// Whether all keys are before this one.
+    /// Whether all keys of the page are less than `key`.
     pub(super) fn ends_before(&self, key: &[u8]) -> bool {
         match (self.len().checked_sub(1), key.strip_prefix(self.prefix())) {
             (Some(last), Some(key)) => self.compare(last, key).is_lt(),
@@ -222,7 +222,7 @@ impl Page {
         }
     }
 
-    /// Compares the key of record `i` with another one, both behind the prefix.
+    /// Compares the key of record `i` with `key`, both without the prefix.
     #[inline]
     fn compare(&self, i: usize, key: &[u8]) -> Ordering {
         let (head, place) = self.entry(i);
@@ -230,7 +230,7 @@ impl Page {
             let record = self.record_at(place);
             match key.get(HEAD..) {
                 Some(tail) if record.key_len >= HEAD => record.tail.cmp(tail),
-                // The same head: zeros in it are part of the one key, and the end of the other.
+                // Equal heads can differ in their zero padding, so the length decides.
                 Some(_) | None => record.key_len.cmp(&key.len()),
             }
         })
@@ -240,24 +240,24 @@ impl Page {
     pub(super) fn insert(&mut self, i: usize, key: &[u8], value: Stored<'_>) {
         if self.bytes.is_empty() {
             let needed = key.len() + record_len(0, value) + ENTRY;
-            *self = Page::allocated(self.room, key, needed.max(self.room()));
+            *self = Page::allocated(self.capacity, key, needed.max(self.capacity()));
         }
         let shared = self.shared_with(key);
         if shared < usize::from(self.prefix_len) || self.free() < record_len(key.len() - shared, value) + ENTRY {
-            *self = self.rebuilt(&key[..shared], self.size_with(key, value).max(self.room()));
+            *self = self.rebuilt(&key[..shared], self.size_with(key, value).max(self.capacity()));
         }
         self.write(i, &key[shared..], value);
     }
 
-    /// Removes record `i` and gives memory back when more than half of it is unused.
+    /// Removes record `i` and shrinks the page if more than half of it is unused.
     pub(super) fn remove(&mut self, i: usize) {
         self.forget(i);
-        if self.bytes.len() - self.size() > self.room() / 2 {
-            *self = self.rebuilt(self.prefix(), self.size().next_multiple_of(self.room() / 8));
+        if self.bytes.len() - self.size() > self.capacity() / 2 {
+            *self = self.rebuilt(self.prefix(), self.size().next_multiple_of(self.capacity() / 8));
         }
     }
 
-    /// Removes record `i`, whose place another one is about to take.
+    /// Removes record `i` without shrinking the page, for a replacement.
     pub(super) fn forget(&mut self, i: usize) {
         let (_, place) = self.entry(i);
         let len = self.record_at(place).len;
@@ -272,19 +272,20 @@ impl Page {
         self.count -= 1;
     }
 
-    /// Moves the upper records to a new page, to make room for `key` in front of record `i`. Returns how many stay.
+    /// Moves the upper records to a new page, so that `key` fits before record `i`. Returns the number of remaining records and the new
+    /// page.
     ///
-    /// Half of them, but an eighth where `i` is near an end: keys that come nearly in order (many clients counting up together) would otherwise
-    /// leave a trail of pages that stay half empty. None if `key` comes first and begins otherwise than they do.
+    /// The split is at the midpoint, or an eighth from the edge if `i` is near that edge. Almost sequential inserts (many clients with a
+    /// shared counter) would otherwise leave half-empty pages. All records move if `key` sorts first and does not have the page prefix.
     pub(super) fn split(&mut self, i: usize, key: &[u8]) -> (usize, Page) {
         if i == 0 && !key.starts_with(self.prefix()) {
-            let empty = Page::new(self.room);
+            let empty = Page::new(self.capacity);
             return (0, std::mem::replace(self, empty));
         }
         if self.len() < 2 {
-            return (self.len(), Page::new(self.room));
+            return (self.len(), Page::new(self.capacity));
         }
-        // Where each record would begin if they lay in order.
+        // Cumulative record sizes in key order.
         let begins: Vec<usize> = (0..self.len())
             .scan(0, |end, i| Some(std::mem::replace(end, *end + self.record_at(self.entry(i).1).len)))
             .collect();
@@ -300,42 +301,42 @@ impl Page {
         (at, right)
     }
 
-    /// Whether this page and the next one are small enough to become one that the next insert does not split again.
+    /// Whether this page and the next can be merged with enough free space to avoid an immediate split.
     pub(super) fn can_join(&self, next: &Page) -> bool {
         let shared = common(self.prefix(), next.prefix());
-        self.size_behind(shared) + next.size_behind(shared) <= self.room() * 3 / 4
+        self.size_with_prefix(shared) + next.size_with_prefix(shared) <= self.capacity() * 3 / 4
     }
 
-    /// Takes over the records of the next page.
+    /// Merges the next page into this page.
     pub(super) fn join(&mut self, next: &Page) {
         let shared = common(self.prefix(), next.prefix());
-        let mut joined = self.rebuilt(&self.prefix()[..shared], self.room());
+        let mut joined = self.rebuilt(&self.prefix()[..shared], self.capacity());
         joined.append(next, 0..next.len());
         *self = joined;
     }
 
-    /// A page of some of its records, which may have more in common than all have.
+    /// Copies a range of records to a new page, whose prefix may be longer.
     fn part(&self, records: Range<usize>) -> Page {
         let (first, last) = (self.key(records.start), self.key(records.end - 1));
-        let mut part = Page::allocated(self.room, &first[..common(&first, &last)], self.size().max(self.room()));
+        let mut part = Page::allocated(self.capacity, &first[..common(&first, &last)], self.size().max(self.capacity()));
         part.append(self, records);
         part
     }
 
-    /// The same records behind another prefix, which they have in common, too.
+    /// Copies all records to a new page with another common prefix.
     fn rebuilt(&self, prefix: &[u8], allocated: usize) -> Page {
-        let mut page = Page::allocated(self.room, prefix, allocated);
+        let mut page = Page::allocated(self.capacity, prefix, allocated);
         page.append(self, 0..self.len());
         page
     }
 
-    fn allocated(room: u16, prefix: &[u8], allocated: usize) -> Page {
+    fn allocated(capacity: u16, prefix: &[u8], allocated: usize) -> Page {
         assert!(allocated <= usize::from(u16::MAX), "a page of {allocated} bytes");
         let mut bytes = vec![0; allocated].into_boxed_slice();
         bytes[..prefix.len()].copy_from_slice(prefix);
         Page {
             bytes,
-            room,
+            capacity,
             count: 0,
             prefix_len: prefix.len() as u16,
             used: prefix.len() as u16,
@@ -343,7 +344,7 @@ impl Page {
         }
     }
 
-    /// Adds records of another page, which follow those that are here.
+    /// Appends records of another page. Their keys must be greater than all existing keys.
     fn append(&mut self, from: &Page, records: Range<usize>) {
         let mut key = Vec::new();
         from.begin(&mut key);
@@ -358,7 +359,7 @@ impl Page {
         self.bytes.len() - usize::from(self.used) - self.len() * ENTRY
     }
 
-    /// Writes a record, whose key is given without the prefix, into the free space, which is there.
+    /// Writes a record into the free space, which must be sufficient. `key` excludes the prefix.
     fn write(&mut self, i: usize, key: &[u8], stored: Stored<'_>) {
         let slot;
         let (value_len, value) = match stored {
@@ -385,7 +386,7 @@ impl Page {
     }
 }
 
-/// The first bytes of a key, zeros if it has fewer.
+/// Returns the first two bytes of a key, zero-padded.
 #[inline]
 fn head_of(key: &[u8]) -> [u8; HEAD] {
     match key {
@@ -395,12 +396,12 @@ fn head_of(key: &[u8]) -> [u8; HEAD] {
     }
 }
 
-/// How many bytes two keys have in common at their beginning.
+/// Length of the common prefix.
 fn common(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// Of a record whose key has so many bytes behind the prefix.
+/// Encoded size of a record. `key_len` excludes the prefix.
 fn record_len(key_len: usize, value: Stored<'_>) -> usize {
     let (value_len, held) = match value {
         Stored::Packed(bytes) => (bytes.len(), bytes.len()),
@@ -409,7 +410,7 @@ fn record_len(key_len: usize, value: Stored<'_>) -> usize {
     varint_len(key_len) + varint_len(value_len) + key_len.saturating_sub(HEAD) + held
 }
 
-// Numbers below 2^14: no key and no packed value is longer.
+// Varints have at most two bytes, because keys and packed values are shorter than 2^14.
 
 fn varint_len(number: usize) -> usize {
     if number < 0x80 { 1 } else { 2 }

@@ -1,13 +1,13 @@
-//! What separates a page from the one before it: no longer than it must be.
+//! Shortest separator keys between adjacent pages.
 
 use std::fmt;
 
-/// Bytes that need no allocation of their own.
+/// Maximum length stored without a heap allocation.
 const INLINE: usize = 22;
 
 #[derive(Clone)]
 pub(super) enum Separator {
-    /// So many bytes of the array.
+    /// Length and inline bytes.
     Short(u8, [u8; INLINE]),
     Long(Box<[u8]>),
 }
@@ -24,7 +24,7 @@ impl Separator {
         }
     }
 
-    /// The shortest one above `low` and not above `high`, for `low` < `high`.
+    /// Returns the shortest separator in `(low, high]`. Requires `low < high`.
     pub(super) fn between(low: &[u8], high: &[u8]) -> Separator {
         let common = low.iter().zip(high).take_while(|(low, high)| low == high).count();
         Separator::new(high.get(..=common).unwrap_or(high))
@@ -37,7 +37,7 @@ impl Separator {
         }
     }
 
-    /// Heap held besides itself.
+    /// Heap bytes used.
     pub(super) fn heap(&self) -> usize {
         match self {
             Separator::Short(..) => 0,
@@ -70,7 +70,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn between_two_keys_it_is_above_the_lower_and_not_above_the_higher(a in bytes(), b in bytes(), common in bytes()) {
+        fn separator_lies_between_its_keys(a in bytes(), b in bytes(), common in bytes()) {
             prop_assume!(a != b);
             let (low, high) = if a < b { (a, b) } else { (b, a) };
             let (low, high) = ([&common[..], &low].concat(), [&common[..], &high].concat());

@@ -1,4 +1,4 @@
-//! One table: pages in key order, and the values too long for them.
+//! A table: pages in key order and a slab for long values.
 
 use std::{iter::once, ops::Bound, sync::Arc};
 
@@ -7,9 +7,9 @@ use super::directory::{Directory, Place};
 use super::page::{MAX_PACKED_VALUE, Page, Stored};
 use super::separator::Separator;
 
-/// What an entry of the directory costs besides the page's own heap: the page, its separator, its head, and room that is not used.
+/// Size of a directory entry: the page struct, its separator, its head and spare capacity.
 const PAGE_OVERHEAD: usize = size_of::<Page>() + size_of::<Separator>() + 32;
-/// Room for the keys that a scan puts together: the usual ones.
+/// Initial capacity of a scan's key buffer.
 const KEY_BYTES: usize = 64;
 /// Reference counts in front of a shared value, and the slot that holds it.
 const SLOT_OVERHEAD: usize = 16 + size_of::<Option<Arc<[u8]>>>();
@@ -45,45 +45,44 @@ impl Slab {
     }
 }
 
-/// How a bounded part of a scan ended.
+/// Result of a bounded scan.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The range is at its end, or the visitor has had enough.
+    /// The range is exhausted or the visitor stopped.
     Done,
-    /// The limit was reached; the scan goes on behind this key.
+    /// The limit was reached. Resume after this key.
     After(Vec<u8>),
 }
 
-/// See the module.
+/// An ordered map of packed records.
 ///
-/// *Invariants*: a page holds the keys from its separator up to the next one, and at least one record. The least separator is
-/// empty unless the first page was removed; the next insert below the first separator then makes a page with the empty one.
+/// *Invariants*: a page is never empty and holds the keys from its separator up to the next. The first separator is empty unless the first
+/// page was removed. An insert below the first separator then creates a page with the empty separator.
 #[derive(Debug)]
 pub(super) struct Table {
     pages: Directory,
     slab: Slab,
     page_heap: usize,
-    /// Room of each page.
-    room: u16,
+    /// Page size in bytes.
+    capacity: u16,
 }
 
 impl Table {
-    /// An empty one, of pages of so many bytes.
-    pub(super) fn new(room: u16) -> Table {
+    pub(super) fn new(capacity: u16) -> Table {
         Table {
             pages: Directory::default(),
             slab: Slab::default(),
             page_heap: 0,
-            room,
+            capacity,
         }
     }
 
-    /// Empties it; what was in it is returned.
+    /// Empties the table and returns its previous contents.
     pub(super) fn take(&mut self) -> Table {
-        std::mem::replace(self, Table::new(self.room))
+        std::mem::replace(self, Table::new(self.capacity))
     }
 
-    /// The value of `key`. Short ones are copied out: cheaper in memory than a reference count for each.
+    /// Returns the value of `key`. Short values are copied, which saves a reference count per value.
     pub(super) fn get(&self, key: &[u8]) -> Option<Arc<[u8]>> {
         let page = self.pages.page(self.pages.find(key)?);
         match page.value(page.search(key).ok()?) {
@@ -94,11 +93,11 @@ impl Table {
 
     /// Sets `key` to `value`.
     pub(super) fn put(&mut self, key: &[u8], value: &Arc<[u8]>) {
-        // History, and all that is loaded, comes in order: then its place is known at once.
+        // Fast path for sequential inserts, such as history rows and snapshot loading.
         let last = self.pages.last().filter(|last| self.pages.page(*last).ends_before(key));
         let Some(place) = last.or_else(|| self.pages.find(key)) else {
             let stored = store_value(&mut self.slab, value);
-            let mut page = Page::new(self.room);
+            let mut page = Page::new(self.capacity);
             page.insert(0, key, stored);
             return self.add_page(None, Separator::default(), page);
         };
@@ -120,7 +119,7 @@ impl Table {
         }
     }
 
-    /// Removes `key` if it is there.
+    /// Removes `key` if it exists.
     pub(super) fn delete(&mut self, key: &[u8]) {
         let Some(place) = self.pages.find(key) else { return };
         let page = self.pages.page_mut(place);
@@ -216,7 +215,7 @@ impl Table {
         page
     }
 
-    /// Joins a small page with its left or its right neighbour, so that compaction leaves no trail of nearly empty pages.
+    /// Merges a sparse page with a neighbor, so that compaction does not leave nearly empty pages.
     fn join_neighbours(&mut self, place: Place) {
         let can_join = |(page, next): &(Place, Place)| self.pages.page(*page).can_join(self.pages.page(*next));
         let left = self.pages.previous(place).map(|left| (left, place));
@@ -224,7 +223,7 @@ impl Table {
         let Some((page, next)) = left.filter(can_join).or_else(|| right.filter(can_join)) else {
             return;
         };
-        // The later one: the place of the other stays what it is.
+        // Remove the later page, so that the position of the earlier page stays valid.
         let next = self.remove_page(next);
         let page = self.pages.page_mut(page);
         let heap_before = page.heap();
@@ -233,7 +232,7 @@ impl Table {
     }
 }
 
-/// The form in which a page holds a value.
+/// Packs a short value or moves a long value to the slab.
 fn store_value<'a>(slab: &mut Slab, value: &'a Arc<[u8]>) -> Stored<'a> {
     match value.len() {
         0..=MAX_PACKED_VALUE => Stored::Packed(value),
@@ -241,10 +240,10 @@ fn store_value<'a>(slab: &mut Slab, value: &'a Arc<[u8]>) -> Stored<'a> {
     }
 }
 
-/// Inserts a record in front of record `i`. If it does not fit, it begins a new page behind this one where the keys come in ascending order (as
-/// history does: full pages stay full); otherwise the page is split.
+/// Inserts a record before record `i` and returns a new page if it did not fit. An append starts a new page, so sequential inserts leave
+/// full pages. Other inserts split the page.
 fn insert(page: &mut Page, i: usize, key: &[u8], stored: Stored<'_>) -> Option<(Separator, Page)> {
-    if page.has_room_for(key, stored) {
+    if page.fits(key, stored) {
         page.insert(i, key, stored);
         return None;
     }
@@ -252,7 +251,7 @@ fn insert(page: &mut Page, i: usize, key: &[u8], stored: Stored<'_>) -> Option<(
         return Some((Separator::between(&page.key(page.len() - 1), key), page.next(key, stored)));
     }
     let (kept, mut right) = page.split(i, key);
-    // Between the two it goes where there is more room.
+    // At the split point, insert into the smaller page.
     let is_right = right.len() > 0 && (i > kept || (i == kept && right.size() <= page.size()));
     if is_right {
         right.insert(i - kept, key, stored);
@@ -271,7 +270,7 @@ fn lower_index(page: &Page, low: Bound<&[u8]>) -> usize {
     }
 }
 
-/// Index behind the last record not above `high`.
+/// Index after the last record not above `high`.
 fn upper_index(page: &Page, high: Bound<&[u8]>) -> usize {
     match high {
         Bound::Included(key) => page.search(key).map_or_else(|i| i, |i| i + 1),
@@ -305,7 +304,7 @@ mod tests {
 
     use super::*;
 
-    /// Keys that have much, little and nothing in common, end early, or in zeros.
+    /// Generates keys with long, short and no common prefixes, including short keys and trailing zeros.
     fn any_key() -> impl Strategy<Value = Vec<u8>> {
         let some = prop::collection::vec(prop::sample::select(vec![0, 1, b'a', 0xff]), 0..6);
         let run = (
@@ -321,7 +320,7 @@ mod tests {
         ]
     }
 
-    /// `None`: the next key that is there, from this one on, is deleted.
+    /// Generates a key and a value length. `None` deletes the next existing key.
     fn any_change() -> impl Strategy<Value = (Vec<u8>, Option<usize>)> {
         let len = prop_oneof![9 => 0..40_usize, 1 => 0..2 * MAX_PACKED_VALUE];
         (any_key(), prop::option::weighted(0.6, len))
@@ -331,8 +330,8 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 20, failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn it_has_what_a_map_has(changes in prop::collection::vec(any_change(), 0..800), room in prop::sample::select(vec![4096, 16384])) {
-            let (mut table, mut map) = (Table::new(room), BTreeMap::<Vec<u8>, Arc<[u8]>>::new());
+        fn table_behaves_like_a_btree_map(changes in prop::collection::vec(any_change(), 0..800), capacity in prop::sample::select(vec![4096, 16384])) {
+            let (mut table, mut map) = (Table::new(capacity), BTreeMap::<Vec<u8>, Arc<[u8]>>::new());
             for (n, (key, len)) in changes.iter().enumerate() {
                 let value = len.map(|len| Arc::from(vec![n as u8; len]));
                 let next = map.range(key.clone()..).next().map(|(key, _)| key.clone());

@@ -1,8 +1,8 @@
-//! A write of which a power cut has left a part on the disk.
+//! Recovery from torn writes.
 
 use super::*;
 
-/// What a power cut may have left of a write over `old`: its beginning, which ends the file; its beginning; its end.
+/// Returns three torn versions of a write over `old`: a prefix that ends the file, a prefix at full length, and a suffix.
 fn torn(old: &[u8], new: &[u8], at: usize) -> [Vec<u8>; 3] {
     let mut blank = old.to_vec();
     blank.resize(new.len(), 0);
@@ -11,8 +11,8 @@ fn torn(old: &[u8], new: &[u8], at: usize) -> [Vec<u8>; 3] {
     [cut, [&new[..at], &blank[at..]].concat(), [&blank[..at], &new[at..]].concat()]
 }
 
-/// The log is as it was before the write or after it; and if the write was acknowledged, it is refused as lost.
-pub(super) fn a_last_write_that_was_torn_at_any_byte_was_made_or_not(open: fn(&Path) -> Opened) {
+/// The log recovers to the state before or after the write. If the write was acknowledged, opening fails with `Lost`.
+pub(super) fn torn_last_write_is_atomic_at_every_byte(open: fn(&Path) -> Opened) {
     let place = tempfile::tempdir().unwrap();
     let at = |name: &str| place.path().join(name);
     let (dir, before, after, copy) = (at("log"), at("before"), at("after"), at("copy"));
@@ -32,7 +32,7 @@ pub(super) fn a_last_write_that_was_torn_at_any_byte_was_made_or_not(open: fn(&P
         let Some(first) = (0..new.len()).find(differs) else { continue };
         let last = (0..new.len()).rfind(differs).unwrap();
         for at in first..=last {
-            // The other two go through other places of the same code.
+            // The other two variants exercise the same code, so sampling them is enough.
             let ways = if at % 8 == 0 { 3 } else { 1 };
             for content in torn(&old, &new, at).into_iter().take(ways) {
                 copy_tree(&before, &copy).unwrap();
@@ -58,6 +58,6 @@ pub(super) fn a_last_write_that_was_torn_at_any_byte_was_made_or_not(open: fn(&P
         }
         std::fs::remove_dir_all(&copy).unwrap();
     }
-    println!("made {made} times, not made {not_made} times");
+    println!("applied {made} times, discarded {not_made} times");
     assert!(not_made > 0);
 }

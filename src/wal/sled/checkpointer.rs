@@ -1,4 +1,4 @@
-//! The thread that puts units into sled behind the appends, and makes the checkpoints after which the journal may forget them.
+//! Background thread that copies units from the journal into sled and writes the checkpoints that allow journal reuse.
 
 use std::{collections::VecDeque, io, sync::Arc, thread::JoinHandle};
 
@@ -13,15 +13,15 @@ use super::{
     table::{STEP_RECORDS, Table},
 };
 
-/// What a removed record counts for: sled writes its leaf again.
+/// Write cost of removing a record, for which sled rewrites the leaf.
 const LEAF_BYTES: usize = 4000;
-/// Bytes of journal that may wait for the thread. Smaller than a half, so that appends are slowed to its pace one by one instead of
-/// all stopping when the journal is full.
+/// Maximum backlog in journal bytes. It is smaller than a journal half, so that appends slow down gradually instead of stalling when the
+/// journal is full.
 const BACKLOG_BYTES: u64 = 4 * 1024 * 1024;
-/// Bytes of journal at which the thread wakes: many small units together cost far less than each alone.
+/// Backlog at which the thread wakes. Processing small units in batches is much cheaper.
 const WAKE_BYTES: u64 = 256 * 1024;
 
-/// The thread, as the log sees it. Whatever it does not get done is in the journal.
+/// Handle of the checkpoint thread. Unprocessed units remain in the journal.
 pub(super) struct Checkpointer {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -30,7 +30,7 @@ pub(super) struct Checkpointer {
 }
 
 impl Checkpointer {
-    /// Starts it over a table that holds all units up to `durable_seq`, durably, and perhaps entries up to `leftovers_to` that are compacted.
+    /// Starts the thread. `table` durably holds all units up to `durable_seq` and may still hold compacted entries up to `leftovers_to`.
     pub(super) fn start(table: Table, durable_seq: u64, leftovers_to: u64, half_bytes: u64) -> io::Result<Self> {
         let shared = Arc::new(Shared::new(durable_seq, leftovers_to));
         let wake_bytes = WAKE_BYTES.min(half_bytes / 4);
@@ -52,7 +52,7 @@ impl Checkpointer {
 
     /// Waits until the next unit may be written to the journal: a checkpoint has covered `needed_seq`, and the backlog is short. Returns the newest
     /// unit that sled holds.
-    pub(super) fn wait_for_room(&self, needed_seq: u64) -> Result<u64, WalError> {
+    pub(super) fn wait_for_space(&self, needed_seq: u64) -> Result<u64, WalError> {
         let mut state = self.shared.state.lock();
         state.wanted_seq = state.wanted_seq.max(needed_seq);
         if needed_seq > state.durable_seq {
@@ -65,27 +65,27 @@ impl Checkpointer {
         Ok(state.put_seq)
     }
 
-    /// Gives it a unit that is durable in the journal, where it takes `bytes`.
-    pub(super) fn hand_over(&self, unit: Unit, bytes: u64) {
+    /// Queues a unit that is durable in the journal and occupies `bytes` there.
+    pub(super) fn enqueue(&self, unit: Unit, bytes: u64) {
         let mut state = self.shared.state.lock();
-        let gives_room = matches!(unit.remove, Remove::Prefix { .. } | Remove::All);
-        if gives_room {
-            // On a full disk nothing else may follow for which the thread would wake.
+        let frees_space = matches!(unit.remove, Remove::Prefix { .. } | Remove::All);
+        if frees_space {
+            // Free the space now. On a full disk, no further append may wake the thread.
             state.wanted_seq = unit.seq;
         }
         state.queued_bytes += bytes;
         state.queue.push_back((unit, bytes));
-        if gives_room || state.queued_bytes >= self.wake_bytes {
+        if frees_space || state.queued_bytes >= self.wake_bytes {
             self.shared.work.notify_all();
         }
     }
 
-    /// An error once the thread has failed.
+    /// Fails if the thread has failed.
     pub(super) fn check(&self) -> Result<(), WalError> {
         self.shared.state.lock().check()
     }
 
-    /// Waits until it has put what is queued, and made a last checkpoint, or failed.
+    /// Waits until the thread has drained the queue and written a final checkpoint, or has failed.
     pub(super) fn end(&mut self) {
         self.shared.state.lock().closing = true;
         self.shared.work.notify_all();
@@ -103,14 +103,14 @@ impl Drop for Checkpointer {
 
 struct Shared {
     state: Mutex<State>,
-    /// There is something for the thread to do.
+    /// Signals new work to the thread.
     work: Condvar,
-    /// It put a unit, made a checkpoint or failed.
+    /// Signals progress or failure of the thread.
     done: Condvar,
 }
 
 struct State {
-    /// Units and their bytes in the journal. Bounded: [`Checkpointer::wait_for_room`] waits while there are more than [`BACKLOG_BYTES`].
+    /// Units and their bytes in the journal. Bounded: [`Checkpointer::wait_for_space`] waits while there are more than [`BACKLOG_BYTES`].
     queue: VecDeque<(Unit, u64)>,
     /// Journal bytes of the units in the queue.
     queued_bytes: u64,
@@ -118,7 +118,7 @@ struct State {
     put_seq: u64,
     /// Newest unit that a checkpoint covered.
     durable_seq: u64,
-    /// A checkpoint that covers this one is waited for.
+    /// Newest unit for which a checkpoint was requested.
     wanted_seq: u64,
     /// Entries up to here are compacted but may still be in sled; 0 if none.
     leftovers_to: u64,
@@ -147,7 +147,6 @@ impl Shared {
 }
 
 impl State {
-    /// An error once the thread has failed.
     fn check(&self) -> Result<(), WalError> {
         match &self.failed {
             Some(reason) => Err(WalError::Engine(reason.clone())),
@@ -155,7 +154,7 @@ impl State {
         }
     }
 
-    /// Takes units off the queue until they have `enough_bytes`.
+    /// Dequeues units until their size reaches `enough_bytes`.
     fn take(&mut self, enough_bytes: u64) -> Vec<Unit> {
         let (mut units, mut taken_bytes) = (Vec::new(), 0);
         while taken_bytes < enough_bytes
@@ -175,7 +174,7 @@ struct Worker {
     table: Table,
     wake_bytes: u64,
     unsynced_bytes: usize,
-    /// Compacted records to remove before more units are put: twice what was put last, so that removal keeps up under any load.
+    /// Compacted records to remove before the next write. Twice the number last written, so that removal keeps up under any load.
     removals_due: usize,
 }
 
@@ -191,8 +190,8 @@ impl Worker {
         loop {
             let task = self.next();
             let closing = matches!(task, Task::Close);
-            if let Err(error) = self.carry_out(task) {
-                self.shared.state.lock().failed = Some(format!("sled took no more entries: {error}"));
+            if let Err(error) = self.execute(task) {
+                self.shared.state.lock().failed = Some(format!("cannot write entries to sled: {error}"));
                 self.shared.done.notify_all();
                 return;
             }
@@ -227,7 +226,7 @@ impl Worker {
         }
     }
 
-    fn carry_out(&mut self, task: Task) -> Result<(), WalError> {
+    fn execute(&mut self, task: Task) -> Result<(), WalError> {
         match task {
             Task::Put(units) => {
                 self.put(&units)?;
@@ -237,7 +236,7 @@ impl Worker {
                     state.put_seq = unit.seq;
                     match unit.remove {
                         Remove::Prefix { to } => state.leftovers_to = to,
-                        // Nothing is left over, and the indices may be used again.
+                        // A reset leaves no compacted entries, and their indexes may be reused.
                         Remove::All => state.leftovers_to = 0,
                         Remove::Nothing | Remove::Suffix { .. } => {}
                     }
@@ -289,7 +288,7 @@ impl Worker {
         }
     }
 
-    /// Makes a checkpoint when enough was written since the last.
+    /// Accounts for written bytes and writes a checkpoint at the threshold.
     fn count(&mut self, bytes: usize) -> Result<(), WalError> {
         self.unsynced_bytes += bytes;
         if self.unsynced_bytes >= CHECKPOINT_BYTES {
@@ -299,7 +298,7 @@ impl Worker {
         }
     }
 
-    /// Everything put so far is durable afterwards. Units are only counted when they were put as a whole.
+    /// Makes all writes durable. `durable_seq` advances only to the last completely written unit.
     fn checkpoint(&mut self) -> Result<(), WalError> {
         let put_seq = self.shared.state.lock().put_seq;
         self.table.checkpoint()?;

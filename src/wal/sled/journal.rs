@@ -1,22 +1,22 @@
-//! The redo journal in front of sled: the place where a unit becomes durable.
+//! The redo journal that makes units durable before they are written to sled.
 //!
-//! Two preallocated files, the halves, written in turn. A unit is one frame: written in one `pwrite`, made durable by one `fdatasync`
-//! that finds no metadata to write (the blocks exist and hold zeros or older frames). A frame begins at a multiple of 4 KiB and shares no block with
-//! another, so a torn write can only hurt the frame that was being written.
+//! Two preallocated files, the halves, are filled alternately. Each unit is one frame, written by one `pwrite` and one `fdatasync`. The
+//! blocks already exist, so the sync writes no metadata. Frames are aligned to 4 KiB and never share a block, so a torn write affects only
+//! the current frame.
 //!
 //! ```text
-//! frame: magic u32 · CRC32C u32 of all that follows · id u64 of the log · generation u64 · number u64 in its generation · seq u64 · length u64 · unit
+//! frame: magic u32 · CRC32C u32 of the rest · log ID u64 · generation u64 · number u64 in its generation · seq u64 · length u64 · unit
 //! ```
 //!
-//! A generation is one filling of a half. A half is used again only when sled holds, durably, all units of its last filling. After opening, the
-//! frames of both halves are put in order by sequence number; the run that ends with the newest is replayed. A frame that is not intact
-//! ends the run: at the end it was torn (nobody was told about it; the fence knows), before the end it is damage, and then sled has to
-//! hold what is missing, which the scan of the log decides.
+//! A generation is one pass through a half. A half is reused only after all its units are durable in sled. On open, the frames of both
+//! halves are sorted by sequence number, and the contiguous run that ends with the newest frame is replayed. An invalid last frame is
+//! treated as an unacknowledged torn write, which the durability record verifies. An earlier invalid frame is corruption. sled must then
+//! contain the missing units, which the log scan verifies.
 //!
-//! Where the file system allows it, frames go past the page cache (`O_DIRECT`): what is written once and synced at once gains nothing from it.
-//! The sync that follows has only the disk's own cache to flush then, and what the file system has to note of a file that grew.
+//! If the file system supports it, writes use `O_DIRECT`, because data that is synced immediately does not benefit from the page cache. The
+//! sync then flushes only the disk cache and the metadata of a file that grew.
 //!
-//! A unit larger than what is left of a half is written past its nominal end; the file is cut back when the half is used again.
+//! A unit that does not fit extends the half beyond its nominal size. The file is truncated when the half is reused.
 
 use std::{
     fs::{File, OpenOptions},
@@ -35,7 +35,7 @@ use super::super::{
 /// Default size of a half.
 pub(super) const HALF_BYTES: u64 = 8 * 1024 * 1024;
 const BLOCK_BYTES: usize = 4096;
-/// A buffer for larger frames is not kept.
+/// Larger frame buffers are freed after use.
 const KEPT_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 const HEADER_BYTES: usize = 48;
 const MAGIC: u32 = 0x6d63_6a31;
@@ -55,7 +55,7 @@ pub(super) struct Journal {
     offset: u64,
     /// Newest seq in each half, 0 if none.
     last_seq: [u64; 2],
-    /// The frame being written is at [`Journal::frame`], which begins at a multiple of [`BLOCK_BYTES`] in memory, too.
+    /// Holds the current frame at offset [`Journal::frame`], which is aligned to [`BLOCK_BYTES`] in memory.
     buffer: Vec<u8>,
     frame: usize,
     syncs: u64,
@@ -88,8 +88,8 @@ pub(super) fn create(dir: &Path, half_bytes: u64) -> Result<(), WalError> {
 }
 
 impl Journal {
-    /// Opens the journal and returns it with all units still in it: oldest first, without gap, ending with the newest. Nothing may be
-    /// appended before all those units are durable elsewhere: the first append begins a new generation in the half with the older frames.
+    /// Opens the journal and returns the contiguous run of units that ends with the newest unit. These units must be durable in sled before
+    /// the first append, which starts a new generation in the older half.
     pub(super) fn open(dir: &Path, id: u64, half_bytes: u64, sync: bool) -> Result<(Self, Vec<Unit>), WalError> {
         let paths = paths(dir);
         let frames = frames(&paths, id)?;
@@ -118,8 +118,8 @@ impl Journal {
         Ok((journal, newest_run(frames).into_iter().map(|frame| frame.unit).collect()))
     }
 
-    /// The seq that sled must durably hold before the next append; 0 if there is room.
-    pub(super) fn must_be_kept_elsewhere(&self) -> u64 {
+    /// Returns the sequence number that must be durable in sled before the next append, or 0 if the current half has space.
+    pub(super) fn required_checkpoint(&self) -> u64 {
         if self.offset < self.half_bytes {
             0
         } else {
@@ -135,7 +135,7 @@ impl Journal {
         self.encode(unit);
         let (file, path) = (&self.halves[self.current], &self.paths[self.current]);
         let frame = &self.buffer[self.frame..];
-        // Past the page cache it is the write that waits for the disk.
+        // Include the write in the sync time, because it waits for the disk with `O_DIRECT`.
         let begun = Instant::now();
         file.write_all_at(frame, self.offset).map_err(io_error("write", path))?;
         let bytes = frame.len() as u64;
@@ -158,7 +158,7 @@ impl Journal {
         self.syncs
     }
 
-    /// Time in them.
+    /// Total time spent in syncs.
     pub(super) fn sync_time(&self) -> Duration {
         self.sync_time
     }
@@ -195,7 +195,7 @@ impl Journal {
             frame[4..8].copy_from_slice(&crc.to_le_bytes());
             let whole_blocks = frame.len().next_multiple_of(BLOCK_BYTES);
             out.resize(begin + whole_blocks, 0);
-            // It may have moved as it grew; soon it is large enough.
+            // A reallocation can change the alignment. Encode again in that case.
             if out.as_ptr().align_offset(BLOCK_BYTES) == begin {
                 self.frame = begin;
                 return;
@@ -204,12 +204,12 @@ impl Journal {
     }
 }
 
-/// Opens a half for writing past the page cache, or through it where that cannot be had, or gains nothing because nothing is synced.
+/// Opens a half with `O_DIRECT` if syncs are enabled and the file system supports it.
 fn open_half(path: &Path, sync: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.read(true).write(true);
     if sync && let Ok(file) = options.clone().custom_flags(DIRECT).open(path) {
-        // Some file systems refuse when it is used, not when it is asked for.
+        // Some file systems accept the flag and fail on the first I/O.
         let mut block = vec![0; 2 * BLOCK_BYTES];
         let begin = block.as_ptr().align_offset(BLOCK_BYTES);
         if file.read_at(&mut block[begin..begin + BLOCK_BYTES], 0).is_ok() {
@@ -229,8 +229,8 @@ fn frames(paths: &[PathBuf; 2], id: u64) -> Result<Vec<Frame>, WalError> {
     let mut all = Vec::new();
     for (half, path) in paths.iter().enumerate() {
         let file = open_own(path)?;
-        let file_bytes = file.metadata().map_err(io_error("look at", path))?.len();
-        // Frame by frame: of two halves of zeros, say, nothing is worth the memory.
+        let file_bytes = file.metadata().map_err(io_error("stat", path))?.len();
+        // Read frame by frame to avoid buffering both halves, which may be empty.
         let (mut raw, mut found, mut at) = (Vec::new(), Vec::new(), 0);
         while at < file_bytes {
             let left = (file_bytes - at) as usize;
@@ -241,7 +241,7 @@ fn frames(paths: &[PathBuf; 2], id: u64) -> Result<Vec<Frame>, WalError> {
             {
                 read_to(&file, at, header.bytes, &mut raw).map_err(io_error("read", path))?;
             }
-            // What is not intact may have been written over the beginning of a longer frame.
+            // The length of an invalid frame cannot be trusted, so advance by one block.
             let mut frame_bytes = BLOCK_BYTES;
             if let Some(header) = header
                 && let Some(unit) = header.unit(&raw)
@@ -265,18 +265,18 @@ fn newest_run(mut frames: Vec<Frame>) -> Vec<Frame> {
     frames.split_off(gap.map_or(0, |before| before + 1))
 }
 
-/// Reads so many bytes from `at` on, in place of what is in `out`.
+/// Replaces the contents of `out` with `bytes` bytes read at offset `at`.
 fn read_to(file: &File, at: u64, bytes: usize, out: &mut Vec<u8>) -> io::Result<()> {
     out.resize(bytes, 0);
     file.read_exact_at(out, at)
 }
 
-/// What stands before the unit in a frame.
+/// A frame header.
 struct Header {
     crc: u32,
     generation: u64,
     seq: u64,
-    /// Of the frame, this header included.
+    /// Frame size, including the header.
     bytes: usize,
 }
 
@@ -330,9 +330,9 @@ mod tests {
         read(dir, 9).iter().map(|unit| unit.seq).collect()
     }
 
-    /// `O_DIRECT` takes nothing else.
+    /// `O_DIRECT` requires this alignment.
     #[test]
-    fn frames_of_any_size_are_whole_blocks_in_memory_and_on_disk() {
+    fn frames_are_block_aligned_in_memory_and_on_disk() {
         let dir = tempfile::tempdir().unwrap();
         create(dir.path(), HALF).unwrap();
         let (mut journal, _) = Journal::open(dir.path(), 9, HALF, true).unwrap();
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn units_come_back_in_order_over_many_turns_and_none_newer_than_one_half_is_lost() {
+    fn journal_retains_at_least_one_half_in_order_across_wraps() {
         let dir = tempfile::tempdir().unwrap();
         create(dir.path(), HALF).unwrap();
         let (mut journal, found) = Journal::open(dir.path(), 9, HALF, true).unwrap();
@@ -362,15 +362,15 @@ mod tests {
     }
 
     #[test]
-    fn a_half_is_only_taken_again_when_its_units_are_kept_elsewhere() {
+    fn half_is_reused_only_after_a_checkpoint() {
         let dir = tempfile::tempdir().unwrap();
         create(dir.path(), HALF).unwrap();
         let (mut journal, _) = Journal::open(dir.path(), 9, HALF, true).unwrap();
         for seq in 1..=8 {
-            assert_eq!(journal.must_be_kept_elsewhere(), 0, "before {seq}");
+            assert_eq!(journal.required_checkpoint(), 0, "before {seq}");
             journal.append(&unit(seq, 100)).unwrap();
         }
-        assert_eq!(journal.must_be_kept_elsewhere(), 4);
+        assert_eq!(journal.required_checkpoint(), 4);
     }
 
     #[test]
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_frame_ends_the_run() {
+    fn a_corrupted_frame_ends_the_run() {
         let dir = tempfile::tempdir().unwrap();
         create(dir.path(), HALF).unwrap();
         let (mut journal, _) = Journal::open(dir.path(), 9, HALF, true).unwrap();

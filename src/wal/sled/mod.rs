@@ -1,24 +1,24 @@
-//! The sled engine (the default): entries live in one sled tree, a redo journal in front of it makes them durable.
+//! The default log backend. Entries are stored in one sled tree, and a redo journal makes them durable.
 //!
-//! sled 0.34.7 alone does not survive a power cut: its `flush` ends in `sync_file_range`, it may write over a freed segment before what
-//! replaced it is durable, it never syncs a directory, and it reports none of that. So it is never trusted with the newest data:
+//! sled 0.34.7 can silently lose data in a power failure. Its `flush` only calls `sync_file_range`, it can overwrite a freed segment before
+//! the replacement is durable, and it never syncs directories. The newest data therefore never depends on sled:
 //!
-//! 1. A unit is written to the [journal] with one fdatasync. Then it is durable and `append` returns.
-//! 2. A thread, the [checkpointer], puts it into sled: records of at most [`SMALL_BYTES`], and of a larger one the place in a [segment](segments), to
-//!    which it appends it. (Larger items, and then whole leaves, would go to `blobs/`, which sled never syncs; the directory is asserted to be
-//!    empty.) After each [`CHECKPOINT_BYTES`] it syncs the segment, flushes sled and then calls fdatasync on a descriptor of its own of
-//!    `sled/db`. The step is far smaller than a segment of sled (512 KiB), so that a segment that was freed is not filled again before an
-//!    fdatasync covered what replaced it.
-//! 3. A half of the journal is used again only when a checkpoint covered all its units.
-//! 4. At open the units in the journal are compared with sled, what differs is put again, then a checkpoint follows. So whatever sled lost of
-//!    the last half to whole journal is repaired. Older losses are noticed by the scan that every engine gets, and refused.
+//! 1. A unit is written to the [journal] with one fdatasync. It is then durable and `append` returns.
+//! 2. The [checkpointer] thread writes it to sled. Records above [`SMALL_BYTES`] are appended to a [segment](segments), and sled stores
+//!    only their location. (sled would move large items and leaves to `blobs/`, which it never syncs. That directory must stay empty.)
+//!    After every [`CHECKPOINT_BYTES`], the thread syncs the segment, flushes sled and calls fdatasync on a separate descriptor of
+//!    `sled/db`. This interval is much smaller than a sled segment (512 KiB), so a freed segment is not reused before its replacement is
+//!    synced.
+//! 3. A journal half is reused only after a checkpoint has covered all its units.
+//! 4. On open, units that differ between the journal and sled are rewritten, followed by a checkpoint. This repairs any loss within the
+//!    last one to two halves. The log scan detects older losses, and opening fails.
 //!
-//! Why not sync sled itself before `append` returns, with the fence behind it? That is two fdatasyncs and sled's own path for each
-//! append, and it notices sled's losses without repairing any.
+//! Syncing sled and the durability record on each append would cost two fdatasyncs plus sled's write path, and could detect losses but not
+//! repair them.
 //!
-//! `flush_async` is never called (it can hang), nor `apply_batch` (it takes the keys in random order and seals sled's buffer twice; the journal
-//! already makes units atomic). Removal goes in steps of [`STEP_RECORDS`](table::STEP_RECORDS) records. Entries that are not in sled yet are read from memory; the journal
-//! bounds them.
+//! `flush_async` is not used, because it can hang. `apply_batch` is not used, because it writes keys in random order and seals sled's
+//! buffer twice, and the journal already makes units atomic. Records are removed in steps of [`STEP_RECORDS`](table::STEP_RECORDS). Entries
+//! that are not in sled yet are read from memory, bounded by the journal size.
 
 mod checkpointer;
 mod journal;
@@ -40,21 +40,21 @@ use checkpointer::Checkpointer;
 use journal::Journal;
 use table::Table;
 
-/// Largest record that is put into sled itself. Between 1 and 4 KB the rate is the same, and memory and sled's file are smaller with 1.
+/// Largest record stored directly in sled. Throughput is equal from 1 to 4 KB, but 1 KB uses less memory and disk space.
 const SMALL_BYTES: usize = 1024;
 /// Default size of a segment.
 const SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 /// Bytes put into sled between two checkpoints.
 const CHECKPOINT_BYTES: usize = 64 * 1024;
 
-/// What can be chosen.
+/// Options of the sled backend.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Options {
     /// `false`: no fdatasync, for tests.
     pub sync: bool,
-    /// Size of each half of the journal. May differ from one opening to the next.
+    /// Size of each journal half. Can change between starts.
     pub half_bytes: u64,
-    /// A segment that has so many bytes is followed by another one. May differ, too.
+    /// Size at which a new segment is started. Can change between starts.
     pub segment_bytes: u64,
 }
 
@@ -68,11 +68,11 @@ impl Options {
     }
 }
 
-/// The backend; see the module. Fields are dropped in order: the thread first, the lock last.
+/// The sled [`Backend`]. The field order stops the thread first and releases the lock last.
 pub(crate) struct SledBackend {
     checkpointer: Checkpointer,
     journal: Journal,
-    /// Records that sled may not have yet: index, seq of their unit, record. Ascending in both; they hide what sled has at and after the first.
+    /// Records that sled may not have yet, as ascending (index, unit sequence number, record). They shadow sled from their first index on.
     tail: VecDeque<(u64, u64, Bytes)>,
     meta: Option<Vec<u8>>,
     table: Table,
@@ -82,7 +82,7 @@ pub(crate) struct SledBackend {
 }
 
 impl SledBackend {
-    /// Opens or creates the log and brings sled up to the journal.
+    /// Opens or creates the log and replays the journal into sled.
     pub(crate) fn open(dir: &Path, options: Options) -> Result<Self, WalError> {
         let mut claim = Claim::take(dir, "sled", options.sync)?;
         let fence_path = dir.join("fence");
@@ -113,7 +113,6 @@ impl SledBackend {
         })
     }
 
-    /// Does to the tail what `unit` does to the log.
     fn apply_to_tail(&mut self, unit: &Unit) {
         let from = removed_at_once(unit.remove).map_or(u64::MAX, |(from, _)| from);
         while self.tail.back().is_some_and(|(index, ..)| *index >= from) {
@@ -156,14 +155,14 @@ impl Backend for SledBackend {
     }
 
     fn commit(&mut self, unit: Unit) -> Result<(), WalError> {
-        let put_seq = self.checkpointer.wait_for_room(self.journal.must_be_kept_elsewhere())?;
+        let put_seq = self.checkpointer.wait_for_space(self.journal.required_checkpoint())?;
         while self.tail.front().is_some_and(|(_, seq, _)| *seq <= put_seq) {
             self.tail.pop_front();
         }
         let bytes = self.journal.append(&unit)?;
         self.apply_to_tail(&unit);
         self.meta = None;
-        self.checkpointer.hand_over(unit, bytes);
+        self.checkpointer.enqueue(unit, bytes);
         Ok(())
     }
 
@@ -193,7 +192,7 @@ impl Backend for SledBackend {
     }
 }
 
-/// The entries that must be gone before the unit's records are put.
+/// Returns the entries that must be removed before the unit's records are written.
 fn removed_at_once(remove: Remove) -> Option<(u64, u64)> {
     match remove {
         Remove::Nothing | Remove::Prefix { .. } => None,

@@ -1,20 +1,20 @@
-//! Segments: files for the records that are too large for sled.
+//! Segment files for records that are too large for sled.
 //!
-//! sled copies and writes what it is given several times over; of entries of 64 KiB that was half of a member's processor time. So it is given only
-//! the [`Place`] of a large record. The record itself is appended to a segment, once.
+//! sled copies and rewrites its data several times, which costs half of a member's CPU time with 64 KiB entries. A large record is
+//! therefore appended once to a segment, and sled stores only its [`Place`].
 //!
 //! ```text
-//! segments/NUMBER    16 hexadecimal digits; records, one behind the other
+//! segments/NUMBER    concatenated records (NUMBER has 16 hexadecimal digits)
 //! ```
 //!
 //! *Invariants*
-//! - One segment is written at a time, at its end. After opening a new one is begun, and after a sync a new block: what was synced shares no
-//!   block with what comes later, so a torn write can only hurt what nobody relies on yet.
-//! - A segment goes when the log starts at or behind the newest index that it was ever given; at opening, when no place that the verified log
-//!   uses names it. sled may go back to what it held at its last checkpoint, so that a record was written again elsewhere says nothing meanwhile.
-//! - A place that sled lost or holds too long is put right from the journal before anything is read; so a segment may go as soon as the journal
-//!   has the meta record that makes it needless.
-//! - After [`Segments::sync`] all that was appended is durable, names included.
+//! - Only one segment is appended to at a time. Each open starts a new segment and each sync starts a new block, so a torn write cannot
+//!   affect synced data.
+//! - A segment is deleted when the log start reaches the highest index ever written to it, or on open if the verified log does not
+//!   reference it. Rewriting a record elsewhere does not free its segment, because sled can revert to its last checkpoint.
+//! - Missing or stale locations in sled are repaired from the journal before any read. A segment can therefore be deleted as soon as the
+//!   journal contains the meta record that makes it obsolete.
+//! - [`Segments::sync`] makes all appended data and file names durable.
 
 use std::{
     collections::BTreeMap,
@@ -38,10 +38,10 @@ use super::super::{
 };
 
 const BLOCK_BYTES: u64 = 4096;
-/// A place that names more is compared with its segment's length before memory is taken for it.
+/// Larger lengths are checked against the segment size before memory is allocated.
 const MAX_TRUSTED_BYTES: u32 = 1 << 20;
 
-/// Where a record lies.
+/// Location of a record in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Place {
     segment: u64,
@@ -50,7 +50,7 @@ pub(super) struct Place {
 }
 
 impl Place {
-    /// Bytes in sled: fewer than any record has.
+    /// Encoded size. Smaller than any record, which distinguishes the two.
     pub(super) const BYTES: usize = 20;
 
     pub(super) fn encode(self) -> [u8; Self::BYTES] {
@@ -61,7 +61,7 @@ impl Place {
         out
     }
 
-    /// `None` if these bytes are a record, or the first piece of one.
+    /// Returns `None` if `raw` is a record or its first chunk.
     pub(super) fn decode(raw: &[u8]) -> Option<Self> {
         let mut fields = Fields((raw.len() == Self::BYTES).then_some(raw)?);
         Some(Self {
@@ -72,13 +72,13 @@ impl Place {
     }
 }
 
-/// See the module. Clones are the same segments.
+/// A shared handle for the segment files.
 #[derive(Clone)]
 pub(super) struct Segments(Arc<Shared>);
 
 struct Shared {
     dir: PathBuf,
-    /// A segment that has so many bytes is followed by another one.
+    /// Size at which a new segment is started.
     segment_bytes: u64,
     sync: bool,
     syncs: AtomicU64,
@@ -86,13 +86,13 @@ struct Shared {
 }
 
 struct State {
-    /// Newest index that each was given, or that was read from it; 0 if none.
+    /// Highest index written to or read from each segment, or 0.
     newest: BTreeMap<u64, u64>,
-    /// Of the next one that is begun.
+    /// Number of the next segment.
     next_number: u64,
-    /// The one that is written. Only one thread does.
+    /// The active segment, written by only one thread.
     current: Option<Current>,
-    /// The one that was read last.
+    /// The most recently read segment.
     read: Option<(u64, Arc<File>)>,
 }
 
@@ -105,20 +105,20 @@ struct Current {
 }
 
 impl Segments {
-    /// Opens the segments in `dir`, which is made if it is not there.
+    /// Opens the segments in `dir`, creating the directory if necessary.
     pub(super) fn open(dir: &Path, segment_bytes: u64, sync: bool) -> Result<Self, WalError> {
         make_dir(dir)?;
         let mut newest = BTreeMap::new();
         for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
             let entry = entry.map_err(io_error("list", dir))?;
-            let is_file = entry.file_type().map_err(io_error("look at", &entry.path()))?.is_file();
-            // Whatever else lies there is not the log's.
+            let is_file = entry.file_type().map_err(io_error("stat", &entry.path()))?.is_file();
+            // Ignore unrelated files.
             if let Some(number) = entry.file_name().to_str().and_then(number).filter(|_| is_file) {
                 newest.insert(number, 0);
             }
         }
         if sync {
-            // Whoever copied the directory, or wrote it without syncs, may not have.
+            // The directory may have been copied or written without syncs.
             sync_dir(dir)?;
         }
         let next_number = match newest.last_key_value() {
@@ -132,14 +132,15 @@ impl Segments {
             syncs: AtomicU64::new(0),
             state: Mutex::new(State {
                 newest,
-                next_number: next_number.ok_or_else(|| WalError::Corrupt(format!("{}: a segment has the last number", dir.display())))?,
+                next_number: next_number
+                    .ok_or_else(|| WalError::Corrupt(format!("{}: a segment has the highest possible number", dir.display())))?,
                 current: None,
                 read: None,
             }),
         })))
     }
 
-    /// Appends the record of entry `index`. By one thread at a time.
+    /// Appends the record of entry `index`. Must not be called concurrently.
     pub(super) fn append(&self, index: u64, record: &[u8]) -> Result<Place, WalError> {
         let length = u32::try_from(record.len()).map_err(|_| WalError::Engine(format!("entry {index} is larger than 4 GiB")))?;
         let current = self.0.state.lock().current.clone();
@@ -166,13 +167,13 @@ impl Segments {
         Ok(place)
     }
 
-    /// A new one.
+    /// Creates the next segment.
     fn begin(&self) -> Result<Current, WalError> {
         let mut state = self.0.state.lock();
         let number = state.next_number;
         state.next_number = number
             .checked_add(1)
-            .ok_or_else(|| WalError::Engine("there are no more numbers of segments".to_owned()))?;
+            .ok_or_else(|| WalError::Engine("segment numbers are exhausted".to_owned()))?;
         let path = self.path(number);
         let opened = OpenOptions::new().read(true).write(true).create_new(true).open(&path);
         let file = Arc::new(opened.map_err(io_error("create", &path))?);
@@ -189,7 +190,7 @@ impl Segments {
         })
     }
 
-    /// Reads the record at `place`, which sled has for entry `index` of the log.
+    /// Reads the record of entry `index` at `place`.
     pub(super) fn read(&self, index: u64, place: Place) -> Result<Vec<u8>, WalError> {
         let record = self.content(index, place)?;
         self.0.state.lock().note(index, place.segment);
@@ -199,7 +200,7 @@ impl Segments {
     fn content(&self, index: u64, place: Place) -> Result<Vec<u8>, WalError> {
         let missing = || {
             lost(format!(
-                "entry {index} is missing: its segment {:016x} is gone or too short",
+                "entry {index} is missing: its segment {:016x} was deleted or truncated",
                 place.segment
             ))
         };
@@ -208,7 +209,7 @@ impl Segments {
             return Err(missing());
         };
         if place.length > MAX_TRUSTED_BYTES {
-            let file_bytes = file.metadata().map_err(failed("look at"))?.len();
+            let file_bytes = file.metadata().map_err(failed("stat"))?.len();
             if place.offset.checked_add(u64::from(place.length)).is_none_or(|end| end > file_bytes) {
                 return Err(missing());
             }
@@ -220,7 +221,7 @@ impl Segments {
         }
     }
 
-    /// Whether `record` lies at `place`.
+    /// Whether `record` is stored at `place`.
     pub(super) fn holds(&self, index: u64, place: Place, record: &[u8]) -> Result<bool, WalError> {
         if place.length as usize != record.len() {
             return Ok(false);
@@ -231,7 +232,7 @@ impl Segments {
         }
     }
 
-    /// `None` if there is none of this number.
+    /// Opens a segment, or returns `None` if it does not exist.
     fn file(&self, number: u64) -> Result<Option<Arc<File>>, WalError> {
         let mut state = self.0.state.lock();
         if let Some(current) = state.current.as_ref().filter(|current| current.number == number) {
@@ -249,7 +250,7 @@ impl Segments {
         Ok(Some(file))
     }
 
-    /// Makes durable what was appended.
+    /// Makes all appended records durable.
     pub(super) fn sync(&self) -> Result<(), WalError> {
         let current = self.0.state.lock().current.clone();
         let Some(mut current) = current else { return Ok(()) };
@@ -271,8 +272,8 @@ impl Segments {
         Ok(())
     }
 
-    /// The log starts after `start` now, and the journal knows: removes the segments that it does not need any more. After opening, with 0, when
-    /// what the log has was read: those of which nothing was.
+    /// Deletes the segments without entries after `start`, which must already be recorded in the journal. After the log scan on open, a
+    /// `start` of 0 deletes the unreferenced segments.
     pub(super) fn release(&self, start: u64) -> Result<(), WalError> {
         let mut state = self.0.state.lock();
         let needless: Vec<u64> = state
@@ -339,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_goes_when_the_log_starts_behind_all_that_is_in_it() {
+    fn segment_is_deleted_when_all_its_entries_are_compacted() {
         let place = tempfile::tempdir().unwrap();
         let dir = place.path().join("segments");
         let half = vec![7; BYTES as usize / 2];
@@ -367,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn after_opening_nothing_is_written_behind_what_was_there_and_what_is_not_read_goes() {
+    fn reopening_starts_a_new_segment_and_deletes_unreferenced_segments() {
         let place = tempfile::tempdir().unwrap();
         let dir = place.path().join("segments");
         let first = Segments::open(&dir, BYTES, false).unwrap().append(1, b"one").unwrap();
@@ -393,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_synced_shares_no_block_with_what_comes_later() {
+    fn synced_data_shares_no_block_with_later_writes() {
         let place = tempfile::tempdir().unwrap();
         let segments = Segments::open(&place.path().join("segments"), BYTES, true).unwrap();
         let offsets: Vec<u64> = (1..=4)
@@ -411,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_told_from_a_record() {
+    fn location_is_distinguishable_from_a_record() {
         let place = Place {
             segment: 3,
             offset: 1 << 40,

@@ -1,4 +1,4 @@
-//! sled's tree and our descriptor of its file, and the [`Segments`] for what is too large for it.
+//! The sled tree, a descriptor for syncing its file, and the [`Segments`] for large records.
 
 use std::{
     collections::BTreeMap,
@@ -30,10 +30,10 @@ use crate::engines;
 pub(super) const STEP_RECORDS: usize = 256;
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 const META_KEY: &[u8] = b"m";
-/// What a byte in a segment weighs against one in sled, whose own segments set the step between two checkpoints: of these, 1 MiB may wait.
+/// Divisor for segment bytes in the checkpoint threshold, which is sized for sled. Up to 1 MiB of segment data can be unsynced.
 const SEGMENT_SHARE: usize = 16;
 
-/// See the module. Clones are the same table.
+/// A shared handle for the stored log records.
 #[derive(Clone)]
 pub(super) struct Table {
     db: Db,
@@ -46,7 +46,7 @@ pub(super) struct Table {
 
 const KEY_BYTES: usize = 13;
 
-/// Sorts by index, then by chunk. Logs of the first format had large records in several chunks; chunk 0 has a whole one since, or its [`Place`].
+/// Sorts by index, then by chunk. Format 1 split large records into chunks. Since format 2, chunk 0 holds the record or its [`Place`].
 fn entry_key(index: u64, chunk: u32) -> [u8; KEY_BYTES] {
     let mut key = [b'e'; KEY_BYTES];
     key[1..9].copy_from_slice(&index.to_be_bytes());
@@ -61,7 +61,7 @@ fn entry_position(key: &[u8]) -> Option<(u64, u32)> {
 }
 
 impl Table {
-    /// Opens sled and the segments of the log in `log_dir`, hardened, and makes sure that their files' names are durable.
+    /// Opens sled and the segments in `log_dir` and makes their file names durable.
     pub(super) fn open(log_dir: &Path, segment_bytes: u64, sync: bool) -> Result<Self, WalError> {
         let dir = &log_dir.join("sled");
         let config = ::sled::Config::new()
@@ -106,7 +106,7 @@ impl Table {
         self.insert(META_KEY, meta)
     }
 
-    /// Puts the record of entry `index`, of which nothing may be there. Returns the bytes it counts for.
+    /// Writes the record of entry `index`, which must not exist. Returns its cost towards the checkpoint threshold.
     pub(super) fn put(&self, index: u64, record: &[u8]) -> Result<usize, WalError> {
         let key = entry_key(index, 0);
         if record.len() <= SMALL_BYTES {
@@ -123,13 +123,12 @@ impl Table {
         self.segments.release(start)
     }
 
-    /// What has been put is durable afterwards: the segments, then sled, which names them: flush, then our own fdatasync, without which the
-    /// flush is not durable.
+    /// Makes all writes durable. Segments are synced first, because sled references them. sled's flush needs an additional fdatasync.
     pub(super) fn checkpoint(&self) -> Result<(), WalError> {
         self.segments.sync()?;
         let synced = self.db.flush().map_err(sled_error).and_then(|_| self.sync());
         if synced.is_err() {
-            // The last handle of sled syncs its file once more when it is given up, whose sync has failed (rule 5): it is kept to the end.
+            // Leak a handle. Dropping the last handle would make sled retry the failed sync (rule 5).
             std::mem::forget(self.db.clone());
         }
         synced?;
@@ -144,7 +143,7 @@ impl Table {
         Ok(())
     }
 
-    /// What sled moves to `blobs/` it never syncs. Our records are too small for that; if one is there all the same, nothing is safe.
+    /// Fails if `blobs/` is not empty. sled never syncs blobs, and all records should be too small to become blobs.
     fn check_blobs(&self) -> Result<(), WalError> {
         let path = self.path.join("blobs");
         match std::fs::read_dir(&path).map_err(io_error("list", &path))?.next() {
@@ -162,10 +161,10 @@ impl Table {
         let mut current = None;
         for item in self.db.range(entry_key(low, 0)..entry_key(high, 0)) {
             let (key, value) = item.map_err(sled_error)?;
-            let (index, chunk) = entry_position(&key).ok_or_else(|| WalError::Corrupt(format!("strange key {key:?}")))?;
+            let (index, chunk) = entry_position(&key).ok_or_else(|| WalError::Corrupt(format!("invalid key {key:?}")))?;
             let expected = current.unwrap_or((index, 0));
             if (index, chunk) != expected {
-                return Err(lost(format!("piece {} of entry {} is missing", expected.1, expected.0)));
+                return Err(lost(format!("chunk {} of entry {} is missing", expected.1, expected.0)));
             }
             match Place::decode(&value).filter(|_| chunk == 0) {
                 Some(place) => record = self.segments.read(index, place)?,
@@ -182,7 +181,7 @@ impl Table {
             }
         }
         match current {
-            Some((index, chunk)) => Err(lost(format!("piece {chunk} of entry {index} is missing"))),
+            Some((index, chunk)) => Err(lost(format!("chunk {chunk} of entry {index} is missing"))),
             None => Ok(ControlFlow::Continue(())),
         }
     }
@@ -221,34 +220,33 @@ impl Table {
         Ok(found.as_deref() == record.map(|record| &record[..]))
     }
 
-    /// Makes sled equal to what it is after `units`, whichever of them it has seen already, and durable. Putting a unit again is harmless:
-    /// the last word on each index is the newest unit's.
+    /// Replays `units` into sled and makes the result durable. Replay is idempotent, because the newest unit determines each index.
     pub(super) fn restore(&self, units: Vec<Unit>) -> Result<(), WalError> {
         let Some(newest) = units.last().map(|unit| unit.meta.clone()) else {
             return Ok(());
         };
         let start = Meta::decode(&newest).map_or(0, |meta| meta.start.index);
-        let mut last_word: BTreeMap<u64, Option<Bytes>> = BTreeMap::new();
+        let mut latest: BTreeMap<u64, Option<Bytes>> = BTreeMap::new();
         let mut from_scratch = false;
         for unit in units {
             match unit.remove {
                 Remove::Nothing | Remove::Prefix { .. } => {}
-                Remove::Suffix { from, to } => last_word.extend((from..=to).map(|index| (index, None))),
+                Remove::Suffix { from, to } => latest.extend((from..=to).map(|index| (index, None))),
                 Remove::All => {
-                    last_word.clear();
+                    latest.clear();
                     from_scratch = true;
                 }
             }
-            last_word.extend(unit.records.into_iter().map(|(index, record)| (index, Some(record))));
+            latest.extend(unit.records.into_iter().map(|(index, record)| (index, Some(record))));
         }
-        // What was compacted since is never read, and the checkpointer removes it.
-        last_word.retain(|index, _| *index > start);
+        // Compacted entries are never read, and the checkpointer removes them.
+        latest.retain(|index, _| *index > start);
         let mut restored = 0_u64;
         if from_scratch {
-            restored += self.remove_others(&last_word)?;
+            restored += self.remove_others(&latest)?;
         }
         let mut unsynced_bytes = 0;
-        for (index, record) in &last_word {
+        for (index, record) in &latest {
             if self.holds(*index, record.as_ref())? {
                 continue;
             }
@@ -265,7 +263,7 @@ impl Table {
         self.put_meta(&newest)?;
         self.checkpoint()?;
         if restored > 0 {
-            tracing::info!(entries = restored, path = %self.path.display(), "the journal brought entries back into sled");
+            tracing::info!(entries = restored, path = %self.path.display(), "replayed log entries from the journal into sled");
         }
         Ok(())
     }
@@ -322,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn large_records_lie_in_segments_which_go_with_them() {
+    fn large_records_use_segments_that_compaction_deletes() {
         let place = tempfile::tempdir().unwrap();
         let dir = place.path().join("log");
         let expected = [entries(1..=2, 20), entries(3..=60, 1_000_000)].concat();
@@ -334,7 +332,7 @@ mod tests {
             };
             log.append(&batch).unwrap();
         }
-        assert_eq!(log.entries(1, 61, u64::MAX).unwrap(), expected, "as they are being put");
+        assert_eq!(log.entries(1, 61, u64::MAX).unwrap(), expected, "while the checkpointer is writing");
         drop(log);
         assert_eq!(segments(&dir), 4);
         let sled_bytes = std::fs::metadata(dir.join("sled/db")).unwrap().len();
@@ -387,9 +385,9 @@ mod tests {
         record.into()
     }
 
-    /// A tail that is replaced, and then replaced again by what it was: the second time it was written elsewhere, which sled has forgotten.
+    /// The tail is replaced and then restored. The rewritten records are in a new segment, but sled lost their new locations.
     #[test]
-    fn a_segment_stays_that_sled_names_after_a_crash_although_its_records_were_written_again() {
+    fn segment_referenced_after_a_crash_is_kept_although_its_records_were_rewritten() {
         let place = tempfile::tempdir().unwrap();
         let records: Vec<(u64, Bytes)> = (1..=60).map(|index| (index, record(index))).collect();
         let table = Table::open(place.path(), 1 << 20, false).unwrap();
@@ -406,7 +404,7 @@ mod tests {
         table.restore(vec![unit(2, 0, &records[19..])]).unwrap();
         assert_eq!(read_all(&table, 0), Vec::from_iter(1..=60));
         table.release(0).unwrap();
-        assert_eq!(segments(place.path()), 1, "one is needed by nobody");
+        assert_eq!(segments(place.path()), 1, "the unreferenced segment is deleted");
         table.release(30).unwrap();
         assert_eq!(read_all(&table, 30), Vec::from_iter(31..=60));
         table.release(60).unwrap();
@@ -414,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_compacted_is_not_put_again() {
+    fn compacted_entries_are_not_replayed() {
         let place = tempfile::tempdir().unwrap();
         let records: Vec<(u64, Bytes)> = (1..=60).map(|index| (index, record(index))).collect();
         for _ in 0..3 {
@@ -426,9 +424,9 @@ mod tests {
         }
     }
 
-    /// Logs of the first format had large records in pieces.
+    /// Format 1 stored large records in chunks.
     #[test]
-    fn a_log_of_the_first_format_is_read_and_becomes_one_of_this() {
+    fn format_1_log_is_read_and_upgraded() {
         let place = tempfile::tempdir().unwrap();
         let dir = place.path().join("log");
         let expected = entries(1..=5, 9_000);
@@ -469,9 +467,9 @@ mod tests {
         assert_eq!(segments(&dir), 0, "nothing was put again");
     }
 
-    /// sled never syncs what it moves there.
+    /// sled never syncs blobs.
     #[test]
-    fn a_record_in_sleds_blobs_is_refused_at_open_and_at_a_checkpoint() {
+    fn sled_blob_fails_open_and_checkpoint() {
         let place = tempfile::tempdir().unwrap();
         let dir = place.path().join("log");
         drop(wal::open(WalEngine::Sled, &dir, false).unwrap());

@@ -1,5 +1,5 @@
-//! Real processes on free loopback ports and temporary directories. Whatever is started here is killed here, also on panic; a panic
-//! prints the end of every member's log.
+//! Runs real processes on free loopback ports with temporary directories. All processes are killed on drop. A panic prints the end of each
+//! member's log.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,19 +18,19 @@ use crate::program::program;
 use crate::proxy::Links;
 use crate::secrets::{self, Secrets};
 
-/// For whatever should happen soon; generous, because the machine may be busy.
+/// Default deadline for conditions. It is generous because the machine may be busy.
 pub const SOON: Duration = Duration::from_secs(120);
-/// For requests that do not say how long they may take: on a busy machine one election follows the other. Any `--set` wins over it.
+/// Default request timeout, long enough for repeated elections on a busy machine. `--set` overrides it.
 const REQUEST_TIMEOUT: (&str, &str) = ("METCD__LIMITS__REQUEST_TIMEOUT", "60s");
 const POLL: Duration = Duration::from_millis(20);
 
-/// One cluster at a time: figures of one test are not to be disturbed by another's processes.
+/// Limits the tests to one cluster at a time, so that they do not disturb each other's timing.
 fn turn() -> Arc<Semaphore> {
     static TURN: std::sync::OnceLock<Arc<Semaphore>> = std::sync::OnceLock::new();
     TURN.get_or_init(|| Arc::new(Semaphore::new(1))).clone()
 }
 
-/// The build that is tried: this one, or another that `scripts/chaos --bin` names.
+/// Returns the binary under test: this build, or the path from `scripts/chaos --bin`.
 fn binary() -> OsString {
     std::env::var_os("METCD_CHAOS_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_metcd").into())
 }
@@ -40,12 +40,12 @@ pub fn free_port() -> u16 {
     port
 }
 
-/// Where nobody listens.
+/// Returns the URL of an unused loopback port.
 pub fn nowhere() -> String {
     format!("http://127.0.0.1:{}", free_port())
 }
 
-/// How a cluster is to be.
+/// Configuration of a test cluster.
 #[derive(Clone)]
 pub struct Setup {
     pub founders: u64,
@@ -53,7 +53,7 @@ pub struct Setup {
     pub wal: &'static str,
     pub sets: Vec<String>,
     pub proxied: bool,
-    /// TLS at both ports, and users. Of one cluster a process.
+    /// Enables client TLS, peer TLS and authentication. At most one cluster per test process can use it.
     pub secured: bool,
 }
 
@@ -101,17 +101,17 @@ impl Setup {
 
 /// A member, running or not.
 pub struct Node {
-    /// What it is called in the cluster; 0 while the cluster has not assigned one.
+    /// Member ID, or 0 until the cluster assigns it.
     pub id: u64,
     pub client_port: u16,
     scheme: &'static str,
-    /// Where it listens for peers.
+    /// Port of the peer listener.
     pub peer_port: u16,
-    /// What it advertises: its own, or the proxy's before it.
+    /// Advertised peer URL, either direct or through the proxy.
     pub peer_url: String,
     pub data_dir: PathBuf,
     pub log: PathBuf,
-    /// The process's limit of open files, if not that of the tests, as the shell's `ulimit` takes it.
+    /// `ulimit` arguments for the open file limit. `None` inherits the limit.
     pub open_files: Option<String>,
     args: Vec<String>,
     envs: Vec<(&'static str, OsString)>,
@@ -137,7 +137,7 @@ impl Node {
     }
 
     pub fn start(&mut self) {
-        assert!(!self.is_running(), "member {} runs already", self.id);
+        assert!(!self.is_running(), "member {} is already running", self.id);
         let log = OpenOptions::new().create(true).append(true).open(&self.log).unwrap();
         let mut command = match &self.open_files {
             Some(limit) => {
@@ -181,17 +181,17 @@ impl Node {
         self.signal("TERM");
     }
 
-    /// What a closed terminal sends.
+    /// Sends SIGHUP, like a closed terminal.
     pub fn hang_up(&self) {
         self.signal("HUP");
     }
 
-    /// What Ctrl-C sends.
+    /// Sends SIGINT, like Ctrl-C.
     pub fn interrupt(&self) {
         self.signal("INT");
     }
 
-    /// SIGKILL, and gone when this returns.
+    /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             child.kill().unwrap();
@@ -199,7 +199,7 @@ impl Node {
         }
     }
 
-    /// Waits until the process has ended by itself.
+    /// Waits for the process to exit.
     pub async fn ended(&mut self, within: Duration) -> ExitStatus {
         let deadline = Instant::now() + within;
         loop {
@@ -208,7 +208,7 @@ impl Node {
                 self.child = None;
                 return status;
             }
-            assert!(Instant::now() < deadline, "member {} did not end within {within:?}", self.id);
+            assert!(Instant::now() < deadline, "member {} did not exit within {within:?}", self.id);
             tokio::time::sleep(POLL).await;
         }
     }
@@ -217,12 +217,12 @@ impl Node {
         self.args.extend(args.iter().map(|&arg| arg.to_owned()));
     }
 
-    /// Hardly anything else is in its environment.
+    /// Sets an environment variable. The member does not inherit the test's environment.
     pub fn add_env(&mut self, name: &'static str, value: impl Into<OsString>) {
         self.envs.push((name, value.into()));
     }
 
-    /// Another build than [`binary`] from the next start on.
+    /// Replaces [`binary`] for subsequent starts.
     pub fn run_as(&mut self, program: OsString) {
         self.program = program;
     }
@@ -233,12 +233,12 @@ impl Node {
         }
     }
 
-    /// The most resident bytes count from now on: see proc(5), `clear_refs`.
+    /// Resets the peak resident set size. See `clear_refs` in proc(5).
     pub fn forget_peak(&self) {
         std::fs::write(format!("/proc/{}/clear_refs", self.pid()), "5").unwrap();
     }
 
-    /// Figures of /proc: resident bytes now, resident bytes at most, open descriptors.
+    /// Returns the resident bytes, peak resident bytes and open descriptors from /proc.
     pub fn figures(&self) -> (u64, u64, usize) {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
         let field = |name: &str| {
@@ -254,7 +254,7 @@ impl Node {
     }
 }
 
-/// Several members.
+/// A test cluster.
 pub struct Cluster {
     pub nodes: Vec<Node>,
     pub http: reqwest::Client,
@@ -269,7 +269,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
             if let Some(child) = &mut node.child {
-                // Both fail only if it has ended already.
+                // Both calls fail only if the process has already exited.
                 let _ = child.kill();
                 let _ = child.wait();
             }
@@ -284,7 +284,7 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// Founds a cluster and waits until every member is ready.
+    /// Bootstraps a cluster and waits until every member is ready.
     pub async fn start(setup: Setup) -> Cluster {
         let mut cluster = Cluster::prepare(setup).await;
         for node in &mut cluster.nodes {
@@ -294,7 +294,7 @@ impl Cluster {
         cluster
     }
 
-    /// Everything but the processes.
+    /// Configures a cluster without starting its processes.
     pub async fn prepare(setup: Setup) -> Cluster {
         let turn = turn().acquire_owned().await.unwrap();
         let dir = tempfile::tempdir().unwrap();
@@ -366,7 +366,7 @@ impl Cluster {
         }
     }
 
-    /// A member that is to join by `--join`; not started yet.
+    /// Configures a member with `--join` without starting it.
     pub fn joiner(&mut self, id: Option<u64>) -> &mut Node {
         let mut node = self.new_node(id);
         let urls: Vec<String> = self.nodes.iter().map(Node::url).collect();
@@ -377,7 +377,7 @@ impl Cluster {
         self.nodes.last_mut().unwrap()
     }
 
-    /// For its next start; and whoever of the founders starts later gets the list that says so.
+    /// Changes a member's peer address for its next start, and updates the member list of all initial members.
     pub fn give_new_address(&mut self, id: u64) {
         let port = free_port();
         let url = match self.setup.proxied {
@@ -452,7 +452,7 @@ impl Cluster {
                 Ok(answer) => answer.text().await.unwrap_or_default(),
                 Err(error) => error.to_string(),
             };
-            assert!(self.node(id).is_running(), "member {id} ended instead of becoming ready");
+            assert!(self.node(id).is_running(), "member {id} exited instead of becoming ready");
             assert!(Instant::now() < deadline, "member {id} is not ready: {last}");
             tokio::time::sleep(POLL).await;
         }
@@ -467,7 +467,7 @@ impl Cluster {
         self.get_json(id, "/status").await.unwrap_or(Value::Null)
     }
 
-    /// Waits until all of these members name the same leader, and it is one of them.
+    /// Waits until the members agree on a leader among them.
     pub async fn leader_of(&self, ids: &[u64]) -> u64 {
         let deadline = Instant::now() + SOON;
         loop {
@@ -490,7 +490,7 @@ impl Cluster {
         self.leader_of(&self.ids()).await
     }
 
-    /// Has this member lead. Refused while it has not answered for a moment, and an election may come at any time: so it is asked again.
+    /// Transfers leadership to `id`. Retries, because the target can be briefly unresponsive or an election can intervene.
     pub async fn have_lead(&self, asked: u64, id: u64) {
         eventually(&format!("member {id} to lead"), SOON, async || {
             let body = Some(serde_json::json!({ "id": id }));
@@ -518,7 +518,7 @@ impl Cluster {
         }
     }
 
-    /// A request with a JSON body (or none) and its JSON answer.
+    /// Sends a request with an optional JSON body. Returns the status and the JSON response.
     pub async fn call(&self, method: reqwest::Method, id: u64, path: &str, body: Option<Value>) -> (u16, Value) {
         let mut request = self.http.request(method, format!("{}{path}", self.url(id)));
         if let Some(body) = body {
@@ -530,7 +530,7 @@ impl Cluster {
         }
     }
 
-    /// Key → value of a prefix, as `id` sees it: one linearizable read.
+    /// Returns the value and version of each key with the prefix, from one linearizable read on member `id`.
     pub async fn all(&self, id: u64, prefix: &str) -> BTreeMap<String, (String, u64)> {
         let answer = self
             .http
@@ -553,11 +553,11 @@ impl Cluster {
             let text = |name: &str| line[name].as_str().unwrap_or_default().to_owned();
             found.insert(text("key"), (text("value"), line["version"].as_u64().unwrap()));
         }
-        assert!(ended, "the list of {prefix} broke off");
+        assert!(ended, "the list of {prefix} is truncated");
         found
     }
 
-    /// Waits until all of these members have one content.
+    /// Waits until the members report the same revision and hash.
     pub async fn same_content(&self, ids: &[u64]) {
         eventually("members to have the same content", SOON, async || {
             let mut seen = Vec::new();
@@ -582,19 +582,19 @@ pub fn client() -> reqwest::Client {
         .unwrap()
 }
 
-/// Polls until there is something.
+/// Polls until the closure returns `Some`, and panics after `within`.
 pub async fn eventually<T>(what: &str, within: Duration, mut look: impl AsyncFnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + within;
     loop {
         if let Some(found) = look().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "waited {within:?} in vain for {what}");
+        assert!(Instant::now() < deadline, "timed out after {within:?} waiting for {what}");
         tokio::time::sleep(POLL).await;
     }
 }
 
-/// A seeded stream of numbers (splitmix64).
+/// A seeded random number generator (splitmix64).
 pub struct Seed(pub u64);
 
 impl Seed {
@@ -611,7 +611,7 @@ impl Seed {
     }
 }
 
-/// Copies a directory with everything in it.
+/// Copies a directory recursively.
 pub fn copy_dir(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {

@@ -1,11 +1,11 @@
-//! `/v1/hash`: equal on all members for one revision, whatever they store it in and whatever happened to them.
+//! `/v1/hash` of a revision is equal on all members, across storage engines and restarts.
 
 use reqwest::Method;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::load::Writers;
 
-/// The content's hash at a revision, as a member recomputes it from what it has stored; without one, as it keeps it while it applies.
+/// Returns the hash that a member recomputes for `revision`, or its incrementally maintained hash for `None`.
 async fn hash(cluster: &Cluster, id: u64, revision: Option<u64>) -> (u64, String) {
     let query = revision.map_or_else(String::new, |revision| format!("?revision={revision}"));
     let (status, answer) = cluster.call(Method::GET, id, &format!("/v1/hash{query}"), None).await;
@@ -13,19 +13,19 @@ async fn hash(cluster: &Cluster, id: u64, revision: Option<u64>) -> (u64, String
     (answer["revision"].as_u64().unwrap(), answer["hash"].as_str().unwrap().to_owned())
 }
 
-/// Takes a revision from one member under load, and has all of them tell its hash. Returns it.
+/// Reads the current revision and hash from one member, checks that all members agree, and returns them.
 async fn agreed(cluster: &Cluster, from: u64) -> (u64, String) {
     let kept = hash(cluster, from, None).await;
-    // There is more by now.
+    // Make the revision historical.
     assert!(cluster.put(from, "later", &kept.1).await.unwrap().is_success());
     for id in cluster.ids() {
-        assert_eq!(hash(cluster, id, Some(kept.0)).await, kept, "member {id}, told by {from}");
+        assert_eq!(hash(cluster, id, Some(kept.0)).await, kept, "member {id}, compared with {from}");
     }
     kept
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_hash_of_a_revision_is_the_same_on_every_member_and_engine_under_load_and_after_restarts() {
+async fn hash_of_a_revision_matches_across_members_engines_and_restarts() {
     let mut cluster = Cluster::prepare(Setup::of(3).set("raft.snapshot_entries=50").set("raft.keep_entries=10")).await;
     let third = if cfg!(feature = "rocksdb") { "rocksdb" } else { "memory" };
     for (id, store) in [(1, "memory"), (2, "sled"), (3, third)] {
@@ -43,7 +43,7 @@ async fn the_hash_of_a_revision_is_the_same_on_every_member_and_engine_under_loa
         for from in cluster.ids() {
             told.push(agreed(&cluster, from).await);
         }
-        // Every kind of change, not only new keys: a rewrite, a lease's key, a deletion of many.
+        // Also cover overwrites, attached keys and range deletes.
         assert!(cluster.put(stays, "leased?ttl=10m", "v").await.unwrap().is_success());
         let deleted = cluster
             .call(Method::DELETE, stays, &format!("/v1/kv?prefix=w{restarted}-1"), None)
@@ -57,15 +57,15 @@ async fn the_hash_of_a_revision_is_the_same_on_every_member_and_engine_under_loa
         writers.progress(50).await;
         writers.stop().await;
     }
-    // What was once told of a revision stays true of it on all of them.
+    // The hashes of earlier revisions never change.
     for kept in &told {
         for id in cluster.ids() {
             assert_eq!(hash(&cluster, id, Some(kept.0)).await, *kept, "member {id}");
         }
     }
     told.dedup_by(|one, other| one.1 == other.1);
-    assert!(told.len() > 9, "the content changed between the looks: {told:?}");
-    eventually("one hash of now", SOON, async || {
+    assert!(told.len() > 9, "the content must change between samples: {told:?}");
+    eventually("equal current hashes", SOON, async || {
         let now = [
             hash(&cluster, 1, None).await,
             hash(&cluster, 2, None).await,

@@ -1,4 +1,4 @@
-//! Writers that keep a record of what was acknowledged, and the checks against it.
+//! A write workload that records each outcome, and checks against that record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use tokio::task::JoinSet;
 
 use crate::harness::{Cluster, client};
 
-/// What became of the writes of one key prefix.
+/// Outcomes of the writes to one key prefix.
 #[derive(Default)]
 pub struct Record {
     /// Key → revision.
     pub acknowledged: BTreeMap<String, u64>,
-    /// May be there or not.
+    /// Keys that may or may not exist.
     pub unknown: Vec<String>,
-    /// Must not be there.
+    /// Keys that must not exist, with the error.
     pub refused: Vec<(String, String)>,
     pub acknowledged_at: Vec<Instant>,
     /// The longest acknowledged request.
@@ -33,7 +33,7 @@ impl Record {
     }
 }
 
-/// Tasks that put keys of their own as fast as they are acknowledged.
+/// Closed-loop tasks that write distinct keys.
 pub struct Writers {
     record: Arc<Mutex<Record>>,
     stop: Arc<AtomicBool>,
@@ -41,17 +41,17 @@ pub struct Writers {
 }
 
 impl Writers {
-    /// `count` writers, spread over `urls`. Each key is written once.
+    /// Starts `count` writers, spread over `urls`. Each key is written once.
     pub fn start(urls: &[String], count: usize, prefix: &str) -> Writers {
         Writers::start_slow(urls, count, prefix, Duration::ZERO)
     }
 
-    /// With a pause after each write.
+    /// Starts writers that pause after each write.
     pub fn start_slow(urls: &[String], count: usize, prefix: &str, pause: Duration) -> Writers {
         Writers::begin(urls, count, prefix, pause, "")
     }
 
-    /// Requests that may wait for 25 s.
+    /// Starts writers with a request timeout of 25 s.
     pub fn start_patient(urls: &[String], count: usize, prefix: &str) -> Writers {
         Writers::begin(urls, count, prefix, Duration::ZERO, "?timeout=25s")
     }
@@ -82,7 +82,7 @@ impl Writers {
         self.record.lock().acknowledged.len()
     }
 
-    /// Waits until so many more were acknowledged.
+    /// Waits for `more` further acknowledgements.
     pub async fn progress(&self, more: usize) {
         let goal = self.acknowledged() + more;
         crate::harness::eventually("acknowledgements", crate::harness::SOON, async || {
@@ -100,7 +100,7 @@ impl Writers {
     }
 }
 
-/// What the writers put there.
+/// Returns the value that is written to `key`.
 pub fn value_of(key: &str) -> String {
     format!("value of {key}")
 }
@@ -141,7 +141,7 @@ async fn write_one(http: &reqwest::Client, (url, query): (&str, &str), key: &str
     }
 }
 
-/// Acknowledged means there, `not_applied` means not there, and every key was applied at most once.
+/// Checks that acknowledged keys exist, `not_applied` keys do not, and each write was applied at most once.
 pub async fn check(cluster: &Cluster, id: u64, prefix: &str, record: &Record) {
     let found = cluster.all(id, prefix).await;
     let lost: Vec<_> = record.acknowledged.keys().filter(|key| !found.contains_key(*key)).collect();
@@ -152,20 +152,17 @@ pub async fn check(cluster: &Cluster, id: u64, prefix: &str, record: &Record) {
         lost.first()
     );
     for (key, reason) in &record.refused {
-        assert!(
-            !found.contains_key(key),
-            "{key} was refused as not applied ({reason}), and is there"
-        );
+        assert!(!found.contains_key(key), "{key} exists, but was reported as not applied ({reason})");
     }
     for (key, (value, version)) in &found {
         assert_eq!(*value, value_of(key));
         assert_eq!(*version, 1, "{key} was applied more than once");
     }
     let known = record.acknowledged.len() + record.unknown.len();
-    assert!(found.len() <= known, "{} keys are there, at most {known} were written", found.len());
+    assert!(found.len() <= known, "{} keys exist, but at most {known} were written", found.len());
     let mut revisions: Vec<u64> = record.acknowledged.values().copied().collect();
     revisions.sort_unstable();
     let count = revisions.len();
     revisions.dedup();
-    assert_eq!(revisions.len(), count, "two writes were given one revision");
+    assert_eq!(revisions.len(), count, "two writes have the same revision");
 }

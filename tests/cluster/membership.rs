@@ -1,4 +1,4 @@
-//! Members that come and go, while clients write. How one takes the place of another is in `replacing.rs`.
+//! Membership changes under load. Replacements are tested in `replacing.rs`.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ async fn roles(cluster: &Cluster, asked: u64) -> Option<Vec<(u64, String)>> {
     )
 }
 
-/// Waits until `asked` knows exactly these voters and nobody else.
+/// Waits until the member list of `asked` consists of exactly these voters.
 pub async fn voters_are(cluster: &Cluster, asked: u64, voters: &[u64]) {
     let wanted: Vec<(u64, String)> = voters.iter().map(|&id| (id, "voter".to_owned())).collect();
     eventually(&format!("voters {voters:?}"), SOON, async || {
@@ -33,13 +33,13 @@ pub async fn voters_are(cluster: &Cluster, asked: u64, voters: &[u64]) {
 }
 
 fn assert_unharmed(record: &Record) {
-    assert!(record.refused.is_empty(), "refused {:?}", record.refused.first());
+    assert!(record.refused.is_empty(), "rejected {:?}", record.refused.first());
     assert!(record.unknown.is_empty(), "unknown {:?}", record.unknown.first());
 }
 
-/// `DELETE`, waiting out a change that is under way, and that one of the others does not answer for a moment.
+/// Removes a member. Retries on `unsafe_change`, because a peer can be briefly unresponsive.
 pub async fn remove(cluster: &Cluster, asked: u64, id: u64) -> (u16, Value) {
-    eventually(&format!("an answer to the removal of {id}"), SOON, async || {
+    eventually(&format!("a response to the removal of {id}"), SOON, async || {
         let (status, answer) = cluster.call(Method::DELETE, asked, &format!("/members/{id}"), None).await;
         (answer["code"] != "unsafe_change").then_some((status, answer))
     })
@@ -47,12 +47,12 @@ pub async fn remove(cluster: &Cluster, asked: u64, id: u64) -> (u16, Value) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_becomes_three_becomes_five_becomes_three_under_load() {
+async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let founders = Writers::start_slow(&[cluster.url(1)], 8, "v", Duration::from_millis(5));
     founders.progress(100).await;
 
-    // By --join alone, with an id and without.
+    // Join with only --join, with and without an ID.
     cluster.joiner(Some(2)).start();
     cluster.ready(2).await;
     let joiner = cluster.joiner(None);
@@ -73,7 +73,7 @@ async fn one_becomes_three_becomes_five_becomes_three_under_load() {
     .await;
     assert_eq!(id, 3);
     cluster.nodes.last_mut().unwrap().id = 3;
-    // Answers that are given below HTTP name it too, although it had no id when it began to listen.
+    // Responses to malformed HTTP also carry the ID, although it was assigned after the listener started.
     let mut stream = TcpStream::connect(("127.0.0.1", client_port)).await.unwrap();
     stream.write_all(b"no request\r\n\r\n").await.unwrap();
     let mut answer = String::new();
@@ -84,28 +84,32 @@ async fn one_becomes_three_becomes_five_becomes_three_under_load() {
     );
     voters_are(&cluster, 1, &[1, 2, 3]).await;
 
-    // Through those that stay: member 1 is removed later.
+    // Avoid member 1, which is removed later.
     let writers = Writers::start_slow(&[cluster.url(2), cluster.url(3)], 16, "w", Duration::from_millis(5));
     founders.progress(50).await;
     let founding = founders.stop().await;
     assert_unharmed(&founding);
     writers.progress(100).await;
 
-    // By hand first, then started with --join.
+    // Add the members manually, then start them with --join.
     for id in [4, 5] {
         let peer_url = cluster.joiner(Some(id)).peer_url.clone();
         let body = json!({ "id": id, "peer_url": peer_url });
         let (status, answer) = cluster.call(Method::POST, 2, "/members", Some(body.clone())).await;
         assert_eq!((status, answer["id"].as_u64()), (201, Some(id)), "{answer}");
         let (status, answer) = cluster.call(Method::POST, 3, "/members", Some(body)).await;
-        assert_eq!((status, answer["id"].as_u64()), (200, Some(id)), "posting the same again: {answer}");
+        assert_eq!(
+            (status, answer["id"].as_u64()),
+            (200, Some(id)),
+            "a repeated request is idempotent: {answer}"
+        );
         cluster.node(id).start();
         cluster.ready(id).await;
     }
     voters_are(&cluster, 3, &[1, 2, 3, 4, 5]).await;
     check_all_members_named(&cluster).await;
 
-    // The leader goes, and one more.
+    // Remove the leader and one follower.
     let (leader, second, asked) = (1, 5, 2);
     cluster.have_lead(asked, leader).await;
     for gone in [leader, second] {
@@ -113,7 +117,7 @@ async fn one_becomes_three_becomes_five_becomes_three_under_load() {
         assert_eq!(status, 200, "{answer}");
         writers.progress(100).await;
         let ended = cluster.node(gone).ended(SOON).await;
-        assert_eq!(ended.code(), Some(1), "a removed member ends as refused");
+        assert_eq!(ended.code(), Some(1), "a removed member exits with status 1");
         let log = cluster.node(gone).log_text();
         assert!(log.contains(&format!("member {gone} was removed from the cluster")), "{log}");
     }
@@ -131,7 +135,7 @@ async fn one_becomes_three_becomes_five_becomes_three_under_load() {
         check(&cluster, *id, "w", &record).await;
     }
 
-    // An id is never used again; an address that is taken is not given away.
+    // Neither a removed ID nor an existing ID can be added.
     let body = json!({ "id": leader, "peer_url": nowhere() });
     let (status, answer) = cluster.call(Method::POST, asked, "/members", Some(body)).await;
     assert_eq!((status, answer["code"].as_str()), (409, Some("member_id_used")));
@@ -140,11 +144,11 @@ async fn one_becomes_three_becomes_five_becomes_three_under_load() {
     assert_eq!((status, answer["code"].as_str()), (409, Some("member_exists")));
     assert_eq!(remove(&cluster, asked, leader).await.0, 404);
 
-    // A removed member that is started again is told so.
+    // A removed member exits again after a restart.
     cluster.node(second).start();
     assert_eq!(cluster.node(second).ended(SOON).await.code(), Some(1));
 
-    // A restart takes the membership from the data, not from the founding list.
+    // A restart uses the stored membership instead of the initial member list.
     for &id in &rest {
         cluster.node(id).kill();
     }
@@ -171,18 +175,18 @@ async fn check_all_members_named(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_24_the_last_voter_and_the_reachable_quorum_stay() {
+async fn rule_24_removing_the_last_voter_or_the_reachable_quorum_is_rejected() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let dead = leader % 3 + 1;
     let alive = dead % 3 + 1;
     cluster.node(dead).kill();
-    // An answer that it has sent before is heard by the time of this one.
+    // This read gives any in-flight response of the killed member time to arrive.
     cluster.get(leader, "k").await;
-    // At once: the leader may not take it for alive any more.
+    // The leader must not count the killed member as reachable, even immediately after the crash.
     let (status, answer) = cluster.call(Method::DELETE, leader, &format!("/members/{alive}"), None).await;
     assert_eq!((status, answer["code"].as_str()), (409, Some("unsafe_change")), "{answer}");
-    // The dead one may go; then there are two, and one of them may go as well, but not the last.
+    // The killed member and one more voter can be removed, but not the last voter.
     let (status, answer) = remove(&cluster, leader, dead).await;
     assert_eq!(status, 200, "{answer}");
     voters_are(&cluster, leader, &{
@@ -202,14 +206,14 @@ async fn rule_24_the_last_voter_and_the_reachable_quorum_stay() {
     assert!(cluster.put(leader, "k", "v").await.unwrap().is_success());
 }
 
-/// Where in a member's log it says this.
+/// Returns the numbers of the log lines that contain `text`.
 fn lines_with(log: &str, text: &str) -> Vec<usize> {
     let lines = log.lines().enumerate();
     lines.filter_map(|(at, line)| line.contains(text).then_some(at)).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_24_a_leader_hands_over_before_it_is_removed_and_no_request_fails() {
+async fn rule_24_leader_transfers_leadership_before_its_removal_and_no_request_fails() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let rest: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader).collect();
@@ -226,27 +230,27 @@ async fn rule_24_a_leader_hands_over_before_it_is_removed_and_no_request_fails()
     voters_are(&cluster, rest[0], &rest).await;
     check(&cluster, rest[1], "w", &record).await;
 
-    // Nobody waited until it was missed: it led until another one did, and was removed as a follower.
+    // No election timeout was needed: the member transferred leadership and was removed as a follower.
     let log = cluster.node(leader).log_text();
-    let led = *lines_with(&log, "became leader").last().expect("it led");
+    let led = *lines_with(&log, "became leader").last().expect("the member was leader");
     let removed = lines_with(&log, "this member was removed")[0];
-    let followed = lines_with(&log, "follows a leader");
+    let followed = lines_with(&log, "following a leader");
     assert!(followed.iter().any(|&at| led < at && at < removed), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_24_force_removes_a_member_that_the_reachable_quorum_needs() {
-    eventually("the answer to a forced removal", SOON, removes_by_force).await;
+    eventually("the response to a forced removal", SOON, removes_by_force).await;
 }
 
-/// `None`: an election came in between, and whoever won it carried the removal out and left nobody to say so.
+/// Returns `None` if an election intervened and the removal left no quorum to report the result.
 async fn removes_by_force() -> Option<()> {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let (dead, alive) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     assert!(cluster.put(leader, "k", "v").await.unwrap().is_success());
     cluster.node(dead).kill();
-    // See above.
+    // This read gives any in-flight response of the killed member time to arrive.
     cluster.get(leader, "k").await;
     let (status, answer) = cluster.call(Method::DELETE, leader, &format!("/members/{alive}"), None).await;
     assert_eq!((status, answer["code"].as_str()), (409, Some("unsafe_change")), "{answer}");
@@ -257,7 +261,7 @@ async fn removes_by_force() -> Option<()> {
         return None;
     }
     assert_eq!(status, 200, "{answer}");
-    // One of the two that remain is dead: there is no quorum until it is back.
+    // One of the two remaining voters is down, so there is no quorum until it restarts.
     cluster.node(dead).start();
     cluster.ready(dead).await;
     let mut rest = [leader, dead];
@@ -271,9 +275,8 @@ async fn removes_by_force() -> Option<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_that_nobody_reaches_is_not_promoted() {
+async fn unreachable_learner_is_not_promoted() {
     let cluster = Cluster::start(Setup::of(3)).await;
-    // Nobody listens there.
     let body = json!({ "id": 4, "peer_url": nowhere(), "role": "learner" });
     let (status, answer) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
     assert_eq!(status, 201, "{answer}");
@@ -287,9 +290,9 @@ async fn a_learner_that_nobody_reaches_is_not_promoted() {
     assert_eq!(roles, [voter(1), voter(2), voter(3), (4, "learner".to_owned())]);
 }
 
-/// Of the others, the leader knows how much of its log they have; of a member that is dead, how much it had.
+/// The leader reports the replicated log position of each peer, and the last known position of a crashed peer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn match_index_is_how_much_of_the_log_a_member_has() {
+async fn match_index_tracks_replication() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader).collect();
@@ -299,7 +302,7 @@ async fn match_index_is_how_much_of_the_log_a_member_has() {
         members.iter().find(|member| member["id"] == id).unwrap()["match_index"].as_u64()
     };
     cluster.node(dead).kill();
-    // Whoever of the two leads, should there have been an election.
+    // Either member can be the leader after an election.
     let mut before = 0;
     for id in [leader, alive] {
         before = before.max(cluster.status(id).await["wal"]["last_index"].as_u64().unwrap());
@@ -309,7 +312,7 @@ async fn match_index_is_how_much_of_the_log_a_member_has() {
     }
     let written = cluster.status(leader).await["applied_index"].as_u64().unwrap();
     assert!(written >= before + 20);
-    eventually("the one alive to have everything", SOON, async || {
+    eventually("the running follower to catch up", SOON, async || {
         let table = cluster.get_json(alive, "/members").await?;
         assert!(match_index(&table, dead)? <= before, "{table}");
         (match_index(&table, alive)? >= written).then_some(())
@@ -317,7 +320,7 @@ async fn match_index_is_how_much_of_the_log_a_member_has() {
     .await;
     cluster.node(dead).start();
     cluster.ready(dead).await;
-    eventually("the other one to have everything, too", SOON, async || {
+    eventually("the restarted follower to catch up", SOON, async || {
         let table = cluster.get_json(leader, "/members").await?;
         (match_index(&table, dead)? >= written).then_some(())
     })
@@ -325,11 +328,11 @@ async fn match_index_is_how_much_of_the_log_a_member_has() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn healthy_members_are_healthy_at_every_look_and_any_of_them_may_go() {
+async fn healthy_members_are_reported_healthy_continuously() {
     let cluster = Cluster::start(Setup::of(3)).await;
-    // On a machine that stands still for a second they are not, and it is looked again.
+    // Retry, because a machine stall of one second makes members unhealthy.
     eventually("all members to be healthy for a while", SOON, async || {
-        // Raft forgets whom it heard of once per election timeout: looks over three of them.
+        // Raft clears its activity flags once per election timeout, so sample for three timeouts.
         for _ in 0..150 {
             let table = cluster.get_json(1, "/members").await?;
             if !table["members"].as_array()?.iter().all(|member| member["healthy"] == true) {
@@ -343,14 +346,14 @@ async fn healthy_members_are_healthy_at_every_look_and_any_of_them_may_go() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_21_of_changes_at_once_each_takes_effect_or_is_refused() {
+async fn rule_21_concurrent_changes_take_effect_or_are_rejected() {
     let cluster = Cluster::start(Setup::of(3)).await;
     for round in 0..3 {
         let adding = (1..=8).map(|n| {
             let id = 10 * (round + 1) + n;
-            // Nobody listens there: they stay learners that were never heard of.
+            // No process listens at these URLs, so the members remain inactive learners.
             let body = json!({ "id": id, "peer_url": format!("http://127.0.0.1:{}", 1_000 + id), "role": "learner" });
-            // Some do not wait for the others' changes to be done.
+            // Half of the requests are too short to wait for other changes.
             let timeout = if n % 2 == 0 { "20s" } else { "60ms" };
             let path = format!("/members?timeout={timeout}");
             let cluster = &cluster;
@@ -361,9 +364,9 @@ async fn rule_21_of_changes_at_once_each_takes_effect_or_is_refused() {
         assert!(answers.iter().any(|(_, (status, _))| *status == 201), "{answers:?}");
         for (id, (status, answer)) in answers {
             match status {
-                201 => assert!(present.contains(&id), "{id} was added, and is not there: {answer}"),
-                409 => assert!(!present.contains(&id), "{id} was refused, and is there: {answer}"),
-                // Not known at the deadline, or never begun.
+                201 => assert!(present.contains(&id), "{id} was added, but is missing: {answer}"),
+                409 => assert!(!present.contains(&id), "{id} was rejected, but exists: {answer}"),
+                // The change was not started, or its outcome is unknown.
                 503 | 504 => {}
                 other => panic!("{other} {answer}"),
             }
@@ -372,15 +375,15 @@ async fn rule_21_of_changes_at_once_each_takes_effect_or_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_21_a_change_that_another_one_outlasts_is_told_so_and_not_made() {
+async fn rule_21_change_blocked_until_its_deadline_is_rejected_without_effect() {
     let cluster = Cluster::start(Setup::of(3).proxied()).await;
     let leader = cluster.leader().await;
-    // What is agreed on takes longer than the second one waits.
+    // Make a commit take longer than the timeout of the second request.
     for id in cluster.ids().into_iter().filter(|&id| id != leader) {
         cluster.links.slow_down(id, Duration::from_millis(150));
     }
     let mut next = 10;
-    let refused = eventually("a change to meet another one", SOON, async || {
+    let refused = eventually("two changes to overlap", SOON, async || {
         let add = |id: u64, timeout: &str| {
             let body = json!({ "id": id, "peer_url": format!("http://127.0.0.1:{}", 1_000 + id), "role": "learner" });
             let path = format!("/members?timeout={timeout}");
@@ -391,7 +394,7 @@ async fn rule_21_a_change_that_another_one_outlasts_is_told_so_and_not_made() {
         next += 2;
         let (one, two) = tokio::join!(add(first, "20s"), add(second, "100ms"));
         assert_eq!(one.0, 201, "{}", one.1);
-        // The one that is in a hurry may have come first, and has begun.
+        // The request with the short timeout may have started first.
         (two.0 == 409).then_some((second, two.1))
     })
     .await;
@@ -401,11 +404,11 @@ async fn rule_21_a_change_that_another_one_outlasts_is_told_so_and_not_made() {
     let (id, answer) = refused;
     assert_eq!(answer["code"], "change_in_progress", "{answer}");
     let present = roles(&cluster, leader).await.unwrap();
-    assert!(present.iter().all(|(there, _)| *there != id), "{id} was refused: {present:?}");
+    assert!(present.iter().all(|(there, _)| *there != id), "{id} was rejected: {present:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_21_of_those_who_want_one_id_at_once_one_gets_it() {
+async fn rule_21_concurrent_additions_never_share_an_id() {
     let cluster = Cluster::start(Setup::of(3)).await;
     let add = async |n: u64, id: Option<u64>| {
         let mut body = json!({ "peer_url": format!("http://127.0.0.1:{}", 1_000 + n), "role": "learner" });
@@ -419,7 +422,7 @@ async fn rule_21_of_those_who_want_one_id_at_once_one_gets_it() {
     let (added, refused): (Vec<_>, Vec<_>) = answers.iter().partition(|(status, _)| *status == 201);
     assert_eq!(added.len(), 1, "{answers:?}");
     assert!(refused.iter().all(|(status, _)| *status == 409), "{refused:?}");
-    // No id: each gets one of its own.
+    // Without an ID, each request gets a distinct ID.
     let answers = futures_util::future::join_all((11..=16).map(|n| add(n, None))).await;
     let mut ids: Vec<u64> = answers
         .iter()
@@ -430,9 +433,9 @@ async fn rule_21_of_those_who_want_one_id_at_once_one_gets_it() {
     assert!(ids.len() == 6 && !ids.contains(&0), "{answers:?}");
 }
 
-/// An id that no node may have would leave no id for whoever lets the cluster choose.
+/// An out-of-range ID would break automatic ID assignment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn ids_are_those_that_a_node_may_have() {
+async fn member_ids_are_range_checked() {
     let cluster = Cluster::start(Setup::of(1)).await;
     let add = async |body: Value| cluster.call(Method::POST, 1, "/members", Some(body)).await;
     let highest = (1u64 << 53) - 1;
@@ -447,7 +450,7 @@ async fn ids_are_those_that_a_node_may_have() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_learner_stays_one_until_it_is_promoted_and_a_removed_learner_stops() {
+async fn learner_needs_an_explicit_promotion_and_stops_when_removed() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     for id in [2, 3] {
         let peer_url = cluster.joiner(Some(id)).peer_url.clone();
@@ -464,7 +467,7 @@ async fn a_learner_stays_one_until_it_is_promoted_and_a_removed_learner_stops() 
 
     eventually("a learner that is caught up to be promoted", SOON, async || {
         let (status, answer) = cluster.call(Method::POST, 3, "/members/2/promote", None).await;
-        // It may not have answered for a moment.
+        // The learner can be briefly unresponsive.
         assert!(status == 200 || answer["code"] == "unsafe_change", "{status} {answer}");
         (status == 200).then_some(())
     })
@@ -486,12 +489,12 @@ async fn a_learner_stays_one_until_it_is_promoted_and_a_removed_learner_stops() 
 const SECONDS_WITHOUT_A_LEADER: f64 = 5.0;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_26_a_joiner_that_hears_no_leader_neither_serves_nor_campaigns() {
-    // A machine that stands still for a second has an election without it.
-    eventually("a joiner that causes no election", SOON, joins_without_an_election).await;
+async fn rule_26_joining_member_without_a_leader_neither_serves_nor_campaigns() {
+    // Retry, because a machine stall of one second also causes an election.
+    eventually("a join without an election", SOON, joins_without_an_election).await;
 }
 
-/// The joiner hears no leader at first. `None`: there was an election.
+/// Joins a member that the leader cannot reach at first. Returns `None` if an election occurred.
 async fn joins_without_an_election() -> Option<()> {
     let mut cluster = Cluster::start(Setup::of(3).proxied()).await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
@@ -505,7 +508,7 @@ async fn joins_without_an_election() -> Option<()> {
         "/k?consistency=serializable",
         "/v1/kv?prefix=&consistency=serializable",
     ];
-    let begun = eventually("the joiner to run", SOON, async || {
+    let begun = eventually("the joining member to run", SOON, async || {
         cluster.status(4).await["uptime_seconds"].as_f64()
     })
     .await;
@@ -529,7 +532,7 @@ async fn joins_without_an_election() -> Option<()> {
     })
     .await;
     let learner = (4, "learner".to_owned());
-    eventually("it to be known, though it has heard nothing", SOON, async || {
+    eventually("the member to be registered as a learner", SOON, async || {
         roles(&cluster, 1).await?.contains(&learner).then_some(())
     })
     .await;
@@ -540,11 +543,11 @@ async fn joins_without_an_election() -> Option<()> {
     cluster.links.heal();
     cluster.ready(4).await;
     assert_eq!(cluster.get(4, "k").await, (200, "v".to_owned()));
-    // Nor when it is reached.
+    // Healing the links must not cause an election either.
     (is_calm && cluster.status(1).await["term"] == term).then_some(())
 }
 
-/// Whoever looks after the process must not take it for dead while it waits for a cluster that is not there.
+/// A supervisor must not consider the process dead while it waits for an unavailable cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_waits_to_join_is_alive_and_not_ready() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
@@ -554,7 +557,7 @@ async fn a_member_that_waits_to_join_is_alive_and_not_ready() {
     node.add_args(&["--join", &elsewhere]);
     node.start();
     let url = cluster.url(2);
-    eventually("the process to answer", SOON, async || {
+    eventually("the process to respond", SOON, async || {
         let answer = cluster.http.get(format!("{url}/livez")).send().await.ok()?;
         assert_eq!(
             (answer.status().as_u16(), answer.headers()["metcd-member"].to_str().unwrap()),
@@ -584,11 +587,11 @@ async fn a_member_that_waits_to_join_is_alive_and_not_ready() {
     cluster.node(2).terminate();
     assert!(cluster.node(2).ended(SOON).await.success());
     cluster.node(2).start();
-    eventually("the process to answer", SOON, async || {
+    eventually("the process to respond", SOON, async || {
         cluster.http.get(format!("{url}/livez")).send().await.ok()
     })
     .await;
-    // A request that comes while it starts is a little late.
+    // A request during startup waits instead of failing.
     let put = cluster.http.put(format!("{url}/k?timeout=60s")).body("v").send().await.unwrap();
     assert_eq!(put.status(), 201);
 }

@@ -1,5 +1,4 @@
-//! Everything that clients do besides plain puts, through the survivors of a leader that is killed: none of it fails, and none of it
-//! happens twice.
+//! Transactions, lists and leases on followers while the leader is killed. No request fails or is applied twice.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,7 +11,7 @@ use crate::harness::{Cluster, SOON, Seed, Setup, client, eventually};
 
 const ACCOUNTS: u64 = 8;
 const BALANCE: u64 = 100;
-/// Of those leases and keys that are to be there at the end.
+/// TTL in seconds that outlasts the test.
 const LONG: u64 = 600;
 
 /// A client of one member. Requests have the default timeout.
@@ -23,7 +22,7 @@ struct Client {
 }
 
 impl Client {
-    /// The answer to a request that must not fail.
+    /// Sends a request that must succeed and returns its response.
     async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Value {
         let mut request = self.http.request(method.clone(), format!("{}{path}", self.url));
         if let Some(body) = body {
@@ -46,14 +45,14 @@ impl Client {
         list["kvs"].as_array().unwrap().iter().map(number).collect()
     }
 
-    /// Whether the transaction's comparison held.
+    /// Runs a transaction and returns whether it succeeded.
     async fn txn(&self, compare: Value, then: Value) -> bool {
         let body = json!({ "compare": compare, "then": then });
         let answer = self.call(Method::POST, "/v1/txn", Some(body)).await;
         answer["succeeded"].as_bool().unwrap()
     }
 
-    /// Adds one to the counter, which others do as well. Counted only when the answer says that it was done.
+    /// Increments the shared counter with compare-and-swap and counts the acknowledged success.
     async fn increment(&self, done: &AtomicU64) {
         loop {
             let now = self.list("counter").await[0].0;
@@ -66,7 +65,7 @@ impl Client {
         }
     }
 
-    /// Moves something between two accounts if neither has changed. However it ends, no list may ever show another total.
+    /// Transfers an amount between two unchanged accounts. Every list must show the same total.
     async fn transfer(&self, seed: &mut Seed) {
         let accounts = self.list("account/").await;
         let total: u64 = accounts.iter().map(|(balance, _)| balance).sum();
@@ -81,7 +80,7 @@ impl Client {
     }
 }
 
-/// Clients of all kinds, at work until they are stopped. Whatever fails there fails the test.
+/// Client tasks that run until stopped. A failure in any task fails the test.
 struct Clients {
     stop: Arc<AtomicBool>,
     rounds: Vec<(&'static str, Arc<AtomicU64>)>,
@@ -89,7 +88,7 @@ struct Clients {
 }
 
 impl Clients {
-    /// One task that does something again and again.
+    /// Spawns a task that repeats an operation.
     fn add<Doing: Future<Output = ()> + Send>(&mut self, kind: &'static str, mut again: impl FnMut(u64) -> Doing + Send + 'static) {
         let (stop, rounds) = (self.stop.clone(), Arc::<AtomicU64>::default());
         self.rounds.push((kind, rounds.clone()));
@@ -102,14 +101,14 @@ impl Clients {
         });
     }
 
-    /// Waits until every one of them has gone so many rounds further, unless one fails.
+    /// Waits until each task has completed `more` further rounds, or a task fails.
     async fn progress(&mut self, more: u64) {
         let goals: Vec<u64> = self
             .rounds
             .iter()
             .map(|(_, rounds)| rounds.load(Ordering::Relaxed) + more)
             .collect();
-        eventually("every kind of request to go on", SOON, async || {
+        eventually("progress of every request kind", SOON, async || {
             while let Some(ended) = self.tasks.try_join_next() {
                 ended.unwrap();
             }
@@ -142,7 +141,7 @@ impl Clients {
     }
 }
 
-/// Two of each kind through each of these members.
+/// Starts two clients of each kind per member.
 async fn begin(cluster: &Cluster, ids: &[u64], increments: &Arc<AtomicU64>) -> Clients {
     let mut clients = Clients {
         stop: Arc::default(),
@@ -168,7 +167,7 @@ async fn begin(cluster: &Cluster, ids: &[u64], increments: &Arc<AtomicU64>) -> C
         clients.add("ttl put", move |round| {
             let me = me.clone();
             async move {
-                // A new key, and one whose lease takes the place of the one before.
+                // Write a new key, and overwrite a key to replace its lease.
                 for key in [format!("ttl/{n}-{round}"), format!("ttl/{n}")] {
                     me.call(Method::PUT, &format!("/{key}?ttl={LONG}s"), Some(json!(round))).await;
                 }
@@ -226,7 +225,7 @@ async fn kill_of_the_leader_fails_no_transaction_lease_list_or_keepalive_and_eac
         assert_eq!(me.list("counter").await[0].0, counted, "on member {id}");
         let total: u64 = me.list("account/").await.iter().map(|(balance, _)| balance).sum();
         assert_eq!(total, ACCOUNTS * BALANCE, "on member {id}");
-        // A grant that was applied twice would have left a lease of which no answer told. Those of puts belong to their keys.
+        // A duplicate grant would leave an unacknowledged lease. Leases from `?ttl=` are owned by their keys.
         let leases = me.call(Method::GET, "/v1/leases", None).await;
         let (owned, granted): (Vec<&Value>, Vec<&Value>) = leases["leases"]
             .as_array()

@@ -1,5 +1,5 @@
-//! Proxies between peers: every member advertises its proxy, and a connection belongs to the sender that its first request names, so
-//! each direction of each link can be cut by itself. Where members speak TLS the proxies have their secret, too.
+//! Fault-injecting proxies between peers. Each member advertises its proxy, which identifies the sender from a connection's first request.
+//! Each direction of a link can therefore be blocked separately. With peer TLS, the proxies share the peer secret.
 
 use std::collections::{HashMap, HashSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -17,10 +17,10 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 /// (from, to)
 pub type Link = (u64, u64);
 
-/// Which links are cut, and which are slow.
+/// Blocked and slow links.
 pub struct Links {
     cut: watch::Sender<HashSet<Link>>,
-    /// By the member at either end: whatever it sends or is sent waits so long, piece by piece.
+    /// Delay per chunk on all links to and from a member.
     slow: Mutex<HashMap<u64, Duration>>,
     ports: Mutex<HashMap<u64, u16>>,
     tls: Option<(TlsAcceptor, TlsConnector)>,
@@ -41,7 +41,7 @@ impl Links {
         })
     }
 
-    /// Listens for the peers of `id` and gives the URL to advertise.
+    /// Starts the proxy for member `id` and returns the URL to advertise.
     pub fn listen(self: &Arc<Links>, id: u64, target: u16) -> String {
         let listener = std::net::TcpListener::bind(SocketAddrV4::new(Ipv4Addr::LOCALHOST, crate::harness::free_port())).unwrap();
         listener.set_nonblocking(true).unwrap();
@@ -57,7 +57,7 @@ impl Links {
         format!("http://127.0.0.1:{port}")
     }
 
-    /// Cuts every link that `id` has, both ways.
+    /// Blocks all links of `id` in both directions.
     pub fn isolate(&self, id: u64, others: &[u64]) {
         self.cut.send_modify(|cut| {
             for &other in others.iter().filter(|&&other| other != id) {
@@ -67,14 +67,14 @@ impl Links {
         });
     }
 
-    /// Cuts one direction.
+    /// Blocks one direction.
     pub fn cut_one_way(&self, from: u64, to: u64) {
         self.cut.send_modify(|cut| {
             cut.insert((from, to));
         });
     }
 
-    /// Cuts these directions of links, and heals all others.
+    /// Blocks these directions and heals all other links.
     pub fn cut_exactly(&self, links: HashSet<Link>) {
         self.cut.send_replace(links);
     }
@@ -83,7 +83,7 @@ impl Links {
         self.cut.send_modify(HashSet::clear);
     }
 
-    /// Makes all links of a member slow; [`Duration::ZERO`] ends it.
+    /// Delays all links of a member. [`Duration::ZERO`] removes the delay.
     pub fn slow_down(&self, id: u64, delay: Duration) {
         self.slow.lock().insert(id, delay);
     }
@@ -94,7 +94,7 @@ impl Links {
         of(from).max(of(to))
     }
 
-    /// Carries one direction until either end is gone.
+    /// Forwards one direction until either side closes.
     async fn pump(&self, link: Link, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
         let mut piece = vec![0; 64 * 1024];
         while let Ok(count @ 1..) = from.read(&mut piece).await {
@@ -106,7 +106,7 @@ impl Links {
                 return;
             }
         }
-        // The other side may be gone already.
+        // The other side may have closed already.
         let _ = to.shutdown().await;
     }
 
@@ -158,7 +158,7 @@ impl Links {
     }
 }
 
-/// Like a link without an end: takes everything, answers nothing.
+/// Discards all input without responding.
 async fn black_hole(mut stream: impl AsyncRead + Unpin) {
     let mut sink = [0; 4096];
     while matches!(stream.read(&mut sink).await, Ok(1..)) {}

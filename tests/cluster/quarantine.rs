@@ -1,9 +1,8 @@
-//! A member whose state is not the others' any more. The members compare their hashes every ten thousand entries of the log: the one that
-//! differs from a majority says so and stops serving, the others go on.
+//! State divergence. Members compare their hashes every 10,000 log entries. A member that differs from the majority reports this and stops
+//! serving, while its peers continue.
 //!
-//! How a state comes to differ here: a member with a sled store is stopped in order, one key is taken out of its store's index with the
-//! crate's own library (a write that an engine lost without a word), and it is started again. Nothing notices, because every record that is
-//! left has its checksum. The next write of that key makes another version of it there than anywhere else.
+//! To simulate a silently lost write, the tests stop a member with a sled store, delete one key from its index and restart it. All
+//! remaining checksums are valid, so the loss goes unnoticed. The next write of that key creates a different version on that member.
 
 use std::ops::{Bound, ControlFlow};
 use std::time::Duration;
@@ -24,11 +23,11 @@ use crate::load::{Writers, check};
 use crate::membership::voters_are;
 use crate::replacing::replace;
 
-/// Before the entry at which the members compare: room for two that join, and for what a restart and an election add.
+/// Entries reserved before the hash comparison for two joins, a restart and an election.
 const ROOM: u64 = 400;
 
-/// Brings the log to `index` by deletes of nothing, each an entry of its own or nearly so, and never more than one: a connection sends many
-/// requests at once, and the member carries out one after the other.
+/// Advances the log to `index` with pipelined deletes of a missing key. They execute sequentially, so each adds about one entry and never
+/// more.
 async fn pass(cluster: &Cluster, id: u64, index: u64, connections: u64) {
     const AT_ONCE: u64 = 50;
     let port = cluster.nodes.iter().find(|node| node.id == id).unwrap().client_port;
@@ -47,7 +46,7 @@ async fn pass(cluster: &Cluster, id: u64, index: u64, connections: u64) {
                     let mut answers = Vec::new();
                     while String::from_utf8_lossy(&answers).matches("\"not_found\"").count() < count {
                         let read = stream.read_buf(&mut answers).await.unwrap();
-                        assert_ne!(read, 0, "member {id} hung up: {}", String::from_utf8_lossy(&answers));
+                        assert_ne!(read, 0, "member {id} closed the connection: {}", String::from_utf8_lossy(&answers));
                     }
                 }
             });
@@ -60,7 +59,7 @@ async fn pass(cluster: &Cluster, id: u64, index: u64, connections: u64) {
     .await;
 }
 
-/// Stops a member in order, changes its store behind its back, and starts it again.
+/// Stops a member gracefully, modifies its store and restarts it.
 async fn tamper(cluster: &mut Cluster, id: u64, change: impl Fn(&dyn KvStore) -> WriteBatch) {
     cluster.node(id).terminate();
     assert!(cluster.node(id).ended(SOON).await.success());
@@ -71,7 +70,7 @@ async fn tamper(cluster: &mut Cluster, id: u64, change: impl Fn(&dyn KvStore) ->
     cluster.node(id).start();
 }
 
-/// Forgets the only version of a key.
+/// Returns a batch that deletes the only version of a key.
 fn losing(store: &dyn KvStore, key: &str) -> WriteBatch {
     let mut batch = WriteBatch::default();
     let everything = (Bound::Unbounded, Bound::Unbounded);
@@ -87,9 +86,9 @@ fn losing(store: &dyn KvStore, key: &str) -> WriteBatch {
     batch
 }
 
-/// A cluster of 1, 2 and 3 whose log is about to reach the index at which the members compare. 2 and 3 have sled stores.
+/// Starts three members with a log just before the first hash comparison. Members 2 and 3 have sled stores.
 async fn about_to_compare() -> Cluster {
-    // Ten thousand entries are quicker on one member, without a sync for each, and the others get them as a snapshot.
+    // Writing 10,000 entries is faster on a single member without syncs. The peers then receive a snapshot.
     let mut cluster = Cluster::start(Setup::of(1).set("wal.sync=false")).await;
     assert!(cluster.put(1, "victim", "first").await.unwrap().is_success());
     pass(&cluster, 1, HASH_REPORT_INTERVAL - ROOM, 2).await;
@@ -106,7 +105,7 @@ async fn about_to_compare() -> Cluster {
     cluster
 }
 
-/// Status, code and outcome of a refusal, and whether it says when to come again.
+/// Returns the status, code and outcome of an error, and whether it has a `Retry-After` header.
 async fn refusal(request: reqwest::RequestBuilder) -> (u16, String, String, bool) {
     let answer = request.send().await.unwrap();
     let status = answer.status().as_u16();
@@ -130,13 +129,13 @@ async fn quarantined(cluster: &Cluster, id: u64) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_state_differs_from_the_majoritys_hands_over_and_stops_serving_while_the_others_go_on() {
+async fn diverged_leader_transfers_leadership_and_stops_serving() {
     let mut cluster = about_to_compare().await;
     let (status, lease) = cluster.call(Method::POST, 3, "/v1/leases", Some(json!({ "ttl": 600 }))).await;
     assert_eq!(status, 201, "{lease}");
     let lease: u64 = lease["id"].as_str().unwrap().parse().unwrap();
     let its_time = format!("/v1/leases/{lease}?timeout=60s");
-    // A linearizable read there: it has applied the grant, and will not do so after the loss.
+    // The linearizable read ensures that member 2 applies the grant before the lease is deleted.
     assert_eq!(cluster.get(2, "victim").await, (200, "first".to_owned()));
     tamper(&mut cluster, 2, |store| {
         let mut batch = losing(store, "victim");
@@ -147,8 +146,8 @@ async fn a_leader_whose_state_differs_from_the_majoritys_hands_over_and_stops_se
     })
     .await;
     cluster.ready(2).await;
-    // Every member takes this one for its own truth; only 2 makes a new key of it.
-    assert_eq!(cluster.get(2, "victim").await.0, 404, "the store is used as it is");
+    // Only member 2 applies the following put as the creation of a key.
+    assert_eq!(cluster.get(2, "victim").await.0, 404, "the modified store is not rebuilt");
     assert!(cluster.put(1, "victim", "second").await.unwrap().is_success());
     eventually("member 2 to lead, which has lost the lease, too", SOON, async || {
         cluster.have_lead(1, 2).await;
@@ -172,14 +171,14 @@ async fn a_leader_whose_state_differs_from_the_majoritys_hands_over_and_stops_se
     let reason = quarantined(&cluster, 2).await;
     let told = format!("the state of member 2 at index {HASH_REPORT_INTERVAL} differs from that of 2 of 3 voters");
     assert_eq!(reason, told);
-    // What only a leader answers waits for one that is right.
+    // Leader requests wait for a leader that has not diverged.
     let keep = format!("/v1/leases/{lease}/keepalive?timeout=60s");
     for (method, path) in [(Method::GET, &its_time), (Method::POST, &keep)] {
         let (status, answer) = cluster.call(method, 3, path, None).await;
         assert_eq!(status, 200, "{path}: {answer}");
     }
 
-    // It says so wherever one may look, and answers nothing from its state.
+    // All endpoints report the quarantine, and no request is served from the local state.
     let (http, url) = (cluster.http.clone(), cluster.url(2));
     let refused = |outcome: &str| (503, "quarantined".to_owned(), outcome.to_owned(), true);
     for read in [
@@ -193,7 +192,7 @@ async fn a_leader_whose_state_differs_from_the_majoritys_hands_over_and_stops_se
     }
     let new_watch = || http.get(format!("{url}/v1/watch?key=a"));
     assert_eq!(refusal(new_watch().header("accept", "application/x-ndjson")).await, refused(""));
-    // A browser would never come back after another status, and find a member that is well.
+    // An `EventSource` gets the error in the stream, because it would not reconnect after a status other than 200.
     let told_in_stream = new_watch().send().await.unwrap().text().await.unwrap();
     assert!(
         told_in_stream.starts_with("event: error") && told_in_stream.contains("\"quarantined\""),
@@ -209,7 +208,7 @@ async fn a_leader_whose_state_differs_from_the_majoritys_hands_over_and_stops_se
         metric(&cluster, 2, "metcd_quarantined").await,
     ];
     assert_eq!(flags, [Some("0".to_owned()), Some("1".to_owned())]);
-    eventually("the log to say so", SOON, async || {
+    eventually("the quarantine to be logged", SOON, async || {
         cluster
             .node(2)
             .log_text()
@@ -219,8 +218,8 @@ async fn a_leader_whose_state_differs_from_the_majoritys_hands_over_and_stops_se
     })
     .await;
 
-    // The others go on, under a leader that is one of them.
-    eventually("member 2 to hand over", SOON, async || {
+    // The healthy members continue with a new leader.
+    eventually("member 2 to transfer leadership", SOON, async || {
         (cluster.status(1).await["leader"].as_u64()? != 2).then_some(())
     })
     .await;
@@ -236,11 +235,15 @@ async fn a_leader_whose_state_differs_from_the_majoritys_hands_over_and_stops_se
     }
     cluster.same_content(&[1, 3]).await;
 
-    // A watch that was open has ended, too.
-    let stream = tokio::time::timeout(SOON, watch).await.expect("it ends").unwrap().unwrap();
+    // An open watch is closed with the same error.
+    let stream = tokio::time::timeout(SOON, watch)
+        .await
+        .expect("the watch is closed")
+        .unwrap()
+        .unwrap();
     assert!(stream.contains("event: error") && stream.contains("\"quarantined\""), "{stream}");
 
-    // A restart is no way out. Being replaced is.
+    // The quarantine survives a restart. Only a replacement resolves it.
     cluster.node(2).kill();
     cluster.node(2).start();
     assert_eq!(quarantined(&cluster, 2).await, told);
@@ -254,16 +257,17 @@ async fn a_leader_whose_state_differs_from_the_majoritys_hands_over_and_stops_se
     cluster.same_content(&[1, 3, 4]).await;
 }
 
-/// The record of the members' reports, as a store has it.
+/// Stored format of the hash reports.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Reports {
     #[prost(message, repeated, tag = "1")]
     reports: Vec<HashReport>,
 }
 
-/// Which of them is right, nobody can know then. The reports are put into all three stores alike: how members come to report is shown above.
+/// Without a majority, the correct state is unknown. The reports are written directly to all stores, because the previous test covers
+/// reporting.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_whose_states_all_differ_take_no_writes_until_one_is_replaced() {
+async fn writes_are_rejected_if_all_states_differ_until_a_member_is_replaced() {
     let mut cluster = Cluster::start(Setup::of(3).engines("sled", "sled")).await;
     assert!(cluster.put(1, "k", "before").await.unwrap().is_success());
     for id in 1..=3 {
@@ -293,7 +297,7 @@ async fn members_whose_states_all_differ_take_no_writes_until_one_is_replaced() 
         let put = http.put(format!("{}/k", cluster.url(id))).body("during");
         assert_eq!(refusal(put).await, (503, "quarantined".into(), "not_applied".into(), true));
         assert_eq!(metric(&cluster, id, "metcd_quarantined").await, Some("1".to_owned()));
-        eventually("the log to say so", SOON, async || {
+        eventually("the quarantine to be logged", SOON, async || {
             cluster
                 .node(id)
                 .log_text()
@@ -303,7 +307,7 @@ async fn members_whose_states_all_differ_take_no_writes_until_one_is_replaced() 
         })
         .await;
     }
-    // Reads have no worse an answer anywhere else. Once an operator has said by a replacement whom to believe, writes go on.
+    // Reads continue, because no member has better data. Writes resume after an operator resolves the conflict with a replacement.
     let leader = cluster.leader().await;
     let gone = leader % 3 + 1;
     assert_eq!(cluster.get(gone, "k").await, (200, "before".to_owned()));

@@ -1,4 +1,4 @@
-//! Members that take the place of others, while clients write.
+//! Member replacement under load.
 
 use std::time::Duration;
 
@@ -9,12 +9,11 @@ use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::load::{Writers, check};
 use crate::membership::voters_are;
 
-/// Asks for a replacement until there is one of these answers. It is refused, too, while somebody has not answered for a moment, and an election
-/// may come in between.
+/// Requests a replacement until the status is `wanted`. Retries, because a peer can be briefly unresponsive or an election can intervene.
 async fn ask(cluster: &Cluster, asked: u64, remove: u64, (id, peer_url): (u64, &str), timeout: &str, wanted: u16) {
     let body = json!({ "remove": remove, "add": { "id": id, "peer_url": peer_url } });
     let path = format!("/members/replace?timeout={timeout}");
-    eventually(&format!("{wanted} for {id} in the place of {remove}"), SOON, async || {
+    eventually(&format!("status {wanted} for {id} replacing {remove}"), SOON, async || {
         let (status, answer) = cluster.call(Method::POST, asked, &path, Some(body.clone())).await;
         let is_done = matches!(status, 200 | 202) && answer["id"] == id;
         let comes_again = matches!(status, 503 | 504) || answer["code"] == "unsafe_change";
@@ -24,23 +23,23 @@ async fn ask(cluster: &Cluster, asked: u64, remove: u64, (id, peer_url): (u64, &
     .await;
 }
 
-/// Has a member that runs take the place of another one.
+/// Replaces a member with a running member.
 pub async fn replace(cluster: &Cluster, asked: u64, remove: u64, add: (u64, &str)) {
     ask(cluster, asked, remove, add, "60s", 200).await;
 }
 
-/// The same of one that does not run yet.
+/// Starts a replacement with a member that is not running yet.
 async fn begin_to_replace(cluster: &Cluster, asked: u64, remove: u64, add: (u64, &str)) {
     ask(cluster, asked, remove, add, "1s", 202).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replacement_goes_by_one_joint_change() {
+async fn replacement_uses_one_joint_change() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let writers = Writers::start_slow(&[cluster.url(leader % 3 + 1)], 8, "w", Duration::from_millis(5));
     writers.progress(50).await;
-    // The leader itself is replaced, asked for on another member.
+    // Replace the leader through a follower.
     let asked = leader % 3 + 1;
     let peer_url = cluster.joiner(Some(7)).peer_url.clone();
     cluster.node(7).start();
@@ -62,7 +61,7 @@ async fn a_replacement_goes_by_one_joint_change() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn after_the_leader_was_replaced_its_successor_may_die_too_and_nothing_acknowledged_is_lost() {
+async fn acknowledged_writes_survive_replacing_the_leader_and_killing_its_successor() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let (asked, dies) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -74,7 +73,7 @@ async fn after_the_leader_was_replaced_its_successor_may_die_too_and_nothing_ack
     let mut voters = [asked, dies, 7];
     voters.sort_unstable();
     voters_are(&cluster, asked, &voters).await;
-    // What was written before is now on a majority only with the new member, or with the one that is killed while it leads.
+    // Earlier writes now have a majority only with the new member or the leader that is killed next.
     cluster.have_lead(asked, dies).await;
     writers.progress(100).await;
     cluster.node(dies).kill();
@@ -93,7 +92,7 @@ async fn after_the_leader_was_replaced_its_successor_may_die_too_and_nothing_ack
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_there_already_replaces_another_one() {
+async fn existing_member_can_replace_another_member() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let peer_url = cluster.joiner(Some(4)).peer_url.clone();
@@ -106,7 +105,7 @@ async fn a_member_that_is_there_already_replaces_another_one() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_joined_before_the_request_for_its_pair_came_replaces_too() {
+async fn member_promoted_before_the_request_can_be_a_replacement() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let peer_url = cluster.joiner(Some(7)).peer_url.clone();
@@ -119,7 +118,7 @@ async fn a_member_that_joined_before_the_request_for_its_pair_came_replaces_too(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replacement_that_one_leader_began_is_completed_by_the_next() {
+async fn next_leader_completes_a_pending_replacement() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let (gone, stays) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -127,7 +126,7 @@ async fn a_replacement_that_one_leader_began_is_completed_by_the_next() {
     let peer_url = cluster.joiner(Some(7)).peer_url.clone();
     begin_to_replace(&cluster, stays, gone, (7, &peer_url)).await;
     cluster.node(leader).kill();
-    // Nobody asks again: whoever leads now goes on by itself.
+    // The new leader continues without another request.
     cluster.node(7).start();
     let mut wanted = [leader, stays, 7];
     wanted.sort_unstable();
@@ -142,9 +141,9 @@ async fn a_replacement_that_one_leader_began_is_completed_by_the_next() {
     cluster.same_content(&wanted).await;
 }
 
-/// Otherwise a cluster of three would end as one of two.
+/// Otherwise a three-member cluster would shrink to two.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_replaces_one_other_and_not_two() {
+async fn member_cannot_replace_two_members() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let (first, second) = (leader % 3 + 1, (leader + 1) % 3 + 1);
@@ -160,9 +159,9 @@ async fn a_member_replaces_one_other_and_not_two() {
     voters_are(&cluster, leader, &[leader.min(second), leader.max(second), 4]).await;
 }
 
-/// Otherwise both would come to vote, and a cluster of three would end as one of four.
+/// Otherwise a three-member cluster would grow to four voters.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_is_replaced_by_one_other_and_not_by_two() {
+async fn member_cannot_be_replaced_by_two_members() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let gone = leader % 3 + 1;
@@ -171,13 +170,13 @@ async fn a_member_is_replaced_by_one_other_and_not_by_two() {
         let body = json!({ "remove": gone, "add": { "id": id, "peer_url": peer_url } });
         cluster.call(Method::POST, leader, "/members/replace?timeout=1s", Some(body)).await
     };
-    // Both are asked for again if nothing was known in time.
-    let at = eventually("one to be under way, and advice for the other", SOON, async || {
+    // Retry both requests after a timeout.
+    let at = eventually("one accepted and one rejected replacement", SOON, async || {
         let answers = tokio::join!(replace(&newcomers[0]), replace(&newcomers[1]));
         let answers = [answers.0, answers.1];
         let at = answers.iter().position(|(status, _)| *status == 202)?;
         let (status, refused) = &answers[1 - at];
-        assert_ne!(*status, 202, "both are under way: {refused}");
+        assert_ne!(*status, 202, "both were accepted: {refused}");
         let advice = format!("DELETE /members/{}", newcomers[at].0);
         let is_advised = refused["code"] == "change_in_progress" && refused["detail"].as_str()?.contains(&advice);
         is_advised.then_some(at)
@@ -185,7 +184,7 @@ async fn a_member_is_replaced_by_one_other_and_not_by_two() {
     .await;
     let (taken, (other, peer_url)) = (newcomers[at].0, &newcomers[1 - at]);
 
-    // It can be given up in favour of the other.
+    // Cancelling the pending replacement allows the other request.
     let (status, answer) = cluster.call(Method::DELETE, leader, &format!("/members/{taken}"), None).await;
     assert_eq!(status, 200, "{answer}");
     begin_to_replace(&cluster, leader, gone, (*other, peer_url)).await;
@@ -195,9 +194,9 @@ async fn a_member_is_replaced_by_one_other_and_not_by_two() {
     voters_are(&cluster, leader, &wanted).await;
 }
 
-/// Of two requests at once that name a member which votes already, one takes it.
+/// Of two concurrent requests with the same existing voter, only one succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_is_there_already_replaces_one_other_and_not_two() {
+async fn existing_voter_cannot_replace_two_members() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let peer_url = cluster.joiner(Some(7)).peer_url.clone();
@@ -206,9 +205,9 @@ async fn a_member_that_is_there_already_replaces_one_other_and_not_two() {
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
     let replace = async |remove: u64| {
         let body = json!({ "remove": remove, "add": { "id": 7, "peer_url": peer_url } });
-        eventually("an answer to a replacement", SOON, async || {
+        eventually("a response to the replacement", SOON, async || {
             let answered = cluster.call(Method::POST, leader, "/members/replace", Some(body.clone())).await;
-            // Somebody has not answered for a moment.
+            // A peer can be briefly unresponsive.
             (answered.1["code"] != "unsafe_change").then_some(answered)
         })
         .await
@@ -224,7 +223,7 @@ async fn a_member_that_is_there_already_replaces_one_other_and_not_two() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_founding_voter_replaces_nobody() {
+async fn initial_voter_cannot_be_a_replacement() {
     let cluster = Cluster::start(Setup::of(3)).await;
     let peer_url = cluster.nodes[2].peer_url.clone();
     for add in [json!({ "id": 3, "peer_url": peer_url }), json!({ "peer_url": peer_url })] {

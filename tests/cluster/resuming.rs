@@ -1,4 +1,4 @@
-//! What a client began with one member and goes on with at another, because the first was killed: watches and lists.
+//! Watches and paginated lists that resume on another member after a crash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use tokio::task::JoinHandle;
 use crate::harness::{Cluster, SOON, Setup, client, eventually};
 use crate::load::Writers;
 
-/// What a stream delivered: the revision and keys of each change.
+/// The revision and keys of each delivered change.
 type Changes = Vec<(u64, Vec<String>)>;
 
-/// The key after which nothing more is awaited.
+/// Key that marks the end of the workload.
 const END: &str = "end";
 
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +28,7 @@ enum Form {
 
 impl Form {
     fn request(self, url: &str, last: u64) -> reqwest::RequestBuilder {
-        // A stream ends when its member does, and not before.
+        // Use a long timeout, so that only a crash closes the stream.
         let get = |query: &str| {
             client()
                 .get(format!("{url}/v1/watch?prefix={query}"))
@@ -47,7 +47,7 @@ impl Form {
         }
     }
 
-    /// A change, if the message is one.
+    /// Parses a message if it is a change.
     fn change(self, message: &str) -> Option<Value> {
         match self {
             Form::Events => {
@@ -67,8 +67,7 @@ impl Form {
     }
 }
 
-/// Reads a watch of everything from the change after `last` on, until its member is gone or [`END`] has come. A message that broke off is
-/// none.
+/// Watches all keys after revision `last` until the stream closes or [`END`] arrives. A truncated message is ignored.
 async fn follow(form: Form, url: String, last: u64, seen_upto: Arc<AtomicU64>) -> Changes {
     let mut answer = form.request(&url, last).send().await.unwrap();
     assert_eq!(answer.status(), 200);
@@ -95,7 +94,7 @@ async fn follow(form: Form, url: String, last: u64, seen_upto: Arc<AtomicU64>) -
     changes
 }
 
-/// A client that watches, on one member after the other.
+/// A watcher that moves from member to member.
 struct Watching {
     form: Form,
     seen_upto: Arc<AtomicU64>,
@@ -116,7 +115,7 @@ impl Watching {
         }
     }
 
-    /// Waits until so many more changes have come.
+    /// Waits for `more` further changes.
     async fn progress(&self, more: u64) {
         let goal = self.seen_upto.load(Ordering::Relaxed) + more;
         eventually(&format!("changes by {:?}", self.form), SOON, async || {
@@ -125,7 +124,7 @@ impl Watching {
         .await;
     }
 
-    /// The member is gone: on with another one, from the last whole message.
+    /// Resumes on another member after the last complete message.
     async fn resume(&mut self, url: String) {
         self.changes.append(&mut (&mut self.stream).await.unwrap());
         let last = self.changes.last().map_or(1, |(revision, _)| *revision);
@@ -133,17 +132,20 @@ impl Watching {
     }
 
     async fn end(mut self) -> Changes {
-        let rest = tokio::time::timeout(SOON, self.stream).await.expect("the end comes").unwrap();
+        let rest = tokio::time::timeout(SOON, self.stream)
+            .await
+            .expect("the end marker arrives")
+            .unwrap();
         self.changes.extend(rest);
         self.changes
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_29_watches_whose_members_are_killed_in_mid_stream_resume_on_others_without_gap_or_duplicate() {
-    // A memory store comes back from a snapshot, its member's own or the leader's, and with it the history that it serves.
+async fn rule_29_watch_resumes_after_a_crash_without_gaps_or_duplicates() {
+    // A memory store restores its history from a local snapshot or from the leader's.
     let mut cluster = Cluster::start(Setup::of(3).set("raft.snapshot_entries=50").set("raft.keep_entries=10")).await;
-    // Those of the member that is killed do not know what became of a write; the others' all succeed.
+    // Only writers on the killed member can get unknown outcomes.
     let writers = Writers::start(&cluster.urls(), 12, "w");
     let mut watched = cluster.leader().await;
     let mut clients = [Form::Events, Form::Lines].map(|form| Watching::begin(form, cluster.url(watched)));
@@ -178,30 +180,34 @@ async fn rule_29_watches_whose_members_are_killed_in_mid_stream_resume_on_others
     for client in clients {
         let form = client.form;
         let changes = client.end().await;
-        // A watch of everything sees every revision there is.
+        // An unfiltered watch receives every revision.
         let revisions: Vec<u64> = changes.iter().map(|(revision, _)| *revision).collect();
         assert_eq!(revisions, (2..=last).collect::<Vec<_>>(), "{form:?}");
         let mut seen = BTreeMap::new();
         for (revision, keys) in changes {
             if let Some(pair) = keys[0].strip_suffix("/a") {
-                assert_eq!(keys, [format!("{pair}/a"), format!("{pair}/b")], "{form:?}: a transaction is torn");
+                assert_eq!(
+                    keys,
+                    [format!("{pair}/a"), format!("{pair}/b")],
+                    "{form:?}: a transaction was split"
+                );
             } else {
                 assert_eq!(keys.len(), 1, "{form:?}: {keys:?}");
             }
             for key in keys {
-                assert_eq!(seen.insert(key.clone(), revision), None, "{form:?}: {key} comes twice");
+                assert_eq!(seen.insert(key.clone(), revision), None, "{form:?}: {key} was delivered twice");
             }
         }
         for (key, revision) in &record.acknowledged {
             assert_eq!(seen.get(key), Some(revision), "{form:?}: {key}");
         }
         for (key, reason) in &record.refused {
-            assert!(!seen.contains_key(key), "{form:?}: {key} was refused: {reason}");
+            assert!(!seen.contains_key(key), "{form:?}: {key} was rejected: {reason}");
         }
     }
 }
 
-/// One page: its keys with their values, the revision it is of, and where the next one begins.
+/// Returns the keys and values of one page, its revision and the continuation token.
 async fn page(cluster: &Cluster, id: u64, query: &str, after: Option<&str>) -> (Vec<(String, String)>, u64, Option<String>) {
     let after = after.map_or_else(String::new, |token| format!("&after={token}"));
     let path = format!("/v1/kv?prefix=p/&limit=20{query}{after}");
@@ -214,7 +220,7 @@ async fn page(cluster: &Cluster, id: u64, query: &str, after: Option<&str>) -> (
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_of_a_list_are_of_one_revision_whichever_members_give_them_while_writes_and_kills_go_on() {
+async fn list_pages_share_one_revision_across_members_writes_and_crashes() {
     const KEYS: usize = 100;
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let mut wanted: Vec<(String, String)> = (0..KEYS).map(|n| (format!("p/{n:03}"), format!("old {n}"))).collect();
@@ -226,7 +232,7 @@ async fn pages_of_a_list_are_of_one_revision_whichever_members_give_them_while_w
     let (mut ascending, revision, mut next) = page(&cluster, first, "", None).await;
     let (mut descending, _, mut next_down) = page(&cluster, first, "&order=desc", None).await;
 
-    // Rewrites, deletions and new keys all over the range, until the last page is there.
+    // Overwrite, delete and create keys throughout the range until the last page is read.
     let (stop, rounds) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let writing = {
         let (stop, rounds, url) = (stop.clone(), rounds.clone(), cluster.url(third));
@@ -252,7 +258,7 @@ async fn pages_of_a_list_are_of_one_revision_whichever_members_give_them_while_w
     while let Some(token) = next {
         turn += 1;
         match turn {
-            // Who gave the token dies, and is asked again when it is back.
+            // The member that issued the token is killed, and serves a later page after its restart.
             2 => cluster.node(first).kill(),
             4 => {
                 cluster.node(first).start();
@@ -262,11 +268,11 @@ async fn pages_of_a_list_are_of_one_revision_whichever_members_give_them_while_w
         }
         let id = asked.next().expect("five pages");
         let (kvs, of, after) = page(&cluster, id, "", Some(&token)).await;
-        assert_eq!(of, revision, "the page that member {id} gave");
+        assert_eq!(of, revision, "the page from member {id}");
         ascending.extend(kvs);
         next = after;
         let (kvs, of, after) = page(&cluster, id, "&order=desc", next_down.as_deref()).await;
-        assert_eq!(of, revision, "the page that member {id} gave");
+        assert_eq!(of, revision, "the page from member {id}");
         descending.extend(kvs);
         next_down = after;
         progress().await;
@@ -280,13 +286,13 @@ async fn pages_of_a_list_are_of_one_revision_whichever_members_give_them_while_w
     assert_ne!(
         page(&cluster, second, "", None).await.0,
         ascending[..20],
-        "the list of now is another one"
+        "the current list must have changed"
     );
 }
 
-/// A browser's `EventSource` gives up for ever after any status but 200.
+/// A browser's `EventSource` never reconnects after a status other than 200.
 #[tokio::test]
-async fn an_event_source_waits_for_a_leader_and_whoever_reads_lines_goes_elsewhere() {
+async fn event_source_waits_for_a_leader_and_ndjson_watch_fails() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let leader = cluster.leader().await;
     let [left, others @ ..] = &mut [1, 2, 3];
@@ -300,7 +306,7 @@ async fn an_event_source_waits_for_a_leader_and_whoever_reads_lines_goes_elsewhe
     let lines = client().get(format!("{url}/v1/watch?key=a&timeout=100ms"));
     let refused = lines.header("accept", "application/x-ndjson").send().await.unwrap();
     assert!(refused.status().is_server_error(), "{refused:?}");
-    // What needs no leader to know is said at once.
+    // Errors that need no leader are returned immediately.
     for (query, header, status) in [("", "", 400), ("key=a&kye=b", "", 400), ("key=a", "http://evil.example", 403)] {
         let mut request = client().get(format!("{url}/v1/watch?{query}"));
         if !header.is_empty() {
@@ -323,11 +329,11 @@ async fn an_event_source_waits_for_a_leader_and_whoever_reads_lines_goes_elsewhe
     let mut read_until = async |wanted: &str| {
         let reading = async {
             while !text.contains(wanted) {
-                let piece = watch.chunk().await.unwrap().expect("it goes on");
+                let piece = watch.chunk().await.unwrap().expect("the stream stays open");
                 text.push_str(&String::from_utf8_lossy(&piece));
             }
         };
-        assert!(tokio::time::timeout(SOON, reading).await.is_ok(), "{wanted} does not come");
+        assert!(tokio::time::timeout(SOON, reading).await.is_ok(), "{wanted} did not arrive");
     };
     read_until(": no leader yet\n\n").await;
     cluster.node(others[0]).start();

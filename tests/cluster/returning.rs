@@ -1,4 +1,4 @@
-//! Members that were away while the cluster became another one.
+//! Members that return after membership changes.
 
 use reqwest::Method;
 use serde_json::json;
@@ -7,7 +7,7 @@ use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
 use crate::membership::{remove, voters_are};
 use crate::replacing::replace;
 
-/// 1, 2 and 3 found; 1 is away while 2 and 3 are replaced by 4 and 5.
+/// Starts members 1, 2 and 3, then replaces 2 and 3 with 4 and 5 while 1 is down.
 async fn all_but_one_replaced() -> Cluster {
     let mut cluster = Cluster::start(Setup::of(3).set("raft.snapshot_entries=50").set("raft.keep_entries=5")).await;
     assert!(cluster.put(1, "before", "v").await.unwrap().is_success());
@@ -32,9 +32,9 @@ async fn rule_28_a_member_catches_up_although_every_peer_it_knew_was_replaced() 
     cluster.ready(1).await;
     assert_eq!(cluster.get(1, "while-away-99").await, (200, "v".to_owned()));
     cluster.same_content(&[1, 4, 5]).await;
-    // It counts: the cluster goes on with it and one of the others.
+    // Member 1 counts toward the quorum.
     cluster.node(5).kill();
-    eventually("writes by the rest", SOON, async || {
+    eventually("a write with two of three voters", SOON, async || {
         cluster.put(1, "after", "v").await.ok()?.is_success().then_some(())
     })
     .await;
@@ -45,16 +45,16 @@ async fn rule_28_the_vote_of_a_member_whose_peers_were_all_replaced_counts() {
     let mut cluster = all_but_one_replaced().await;
     cluster.node(4).kill();
     cluster.node(5).kill();
-    // Nobody leads, and 4 alone is no majority: the vote must come from 1, which does not know 4.
+    // Member 4 needs the vote of member 1, which does not know it.
     cluster.node(4).start();
     cluster.node(1).start();
-    assert_eq!(cluster.leader_of(&[1, 4]).await, 4, "1 lacks what was committed without it");
+    assert_eq!(cluster.leader_of(&[1, 4]).await, 4, "member 1 lacks committed entries");
     cluster.ready(1).await;
     assert_eq!(cluster.get(1, "while-away-99").await, (200, "v".to_owned()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removed_member_stops_with_its_removal_on_its_own_disk() {
+async fn removed_member_records_its_removal_on_disk() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let gone = leader % 3 + 1;
@@ -64,7 +64,7 @@ async fn a_removed_member_stops_with_its_removal_on_its_own_disk() {
     for node in &mut cluster.nodes {
         node.kill();
     }
-    // Nobody is there to tell it.
+    // No peer is running that could send a removal notice.
     let first_run = cluster.node(gone).log_text().len();
     cluster.node(gone).start();
     assert_eq!(cluster.node(gone).ended(SOON).await.code(), Some(1));
@@ -73,14 +73,14 @@ async fn a_removed_member_stops_with_its_removal_on_its_own_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_id_added_by_hand_belongs_to_what_comes_from_its_address() {
+async fn manually_added_id_is_bound_to_its_peer_url() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let peer_url = cluster.joiner(Some(2)).peer_url.clone();
     let (status, answer) = cluster
         .call(Method::POST, 1, "/members", Some(json!({ "id": 2, "peer_url": peer_url })))
         .await;
     assert_eq!(status, 201, "{answer}");
-    // Somebody else under this id, from another address: refused at the registration, and on the peer port.
+    // A process with this ID and another address is rejected both at registration and on the peer port.
     let impostor = cluster.joiner(Some(2));
     impostor.start();
     assert_eq!(impostor.ended(SOON).await.code(), Some(1));
@@ -105,6 +105,6 @@ async fn an_id_added_by_hand_belongs_to_what_comes_from_its_address() {
     assert_eq!(
         speak(peer_url).await.unwrap().status(),
         412,
-        "the address alone is not enough once the directory is known"
+        "the URL is not sufficient once the data directory is registered"
     );
 }

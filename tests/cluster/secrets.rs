@@ -1,4 +1,4 @@
-//! TLS at both ports, and users: what members need for that, and what whoever speaks to them brings along. Of one cluster a process.
+//! Certificates and credentials for a cluster with TLS and authentication. At most one such cluster can exist per test process.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::program::program;
 #[derive(Clone)]
 pub struct Secrets(PathBuf);
 
-/// What a client needs.
+/// Trust roots and token of a client.
 #[derive(Clone)]
 struct Access {
     tls: ClientConfig,
@@ -26,7 +26,7 @@ struct Access {
 static ACCESS: RwLock<Option<Access>> = RwLock::new(None);
 
 impl Secrets {
-    /// New ones, in this directory. From now on every client has them, and may everything.
+    /// Creates the files in `dir`. Clients created afterwards trust the CA and authenticate as root.
     pub fn create(dir: &Path, metcd: &OsStr) -> Secrets {
         let dir = dir.join("secure");
         let made = program(metcd)
@@ -47,7 +47,7 @@ impl Secrets {
         Secrets(dir)
     }
 
-    /// The settings of a member, which founds the cluster or joins it.
+    /// Returns the settings for an initial or joining member.
     pub fn settings(&self) -> Vec<String> {
         let file = |key: &str, name: &str| format!("{key}={}", self.0.join(name).display());
         vec![
@@ -60,18 +60,18 @@ impl Secrets {
         ]
     }
 
-    /// With them a proxy reads what members say to each other.
+    /// Returns the peer keys, with which a proxy can terminate peer TLS.
     pub fn keys(&self) -> Arc<PeerKeys> {
         PeerKeys::open(&self.0.join("member1/peer.secret")).unwrap()
     }
 }
 
-/// Clients that are made from now on are whose token this is.
+/// Sets the token for clients that are created afterwards.
 pub fn sign_in(token: &str) {
     token.clone_into(&mut ACCESS.write().as_mut().unwrap().token);
 }
 
-/// With what a client needs, if there is a secured cluster.
+/// Adds the CA and the token to a client, if a secured cluster exists.
 pub fn trusting(client: reqwest::ClientBuilder) -> reqwest::ClientBuilder {
     let Some(Access { tls, token }) = ACCESS.read().clone() else {
         return client.tls_backend_preconfigured(metcd::tls::no_server_config());

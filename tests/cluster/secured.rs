@@ -1,4 +1,4 @@
-//! The way between the members is secured, its secret is replaced, and all of it is taken back, while everybody writes.
+//! Enabling peer TLS, rotating its secret and disabling it under load.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use crate::upgrade::Load;
 
 const WRITERS: u64 = 32;
 
-/// Stops a member in order and starts it with these settings of `[tls.peer]`.
+/// Restarts a member gracefully with these `[tls.peer]` settings.
 async fn restart(cluster: &mut Cluster, load: &Load, id: u64, settings: &[String]) {
     load.progress(50).await;
     let node = cluster.node(id);
@@ -38,14 +38,14 @@ async fn plain_connections(cluster: &Cluster, id: u64) -> Option<f64> {
 
 async fn none_is_plain(cluster: &Cluster) {
     for id in cluster.ids() {
-        eventually("no plain connection between members", SOON, async || {
+        eventually("no plaintext peer connections", SOON, async || {
             (plain_connections(cluster, id).await? == 0.0).then_some(())
         })
         .await;
     }
 }
 
-/// How often a member has found other secrets.
+/// Returns the number of times that a member has reloaded its secrets.
 fn times_read(node: &Node) -> usize {
     node.log_text().matches("new secrets for TLS between the members").count()
 }
@@ -55,9 +55,8 @@ fn write_secrets(path: &Path, secrets: &[&PeerSecret]) {
     std::fs::write(path, lines.join("\n")).unwrap();
 }
 
-/// T10
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tls_between_members_is_turned_on_rotated_and_turned_off_under_load_without_an_error() {
+async fn peer_tls_is_enabled_rotated_and_disabled_under_load_without_errors() {
     let mut cluster = Cluster::start(Setup::default()).await;
     let (old, new) = (PeerSecret::random(), PeerSecret::random());
     let file = |id: u64| cluster.dir().join(format!("peer{id}.secret"));
@@ -70,7 +69,7 @@ async fn tls_between_members_is_turned_on_rotated_and_turned_off_under_load_with
     for id in 1..=3 {
         restart(&mut cluster, &load, id, &[secret(id), accept.clone()]).await;
         if id == 1 {
-            eventually("a plain connection between members", SOON, async || {
+            eventually("a plaintext peer connection", SOON, async || {
                 (plain_connections(&cluster, 1).await? > 0.0).then_some(())
             })
             .await;
@@ -87,14 +86,14 @@ async fn tls_between_members_is_turned_on_rotated_and_turned_off_under_load_with
             write_secrets(file, secrets);
             load.progress(50).await;
         }
-        eventually("every member to have read them", SOON, async || {
+        eventually("every member to reload the secrets", SOON, async || {
             let mut now = cluster.nodes.iter().map(times_read).zip(&before);
             now.all(|(now, before)| now > *before).then_some(())
         })
         .await;
         load.progress(100).await;
     }
-    // Whoever still has the old one alone is none of them any more.
+    // A member with only the old secret is excluded.
     write_secrets(&files[2], &[&old]);
     let node = cluster.node(3);
     node.kill();
@@ -115,23 +114,22 @@ async fn tls_between_members_is_turned_on_rotated_and_turned_off_under_load_with
     }
     let acknowledged = load.end().await;
     let found = cluster.all(1, "load/").await.len() as u64;
-    assert!(found >= acknowledged, "{found} of {acknowledged} writes are there");
+    assert!(found >= acknowledged, "{found} of {acknowledged} writes exist");
     cluster.same_content(&[1, 2, 3]).await;
 }
 
-/// How long strangers knock.
+/// Duration of a flood of unauthorized requests.
 const FLOOD: Duration = Duration::from_secs(3);
 
-/// T26
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_who_knock_and_guess_cause_no_election() {
+async fn failed_handshakes_and_logins_cause_no_election() {
     let dir = tempfile::tempdir().unwrap();
     let [ours, theirs] = ["ours", "theirs"].map(|name| dir.path().join(name));
     for file in [&ours, &theirs] {
         write_secrets(file, &[&PeerSecret::random()]);
     }
     let cluster = Cluster::start(Setup::default().set(&format!("tls.peer.secret_file={}", ours.display()))).await;
-    eventually("users to be possible", SOON, async || {
+    eventually("feature level 2", SOON, async || {
         cluster.status(1).await["feature_level"].as_u64().filter(|&level| level >= 2)
     })
     .await;
@@ -149,7 +147,7 @@ async fn strangers_who_knock_and_guess_cause_no_election() {
         let leader = cluster.leader().await;
         (leader, cluster.status(leader).await["term"].as_u64())
     };
-    // A machine that stands still for a second has an election without them.
+    // Retry, because a machine stall of one second also causes an election.
     for _ in 0..5 {
         let before = leader_and_term().await;
         let port = cluster.nodes[before.0 as usize - 1].peer_port;
@@ -176,5 +174,5 @@ async fn strangers_who_knock_and_guess_cause_no_election() {
             return;
         }
     }
-    panic!("each of the floods ended a leadership");
+    panic!("every flood caused an election");
 }

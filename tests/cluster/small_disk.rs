@@ -1,4 +1,4 @@
-//! A file system that a test can fill: a tmpfs, for which it takes root.
+//! A small tmpfs that a test can fill. Mounting it requires root.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -6,13 +6,13 @@ use std::process::Command;
 
 use crate::harness::Cluster;
 
-/// What is in the way.
+/// Name of the file that fills the disk.
 pub const FILLER: &str = "filler";
 
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// A small file system on the data directory of member 1, which must not run yet; or `None` where that is not allowed.
+    /// Mounts a tmpfs on the data directory of member 1 before it starts. Returns `None` without permission to mount.
     pub fn mount(cluster: &mut Cluster, megabytes: u64) -> Option<SmallDisk> {
         let disk = cluster.node(1).data_dir.clone();
         std::fs::create_dir_all(&disk).unwrap();
@@ -23,9 +23,9 @@ impl SmallDisk {
         if mounted.is_ok_and(|output| output.status.success()) {
             return Some(SmallDisk(disk));
         }
-        // Written past the harness, which shows nothing of a test that passes.
+        // Write to stderr directly, because the test harness hides the output of passing tests.
         let _ = std::io::stderr().write_all(
-            b"!!! NOT TESTED: a full disk. It takes a tmpfs, so run this as root: sudo -E cargo test --test cluster full_disk\n",
+            b"!!! NOT TESTED: a full disk. It needs a tmpfs, so run this as root: sudo -E cargo test --test cluster full_disk\n",
         );
         None
     }
@@ -35,7 +35,7 @@ impl SmallDisk {
         free.f_bavail * free.f_frsize
     }
 
-    /// Fills it up to the last `leave` bytes.
+    /// Fills the disk until `leave` bytes are free.
     pub fn fill(&self, leave: u64) {
         let path = self.0.join(FILLER);
         let mut file = std::fs::OpenOptions::new().create(true).append(true).open(path).unwrap();
@@ -48,7 +48,7 @@ impl SmallDisk {
         }
     }
 
-    /// Takes away what [`fill`](Self::fill) put there.
+    /// Removes the file that [`fill`](Self::fill) wrote.
     pub fn make_room(&self) {
         std::fs::remove_file(self.0.join(FILLER)).unwrap();
     }
@@ -56,7 +56,7 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Lazily: on a panic the member still runs.
+        // Unmount lazily, because the member is still running after a panic.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }

@@ -1,4 +1,4 @@
-//! No quorum, partitions, strangers, overload.
+//! Quorum loss, partitions, invalid peers and overload.
 
 use std::time::{Duration, Instant};
 
@@ -19,23 +19,23 @@ async fn code_of(answer: reqwest::Response) -> (u16, String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_a_quorum_the_answers_are_true_and_recovery_is_by_itself() {
+async fn quorum_loss_reports_accurate_outcomes_and_recovers_automatically() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let put = async |cluster: &Cluster, id: u64, key: &str| {
         let url = format!("{}/{key}?timeout=800ms", cluster.url(id));
         code_of(cluster.http.put(url).body("during").send().await.unwrap()).await
     };
-    let (leader, others) = eventually("a leader that has not noticed yet", SOON, async || {
+    let (leader, others) = eventually("a write before the leader detects the quorum loss", SOON, async || {
         let leader = cluster.leader().await;
         let others: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader).collect();
         assert!(cluster.put(leader, "k", "before").await.unwrap().is_success());
         for &id in &others {
             cluster.node(id).kill();
         }
-        // Handed to raft, so nobody can tell.
+        // The write is proposed, so its outcome is unknown.
         let early = put(&cluster, leader, "early").await;
         if early.2 == "not_applied" {
-            // It stood still, and has stepped down.
+            // The machine stalled and the leader has already stepped down.
             for &id in &others {
                 cluster.node(id).start();
             }
@@ -81,14 +81,14 @@ async fn without_a_quorum_the_answers_are_true_and_recovery_is_by_itself() {
     assert_eq!(cluster.get(leader, "late").await.0, 404);
     let early = cluster.get(leader, "early").await;
     for &id in &others {
-        assert_eq!(cluster.get(id, "early").await, early, "there or not, but the same everywhere");
+        assert_eq!(cluster.get(id, "early").await, early, "all members must agree on the outcome");
     }
     assert!(cluster.put(others[0], "k", "after").await.unwrap().is_success());
 }
 
-/// The limits of a listener are the peers' too, and both are a real member's.
+/// The client and peer listeners of a real member enforce the same limits.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_30_both_listeners_bound_heads_bodies_and_connections() {
+async fn rule_30_both_listeners_limit_header_time_and_connections() {
     const MAX: usize = 6;
     let setup = Setup::of(1).set("limits.header_timeout=\"1s\"").set("limits.max_connections=6");
     let mut cluster = Cluster::start(setup).await;
@@ -101,15 +101,15 @@ async fn rule_30_both_listeners_bound_heads_bodies_and_connections() {
                 "port {port}, {half:?}: {answer}"
             );
         }
-        // Each stays open when it has its answer; the harness has one or two of its own.
+        // Each connection stays open after its response. The harness holds one or two more.
         let mut open = Vec::new();
         while open.len() <= MAX {
             let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-            // It may be closed already.
+            // The server may have closed the connection already.
             let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
             let mut answer = [0; 12];
             let read = timeout(SOON, stream.read_exact(&mut answer)).await.unwrap();
-            // Too late on a busy machine.
+            // The request can miss the header timeout on a busy machine.
             if read.is_err() || &answer == b"HTTP/1.1 408" {
                 continue;
             }
@@ -129,13 +129,15 @@ async fn rule_30_both_listeners_bound_heads_bodies_and_connections() {
     cluster.ready(1).await;
 }
 
-/// What a listener answers to these bytes by itself, until it closes.
+/// Sends bytes and reads until the listener closes the connection.
 async fn said_until_closed(port: u16, sent: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     stream.write_all(sent.as_bytes()).await.unwrap();
     let mut answer = String::new();
-    // A reset after the answer is no matter here.
-    let _ = timeout(SOON, stream.read_to_string(&mut answer)).await.expect("it closes");
+    // Ignore a reset after the response.
+    let _ = timeout(SOON, stream.read_to_string(&mut answer))
+        .await
+        .expect("the connection is closed");
     answer
 }
 
@@ -144,8 +146,8 @@ async fn rule_20_an_isolated_member_never_raises_the_term_and_a_minority_leader_
     let cluster = Cluster::start(Setup::of(3).proxied()).await;
     let writers = Writers::start(&cluster.urls(), 12, "w");
     writers.progress(100).await;
-    // A machine that stands still for a second has an election without the isolated one.
-    let leader = eventually("an isolated follower to go and return without an election", SOON, async || {
+    // Retry, because a machine stall of one second also causes an election.
+    let leader = eventually("a follower to be isolated and rejoin without an election", SOON, async || {
         let leader = cluster.leader().await;
         let follower = leader % 3 + 1;
         let term = cluster.status(leader).await["term"].clone();
@@ -176,7 +178,7 @@ async fn rule_20_an_isolated_member_never_raises_the_term_and_a_minority_leader_
     writers.progress(50).await;
     let record = writers.stop().await;
     println!(
-        "FIG partitions: {} acknowledged, {} unknown, {} refused",
+        "FIG partitions: {} acknowledged, {} unknown, {} rejected",
         record.acknowledged.len(),
         record.unknown.len(),
         record.refused.len()
@@ -186,7 +188,7 @@ async fn rule_20_an_isolated_member_never_raises_the_term_and_a_minority_leader_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_link_cut_in_one_direction_does_not_stop_the_cluster_for_ever() {
+async fn one_way_partition_does_not_stop_the_cluster() {
     let cluster = Cluster::start(Setup::of(3).proxied()).await;
     let leader = cluster.leader().await;
     let follower = leader % 3 + 1;
@@ -203,11 +205,11 @@ async fn a_link_cut_in_one_direction_does_not_stop_the_cluster_for_ever() {
     cluster.same_content(&cluster.ids()).await;
 }
 
-/// Longer than a round of reads takes that is given up as lost, were it not known that the way is long.
+/// One-way delay at which a ReadIndex round exceeds its initial timeout.
 const LONG_WAY: Duration = Duration::from_millis(120);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_that_are_far_from_each_other_write_and_read() {
+async fn reads_and_writes_work_with_high_latency() {
     let cluster = Cluster::start(Setup::of(3).proxied()).await;
     for id in cluster.ids() {
         cluster.links.slow_down(id, LONG_WAY);
@@ -224,12 +226,12 @@ async fn members_that_are_far_from_each_other_write_and_read() {
     }
 }
 
-/// It reaches the others, and their answers reach it: without more it would lead for ever, and everything they forward would be lost.
+/// The leader still gets responses to its requests, so without a transfer it would stay leader while all forwarded requests are lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_that_nobody_can_send_to_hands_over_and_no_request_fails() {
+async fn unreachable_leader_transfers_leadership_and_no_request_fails() {
     let mut cluster = Cluster::start(Setup::of(3).proxied()).await;
-    // One that stands still for a second loses its place before it notices: the next one is tried then.
-    eventually("a leader to hand over and to say why", SOON, async || {
+    // A leader that stalls for one second is deposed before it detects the problem. Retry with the next leader.
+    eventually("a logged leadership transfer", SOON, async || {
         let leader = cluster.leader().await;
         let others: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader).collect();
         let urls: Vec<String> = others.iter().map(|&id| cluster.url(id)).collect();
@@ -247,24 +249,24 @@ async fn a_leader_that_nobody_can_send_to_hands_over_and_no_request_fails() {
         let log = cluster.node(leader).log_text();
         cluster.links.heal();
         let record = writers.stop().await;
-        println!("FIG a leader that nobody can send to: longest gap {:?}", record.longest_gap());
+        println!("FIG unreachable leader: longest gap {:?}", record.longest_gap());
         assert!(record.unknown.is_empty() && record.refused.is_empty());
-        log.contains("cannot send to this leader").then_some(())
+        log.contains("cannot reach this leader").then_some(())
     })
     .await;
     cluster.same_content(&cluster.ids()).await;
 }
 
-/// Rule 24: heard of is not reached. Where its address is wrong a member sends to the leader, and nobody sends to it.
+/// Rule 24: a member with a wrong address can send to the leader and still be unreachable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_24_a_member_that_can_send_and_cannot_be_reached_does_not_count_as_healthy() {
     let cluster = Cluster::start(Setup::of(3).proxied()).await;
     let leader = cluster.leader().await;
     let (mute, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    // Neither can whoever leads next, should there be an election.
+    // Also block the other member, which could win an election.
     cluster.links.cut_one_way(leader, mute);
     cluster.links.cut_one_way(other, mute);
-    eventually("it to count as unhealthy", SOON, async || {
+    eventually("the member to be reported as unhealthy", SOON, async || {
         let table = cluster.get_json(leader, "/members").await?;
         let members = table["members"].as_array()?.clone();
         members
@@ -280,7 +282,7 @@ async fn rule_24_a_member_that_can_send_and_cannot_be_reached_does_not_count_as_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_27_strangers_on_either_port_change_nothing() {
+async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let ports: Vec<u16> = cluster.nodes.iter().flat_map(|node| [node.client_port, node.peer_port]).collect();
@@ -313,8 +315,8 @@ async fn rule_27_strangers_on_either_port_change_nothing() {
             .then_some(())
     })
     .await;
-    // A machine that stands still for a second has an election without them.
-    eventually("strangers to cause no election", SOON, async || {
+    // Retry, because a machine stall of one second also causes an election.
+    eventually("invalid requests without an election", SOON, async || {
         let term = cluster.status(leader).await["term"].clone();
         for &port in &ports {
             for size in [1, 10, 1_000, 100_000] {
@@ -323,7 +325,7 @@ async fn rule_27_strangers_on_either_port_change_nothing() {
                     garbage.splice(0..0, *b"POST /raft HTTP/1.1\r\nhost: x\r\ncontent-length: 1000\r\n\r\n");
                 }
                 let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-                // Being cut off in the middle is the right answer.
+                // The server is allowed to close the connection early.
                 let _ = stream.write_all(&garbage).await;
                 let _ = stream.shutdown().await;
                 let mut answer = Vec::new();
@@ -354,7 +356,7 @@ async fn rule_27_strangers_on_either_port_change_nothing() {
     }
     assert!(cluster.put(other, "k", "v").await.unwrap().is_success());
 
-    // Each forgery came six times, and its reason is logged once. The log is complete when the member has ended.
+    // Each invalid sender made six requests and is logged once. The log is complete after the member exits.
     cluster.node(leader).terminate();
     assert_eq!(cluster.node(leader).ended(SOON).await.code(), Some(0));
     let log = cluster.node(leader).log_text();
@@ -364,17 +366,21 @@ async fn rule_27_strangers_on_either_port_change_nothing() {
         (other, "member_reincarnated"),
         (other, "wrong_receiver"),
     ] {
-        let parts = ["refused between peers", &format!("peer={from} "), &format!("code=\"{code}\"")];
+        let parts = [
+            "request between peers was rejected",
+            &format!("peer={from} "),
+            &format!("code=\"{code}\""),
+        ];
         let is_it = |line: &&str| parts.iter().all(|part| line.contains(part));
         assert_eq!(log.lines().filter(is_it).count(), 1, "{code} of {from}: {log}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_30_overload_is_refused_and_the_leader_stays() {
+async fn rule_30_overload_is_rejected_without_a_leader_change() {
     let cluster = Cluster::start(Setup::of(3).set("raft.proposal_queue=8")).await;
     let mut rounds = 0;
-    // A machine that stands still for a second has an election without them.
+    // Retry, because a machine stall of one second also causes an election.
     eventually("overload under which leadership is never lost", SOON, async || {
         rounds += 1;
         let prefix = format!("w{rounds}-");
@@ -388,7 +394,7 @@ async fn rule_30_overload_is_refused_and_the_leader_stays() {
             .iter()
             .filter(|(_, reason)| reason.contains("\"overloaded\""))
             .count();
-        assert!(overloaded > 0, "nobody was refused");
+        assert!(overloaded > 0, "no request was rejected");
         assert_eq!(overloaded, record.refused.len(), "{:?}", record.refused.first());
         assert!(record.unknown.is_empty(), "{:?}", record.unknown.first());
         check(&cluster, leader, &prefix, &record).await;

@@ -1,4 +1,4 @@
-//! Two releases in one cluster, and no interruption for those who use it: `scripts/upgrade`.
+//! Rolling upgrades and rollbacks without downtime. Run by `scripts/upgrade`.
 
 use std::ffi::OsString;
 use std::sync::Arc;
@@ -14,12 +14,12 @@ use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::load::Writers;
 use crate::membership::remove;
 
-/// As many as there are members, twice: each is someone's first endpoint.
+/// Two clients per member, so that each member is a preferred endpoint.
 const CLIENTS: u64 = 6;
-/// For the members to compare their states once more, under load on a busy machine.
+/// Time limit for reaching the next hash comparison on a busy machine.
 const COMPARED_WITHIN: Duration = Duration::from_secs(600);
 
-/// Clients that write, read back and count, through the product's own client, which goes to another member when one stops.
+/// Clients that write keys and read them back with `metcd::client`, which fails over when a member stops.
 pub struct Load {
     stop: Arc<AtomicBool>,
     errors: Arc<Mutex<Vec<String>>>,
@@ -65,7 +65,7 @@ impl Load {
         load
     }
 
-    /// Waits until so many more writes were acknowledged and read back, and nothing failed.
+    /// Waits until `more` further writes are read back, and asserts that no request failed.
     pub async fn progress(&self, more: u64) {
         let goal = self.written.load(Ordering::Relaxed) + more;
         eventually("writes", SOON, async || {
@@ -75,7 +75,7 @@ impl Load {
         assert_eq!(*self.errors.lock(), Vec::<String>::new());
     }
 
-    /// How many writes were acknowledged in all. None may have failed.
+    /// Stops the clients, asserts that no request failed and returns the number of acknowledged writes.
     pub async fn end(mut self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         let mut acknowledged = 0;
@@ -87,7 +87,7 @@ impl Load {
     }
 }
 
-/// Stops a member in order and starts it as another release.
+/// Restarts a member gracefully with another binary.
 async fn change(cluster: &mut Cluster, load: &Load, id: u64, program: &OsString) {
     load.progress(100).await;
     let begun = Instant::now();
@@ -107,11 +107,11 @@ async fn none_quarantined(cluster: &Cluster) {
     }
 }
 
-/// Until the members have compared their states at an index that they all reached as they are now.
+/// Writes until the members have compared their hashes with the current mix of releases.
 async fn compared(cluster: &Cluster, load: &Load) {
     let applied = async |id| cluster.status(id).await["applied_index"].as_u64();
     let from = applied(1).await.unwrap();
-    // The reports follow the index that they are of.
+    // The reports are appended after the index that they cover.
     let until = (from / HASH_REPORT_INTERVAL + 1) * HASH_REPORT_INTERVAL + 100;
     let more = Writers::start(&cluster.urls(), 64, "more/");
     eventually("the next comparison of the members' states", COMPARED_WITHIN, async || {
@@ -131,7 +131,7 @@ async fn compared(cluster: &Cluster, load: &Load) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the program of an older release: scripts/upgrade"]
-async fn members_are_upgraded_and_taken_back_one_by_one_and_no_request_fails() {
+async fn rolling_upgrade_and_rollback_fail_no_request() {
     let old = std::env::var_os("METCD_OLD").expect("METCD_OLD names the older program");
     let new = OsString::from(env!("CARGO_BIN_EXE_metcd"));
     let (wal, store) = match std::env::var("METCD_UPGRADE_ENGINES").as_deref() {
@@ -139,7 +139,7 @@ async fn members_are_upgraded_and_taken_back_one_by_one_and_no_request_fails() {
         Ok("rocksdb") => ("rocksdb", "rocksdb"),
         Ok(_) | Err(_) => ("sled", "memory"),
     };
-    // Snapshots are made, sent and installed, too.
+    // Low thresholds also exercise snapshot creation and transfer.
     let setup = Setup::of(3)
         .engines(wal, store)
         .set("raft.snapshot_entries=2000")
@@ -154,9 +154,9 @@ async fn members_are_upgraded_and_taken_back_one_by_one_and_no_request_fails() {
 
     change(&mut cluster, &load, 1, &new).await;
     change(&mut cluster, &load, 2, &new).await;
-    // Two of the new release and one of the old one.
+    // Two members run the new release and one runs the old release.
     compared(&cluster, &load).await;
-    // Members come and go in between.
+    // Membership changes work in a mixed cluster.
     let joiner = cluster.joiner(Some(4));
     joiner.run_as(old.clone());
     joiner.start();
@@ -168,7 +168,7 @@ async fn members_are_upgraded_and_taken_back_one_by_one_and_no_request_fails() {
     change(&mut cluster, &load, 1, &old).await;
     change(&mut cluster, &load, 1, &new).await;
 
-    // One that missed more than the log holds gets a snapshot, in either direction.
+    // Each release can install a snapshot from the other release.
     for (behind, program) in [(3, &old), (1, &new)] {
         let other = if behind == 3 { 2 } else { 3 };
         cluster
@@ -183,7 +183,7 @@ async fn members_are_upgraded_and_taken_back_one_by_one_and_no_request_fails() {
         let last = cluster.status(behind).await;
         assert_eq!(last, serde_json::Value::Null);
         let from = cluster.status(other).await["wal"]["last_index"].as_u64().unwrap();
-        eventually("a log that begins later", COMPARED_WITHIN, async || {
+        eventually("log compaction", COMPARED_WITHIN, async || {
             let first = cluster.status(other).await["wal"]["first_index"].as_u64()?;
             (first > from).then_some(())
         })
@@ -192,7 +192,7 @@ async fn members_are_upgraded_and_taken_back_one_by_one_and_no_request_fails() {
         cluster.node(behind).start();
         cluster.ready(behind).await;
         load.progress(100).await;
-        println!("member {behind} took a snapshot of member {other}");
+        println!("member {behind} installed a snapshot from member {other}");
     }
     change(&mut cluster, &load, 3, &new).await;
 
@@ -205,10 +205,10 @@ async fn members_are_upgraded_and_taken_back_one_by_one_and_no_request_fails() {
     println!("{acknowledged} writes acknowledged, none failed, none lost");
 }
 
-/// As a release to come would: this source with a higher feature level, and nothing that needs it.
+/// Simulates a future release with a build of this source that has a higher feature level and no new features.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs a program of a higher feature level: scripts/upgrade"]
-async fn the_feature_level_rises_when_the_last_member_lets_it_and_older_programs_are_refused_from_then_on() {
+async fn feature_level_rises_with_the_last_member_and_excludes_older_binaries() {
     let next = std::env::var_os("METCD_NEXT").expect("METCD_NEXT names the newer program");
     let own = OsString::from(env!("CARGO_BIN_EXE_metcd"));
     let mut cluster = Cluster::start(Setup::of(3).engines("raft-engine", "sled")).await;
@@ -224,7 +224,7 @@ async fn the_feature_level_rises_when_the_last_member_lets_it_and_older_programs
     .await;
     let format = format!("format = {first}");
 
-    // Two have it, one of them is taken back, and then has it again and does not say so.
+    // Upgrade two members, roll one back, then upgrade it again with a pinned feature level.
     change(&mut cluster, &load, 1, &next).await;
     change(&mut cluster, &load, 2, &next).await;
     change(&mut cluster, &load, 1, &own).await;
@@ -234,20 +234,20 @@ async fn the_feature_level_rises_when_the_last_member_lets_it_and_older_programs
     load.progress(1000).await;
     for id in cluster.ids() {
         assert_eq!(level(&cluster, id).await, Some(first), "member {id}");
-        assert!(identity(&mut cluster, id).contains(&format), "member {id} can be taken back");
+        assert!(identity(&mut cluster, id).contains(&format), "member {id} can be rolled back");
     }
 
     cluster.node(1).drop_args("--set");
     change(&mut cluster, &load, 1, &next).await;
     for id in cluster.ids() {
-        eventually("the higher level, and its note on the disk", SOON, async || {
+        eventually("the higher level to be recorded on disk", SOON, async || {
             let reached = level(&cluster, id).await? == first + 1;
             (reached && !identity(&mut cluster, id).contains(&format)).then_some(())
         })
         .await;
     }
 
-    // An older program touches nothing, and the newer one goes on.
+    // The older binary exits without modifying the directory, and the newer binary still starts.
     cluster.node(2).terminate();
     assert!(cluster.node(2).ended(SOON).await.success());
     let mark = cluster.node(2).data_dir.join("store/CLEAN");
@@ -262,7 +262,7 @@ async fn the_feature_level_rises_when_the_last_member_lets_it_and_older_programs
     cluster.ready(2).await;
     load.progress(100).await;
 
-    // Nor does it join: it says why, and stops.
+    // An older binary cannot join either. It logs the reason and exits.
     let joiner = cluster.joiner(Some(4));
     joiner.run_as(own);
     joiner.start();

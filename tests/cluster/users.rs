@@ -1,4 +1,4 @@
-//! Users, on members that do not know yet what the others know.
+//! Authentication and authorization on lagging and joining members.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 
-/// How long a member hears nothing.
+/// Duration of the partition.
 const LAG: Duration = Duration::from_secs(1);
 /// The member that lags.
 const BEHIND: u64 = 3;
 
-/// Who asks for what, with which body, and the status of the answer.
+/// Credentials, request line, body and expected status.
 type Case<'a> = (&'a str, &'a str, Value, u16);
 
-/// A request to a member: `who` is nobody, a token, or a name and a password.
+/// Sends a request. `who` is empty, a token or `name:password`.
 async fn ask(cluster: &Cluster, id: u64, who: &str, request: &str, body: &Value) -> (u16, Value) {
     let (method, path) = request.split_once(' ').unwrap();
     let method: Method = method.parse().unwrap();
@@ -30,7 +30,7 @@ async fn ask(cluster: &Cluster, id: u64, who: &str, request: &str, body: &Value)
         sent = sent.json(body);
     }
     if path.starts_with("/v1/watch") {
-        // A browser's has its head before it is known who leads.
+        // Use NDJSON, because an event stream sends its headers before a leader is known.
         sent = sent.header("accept", "application/x-ndjson");
     }
     match sent.send().await {
@@ -39,7 +39,7 @@ async fn ask(cluster: &Cluster, id: u64, who: &str, request: &str, body: &Value)
     }
 }
 
-/// What an administrator does at the first member.
+/// Sends an administrative request to member 1.
 async fn admin(cluster: &Cluster, root: &str, request: &str, body: Value) -> Value {
     let (status, answer) = ask(cluster, 1, root, request, &body).await;
     assert!((200..300).contains(&status), "{request}: {status} {answer}");
@@ -56,15 +56,15 @@ fn role(prefixes: &[&str]) -> Value {
     json!({ "permissions": prefixes.iter().map(permission).collect::<Vec<_>>() })
 }
 
-/// Until the last founder has said what its release has, the cluster has the level of the oldest, which knows no users.
+/// Until all initial members have advertised their release, the cluster is at feature level 1, which has no users.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_asks_for_users_before_the_last_founder_runs_waits_for_it() {
+async fn auth_requests_wait_for_the_last_initial_member() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
     cluster.node(1).start();
     cluster.node(2).start();
     cluster.ready(1).await;
     let late = json!({ "permissions": [] });
-    eventually("the reason for a refusal", SOON, async || {
+    eventually("the error not_ready", SOON, async || {
         let (status, refusal) = ask(&cluster, 1, "", "PUT /v1/auth/roles/late?timeout=1s", &late).await;
         // There may be an election.
         assert!(matches!(status, 503 | 504), "{status} {refusal}");
@@ -76,13 +76,13 @@ async fn who_asks_for_users_before_the_last_founder_runs_waits_for_it() {
     assert_eq!(status, 201, "{made}");
 }
 
-/// A cluster of three that the first or the second member leads, and that has a key.
+/// Starts a three-member cluster with one key and member 1 or 2 as leader.
 async fn cluster_led_by_others() -> Cluster {
     let cluster = Cluster::start(Setup::default().proxied()).await;
     if cluster.leader().await == BEHIND {
         cluster.have_lead(1, 1).await;
     }
-    eventually("the key, and users to be possible", SOON, async || {
+    eventually("the key and feature level 2", SOON, async || {
         cluster.put(1, "a/1", "x").await.ok().filter(|status| status.is_success())?;
         cluster.status(1).await["feature_level"].as_u64().filter(|&level| level >= 2)
     })
@@ -90,7 +90,7 @@ async fn cluster_led_by_others() -> Cluster {
     cluster
 }
 
-/// Asks the member that lags, before it hears of anything: it has to find out.
+/// Sends requests to the partitioned member, then heals the partition. The member must catch up before it decides.
 async fn ask_who_lags(cluster: &Cluster, cases: &[Case<'_>]) {
     let answers = join_all(cases.iter().map(|(who, request, body, _)| ask(cluster, BEHIND, who, request, body)));
     let (answers, ()) = tokio::join!(answers, async {
@@ -102,13 +102,12 @@ async fn ask_who_lags(cluster: &Cluster, cases: &[Case<'_>]) {
     }
 }
 
-/// T18
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_that_lags_refuses_nobody_who_may_and_everybody_who_may_not() {
+async fn lagging_member_authorizes_by_the_current_state() {
     let cluster = cluster_led_by_others().await;
     let others = cluster.ids();
 
-    // Users are turned on behind its back.
+    // Enable authentication while the member is partitioned.
     cluster.links.isolate(BEHIND, &others);
     admin(&cluster, "", "PUT /v1/auth/roles/app", role(&["a/"])).await;
     admin(&cluster, "", "PUT /v1/auth/roles/other", role(&["a/"])).await;
@@ -146,13 +145,13 @@ async fn a_member_that_lags_refuses_nobody_who_may_and_everybody_who_may_not() {
         ],
     )
     .await;
-    eventually("member 3 to know everybody", SOON, async || {
+    eventually("member 3 to apply all users", SOON, async || {
         let (status, _) = ask(&cluster, BEHIND, &carol, "GET /a/1?consistency=serializable", &Value::Null).await;
         (status == 200).then_some(())
     })
     .await;
 
-    // Somebody comes, somebody may more, somebody less, and a token and a password end.
+    // Add a user, grant and revoke permissions, revoke a token and change a password.
     cluster.links.isolate(BEHIND, &others);
     let id = alice.split('_').nth(1).unwrap();
     admin(&cluster, &root, &format!("DELETE /v1/auth/tokens/{id}"), Value::Null).await;
@@ -171,7 +170,7 @@ async fn a_member_that_lags_refuses_nobody_who_may_and_everybody_who_may_not() {
             ("bob:battery staple", "PUT /b/2?timeout=60s", json!(1), 201),
             ("bob:correct horse", "GET /a/1?timeout=60s", Value::Null, 401),
             ("bob:correct horse", "PUT /a/6?timeout=60s", json!(1), 401),
-            // Not the token that he got for it above.
+            // The old password must not return the token that was issued above.
             (
                 "",
                 "POST /v3/auth/authenticate",
@@ -192,9 +191,8 @@ async fn a_member_that_lags_refuses_nobody_who_may_and_everybody_who_may_not() {
     .await;
 }
 
-/// T25
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joiner_serves_nobody_before_it_knows_who_they_are() {
+async fn joining_member_serves_no_request_before_it_has_the_auth_state() {
     let mut cluster = cluster_led_by_others().await;
     admin(&cluster, "", "PUT /v1/auth/users/root", json!({ "roles": ["root"] })).await;
     let root = token(&cluster, "", "root").await;
@@ -212,10 +210,13 @@ async fn a_joiner_serves_nobody_before_it_knows_who_they_are() {
         assert!([0, 401, 503].contains(&status), "{status} {answer}");
         (status, answer["detail"].as_str().unwrap_or_default().to_owned())
     };
-    eventually("the newcomer to wait for the users", SOON, async || {
+    eventually("the joining member to wait for the auth state", SOON, async || {
         status().await.1.contains("does not know them yet").then_some(())
     })
     .await;
     cluster.links.heal();
-    eventually("the newcomer to know them", SOON, async || (status().await.0 == 401).then_some(())).await;
+    eventually("the joining member to catch up", SOON, async || {
+        (status().await.0 == 401).then_some(())
+    })
+    .await;
 }

@@ -1,4 +1,4 @@
-//! A machine whose clock is wrong, and is set while its member runs: nothing that the cluster decides may notice.
+//! Wall clock changes on a running member must not affect any decision of the cluster.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use crate::wrong_clock::WallClock;
 
 const LEASE: Duration = Duration::from_secs(4);
 
-/// The year in which a member believes to be, as its answers' `Date` has it.
+/// Returns the year in a member's `Date` header.
 async fn year(cluster: &Cluster, id: u64) -> u32 {
     let answer = cluster.http.get(format!("{}/livez", cluster.url(id))).send().await.unwrap();
     let date = answer.headers()["date"].to_str().unwrap();
@@ -18,9 +18,9 @@ async fn year(cluster: &Cluster, id: u64) -> u32 {
     year.parse().unwrap_or_else(|error| panic!("{date}: {error}"))
 }
 
-/// A new lease with a key of this name, and since when it has to be whole.
+/// Grants a lease with an attached key. Returns the earliest time at which its TTL can have started.
 async fn grant(cluster: &Cluster, key: &str) -> Instant {
-    eventually("a lease that lives until its key is there", SOON, async || {
+    eventually("a lease with an attached key", SOON, async || {
         let begun = Instant::now();
         let ttl = Some(json!({ "ttl": LEASE.as_secs() }));
         let (status, lease) = cluster.call(Method::POST, 2, "/v1/leases", ttl).await;
@@ -33,28 +33,28 @@ async fn grant(cluster: &Cluster, key: &str) -> Instant {
     .await
 }
 
-/// Waits for the end of a lease by its key; it has to be whole since `begun`.
+/// Waits for the key to be deleted and checks that the lease lasted its full TTL since `begun`.
 async fn ends_whole(cluster: &Cluster, key: &str, begun: Instant) {
-    let lived = eventually("the lease to end", SOON, async || {
+    let lived = eventually("the lease to expire", SOON, async || {
         let (status, _) = cluster.get(2, key).await;
         assert!(status == 200 || status == 404, "{status}");
         (status == 404).then(|| begun.elapsed())
     })
     .await;
-    println!("FIG {key}: a lease of {LEASE:?} ended after {lived:?}");
-    assert!(lived >= LEASE, "{key} ended after {lived:?}");
+    println!("FIG {key}: a lease of {LEASE:?} expired after {lived:?}");
+    assert!(lived >= LEASE, "{key} expired after {lived:?}");
 }
 
-/// Whether a PUT under an idempotency key is answered as the first time.
+/// Sends a PUT with a fixed idempotency key and returns whether the response is a replay.
 async fn is_replayed(cluster: &Cluster, id: u64) -> bool {
     let put = cluster.http.put(format!("{}/once", cluster.url(id)));
     let answer = put.header("idempotency-key", "once").body("v").send().await.unwrap();
-    assert_eq!(answer.status(), 201, "the first answer, and each time the same");
+    assert_eq!(answer.status(), 201, "every retry returns the first response");
     answer.headers().contains_key("idempotent-replayed")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_and_an_answer_are_kept_for_their_time_although_the_leaders_wall_clock_jumps_by_a_year() {
+async fn wall_clock_jumps_do_not_affect_leases_or_idempotency() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
     let Some(clock) = WallClock::of(&mut cluster, 1) else {
         return;
@@ -66,7 +66,7 @@ async fn a_lease_and_an_answer_are_kept_for_their_time_although_the_leaders_wall
     cluster.have_lead(2, 1).await;
     assert!(!is_replayed(&cluster, 3).await);
 
-    // By the wall's clock it is over at once.
+    // By the wall clock, the lease would expire immediately.
     let begun = grant(&cluster, "forward").await;
     clock.set("+366d");
     let right = year(&cluster, 2).await;
@@ -76,28 +76,28 @@ async fn a_lease_and_an_answer_are_kept_for_their_time_although_the_leaders_wall
     .await;
     ends_whole(&cluster, "forward", begun).await;
 
-    // By the wall's clock it would last for two years.
+    // By the wall clock, the lease would last two years.
     let begun = grant(&cluster, "back").await;
     clock.set("-366d");
     ends_whole(&cluster, "back", begun).await;
 
-    // What a leader with a wrong clock granted ends under one with a right clock, and the other way round.
+    // Transfer leadership in both directions between a wrong and a correct clock.
     for (key, from, to) in [("to a right clock", 1, 2), ("to a wrong clock", 2, 1)] {
         let key = key.replace(' ', "-");
         cluster.have_lead(2, from).await;
         let mut begun = grant(&cluster, &key).await;
         let asked = Instant::now();
         cluster.have_lead(2, to).await;
-        // Otherwise it has ended under the one before.
+        // Otherwise the lease expired under the previous leader.
         if cluster.get(2, &key).await.0 == 200 {
             begun = asked;
         }
         ends_whole(&cluster, &key, begun).await;
     }
-    // An answer's `Date` is made anew only when time goes on; the log has written down the changes of the leader.
+    // The cached `Date` header only moves forward, so check the timestamps of the logged leader changes.
     let log = cluster.node(1).log_text();
     let is_set_back = |years: u32| log.contains(&format!("\nnode1 {}-", right - years));
-    // On the first of January 366 days are two years.
+    // On January 1, going back 366 days crosses two year boundaries.
     assert!(is_set_back(1) || is_set_back(2), "the clock was never set back: {log}");
     for id in cluster.ids() {
         assert!(is_replayed(&cluster, id).await, "on member {id}");

@@ -1,4 +1,4 @@
-//! A wall clock that a test sets wrong, of one member: libfaketime, which leaves the monotonic clock as it is.
+//! Shifts the wall clock of one member with libfaketime. The monotonic clock is unaffected.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use crate::harness::Cluster;
 
 pub struct WallClock {
-    /// Read again whenever the member asks for the time.
+    /// File with the offset. It is reread on every clock access.
     offset: PathBuf,
 }
 
-/// Where Debian's package has it, whatever the architecture: the one for programs with threads.
+/// Finds the multithreaded library of Debian's package for any architecture.
 fn library() -> Option<PathBuf> {
     let architectures = std::fs::read_dir("/usr/lib").ok()?;
     let below = |directory: std::fs::DirEntry| directory.path().join("faketime/libfaketimeMT.so.1");
@@ -18,12 +18,12 @@ fn library() -> Option<PathBuf> {
 }
 
 impl WallClock {
-    /// Of a member that must not run yet, and is right for now; or `None` where there is no libfaketime.
+    /// Attaches a clock with offset zero to a member before it starts. Returns `None` if libfaketime is not installed.
     pub fn of(cluster: &mut Cluster, id: u64) -> Option<WallClock> {
         let Some(library) = library() else {
-            // Written past the harness, which shows nothing of a test that passes.
+            // Write to stderr directly, because the test harness hides the output of passing tests.
             let _ = std::io::stderr()
-                .write_all(b"!!! NOT TESTED: a wrong wall clock. It takes libfaketime: install it, e.g. apt-get install libfaketime\n");
+                .write_all(b"!!! NOT TESTED: a wrong wall clock. It needs libfaketime, for example from apt-get install libfaketime\n");
             return None;
         };
         let clock = WallClock {
@@ -34,15 +34,15 @@ impl WallClock {
         node.add_env("LD_PRELOAD", library);
         node.add_env("FAKETIME_TIMESTAMP_FILE", &clock.offset);
         node.add_env("FAKETIME_NO_CACHE", "1");
-        // Two names of one switch: of newer and of older versions.
+        // Newer and older versions use different names for this option.
         node.add_env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         node.add_env("DONT_FAKE_MONOTONIC", "1");
         Some(clock)
     }
 
-    /// How far it is off, e.g. `+366d`.
+    /// Sets the offset, for example `+366d`.
     pub fn set(&self, offset: &str) {
-        // As a whole: it may be read at any moment.
+        // Replace the file atomically, because it can be read at any time.
         let whole: &Path = &self.offset.with_extension("new");
         std::fs::write(whole, offset).unwrap();
         std::fs::rename(whole, &self.offset).unwrap();

@@ -1,9 +1,9 @@
-//! Figures of the state machine over the memory store: applying commands, feeding watchers, encoding what goes through the log.
+//! Benchmarks of the state machine on the memory store: apply, watch delivery, leases and entry encoding.
 //!
 //! `cargo bench --bench state -- [apply|watch_fanout|leases|encode] [keys, default 1000000]`
-//! Processor time of the thread is what counts, so other work on the machine disturbs little. Memory is the process's: one bench a run for that.
+//! Times are thread CPU time, so other load has little effect. Memory is measured per process, so run one benchmark at a time for it.
 
-#![allow(clippy::print_stdout, reason = "figures are printed")]
+#![allow(clippy::print_stdout, reason = "benchmarks print their results")]
 
 use std::{future::Future, hint::black_box, pin::pin, task::Context, task::Poll, task::Waker, time::Duration};
 
@@ -16,7 +16,7 @@ use metcd::store::MemoryStore;
 use prost::Message;
 use raft::eraftpb::Entry;
 
-/// As the program.
+/// The allocator of the server.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -41,7 +41,7 @@ fn main() {
     }
 }
 
-/// A log in miniature.
+/// A minimal log that feeds the state machine.
 struct Log {
     state: State,
     seq: u64,
@@ -59,7 +59,7 @@ impl Log {
         Log { state, seq: 1 }
     }
 
-    /// The next entry, of so many commands.
+    /// Builds the next entry from the given commands.
     fn entry(&mut self, bodies: impl Iterator<Item = Body>) -> Entry {
         let low_water = self.seq.saturating_sub(2000);
         let command = |body| {
@@ -86,7 +86,7 @@ impl Log {
         }
     }
 
-    /// Applies the entries one by one and returns the processor time of that.
+    /// Applies the entries individually and returns the CPU time.
     fn apply(&mut self, entries: &mut [Entry]) -> Duration {
         let start = Cpu::now();
         for entry in entries {
@@ -129,7 +129,7 @@ fn put(key_number: u64, ttl_ms: u64) -> Body {
     })
 }
 
-/// Processor time of this thread.
+/// CPU time of this thread.
 struct Cpu(u64);
 
 impl Cpu {
@@ -190,7 +190,7 @@ fn apply(keys: u64) {
     let start = Cpu::now();
     let mut count = 0;
     for n in 0..pages {
-        // From anywhere, with the number of all that follows.
+        // Start at a random key and count all following keys.
         let page = reader.range(&RangeQuery {
             span: KeySpan {
                 start: key(scattered(n) % keys).into(),
@@ -206,8 +206,8 @@ fn apply(keys: u64) {
     let start = Cpu::now();
     let mut writer = SnapshotWriter::new(log.state.snapshot_view());
     let mut bytes = 0;
-    while let Some(piece) = writer.next_chunk().expect("a snapshot") {
-        bytes += piece.len();
+    while let Some(chunk) = writer.next_chunk().expect("a snapshot") {
+        bytes += chunk.len();
     }
     report(&format!("snapshot of {} MB", bytes / 1_000_000), start.elapsed(), count);
     drop(writer);
@@ -217,11 +217,11 @@ fn apply(keys: u64) {
     log.apply(&mut [compact]);
     let start = Cpu::now();
     while log.state.collect_garbage(1000).expect("garbage") {}
-    report("garbage collection, a revision", start.elapsed(), revision);
-    println!("after it {} MB more than at the start", resident_mb() - before);
+    report("garbage collection per revision", start.elapsed(), revision);
+    println!("memory growth after garbage collection: {} MB", resident_mb() - before);
 }
 
-/// Everything that the watcher has to say now.
+/// Consumes and counts all pending changes.
 fn drain(watcher: &mut Watcher) -> usize {
     let mut changes = 0;
     let mut context = Context::from_waker(Waker::noop());
@@ -231,7 +231,7 @@ fn drain(watcher: &mut Watcher) -> usize {
     changes
 }
 
-/// 1,000 watchers of everything and 10,000 of other prefixes beside the puts; the former fall behind first, then keep up.
+/// Runs puts with 1,000 matching and 10,000 idle watchers. The matching watchers first lag, then keep up.
 fn watch_fanout() {
     let mut log = Log::new();
     let filter = |prefix: String| WatchFilter {
@@ -249,7 +249,7 @@ fn watch_fanout() {
         .collect();
     let mut behind = log.puts(100, 10_000);
     let puts = behind.len() as u64 * PUTS_PER_ENTRY;
-    report("apply beside 11,000 watches", log.apply(&mut behind), puts);
+    report("apply with 11,000 watches", log.apply(&mut behind), puts);
     let start = Cpu::now();
     let delivered: usize = busy.iter_mut().map(drain).sum();
     report("delivery of a change, 6,400 behind", start.elapsed(), delivered as u64);
@@ -283,7 +283,7 @@ fn leases() {
     report("expiry of a lease with a key", log.apply(&mut entries), leases.len() as u64);
 }
 
-/// An entry of 64 puts, to its bytes and back.
+/// Encodes and decodes an entry of 64 puts.
 fn encode() {
     const ROUNDS: u64 = 20_000;
     let mut log = Log::new();

@@ -1,10 +1,10 @@
-//! Figures of one storage engine: operations per second, memory and disk, with the record shapes of the state machine.
+//! Benchmark of one storage engine: throughput, memory and disk usage with records shaped like the state machine's.
 //!
 //! `cargo bench --features rocksdb --bench store -- memory|sled|rocksdb [user keys, default 100000] [seconds to settle, default 0]`
-//! Each engine deserves a process of its own: memory once taken is seldom given back.
+//! Each run measures one engine, because allocators rarely return memory to the system.
 
-#![allow(clippy::print_stdout, reason = "figures are printed")]
-#![allow(clippy::disallowed_methods, reason = "the engine is left alone for a while")]
+#![allow(clippy::print_stdout, reason = "benchmarks print their results")]
+#![allow(clippy::disallowed_methods, reason = "waits for the engine's background work")]
 
 use std::{
     ops::{Bound, ControlFlow},
@@ -116,7 +116,7 @@ fn revision_key(revision: u64) -> Vec<u8> {
     [&revision.to_be_bytes()[..], &[0; 4]].concat()
 }
 
-/// splitmix64: distinct, and nothing a compressor finds.
+/// SplitMix64. The outputs are distinct and incompressible.
 fn mix(n: u64) -> u64 {
     let mut z = n.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,8 +1,8 @@
-//! How long a durable append takes, for each engine.
+//! Benchmark of the durable append latency of each log engine.
 //!
-//! `cargo bench --bench wal [-- ENGINE...] [DIR]`: the directory decides which file system is measured (default: the current one).
+//! `cargo bench --bench wal [-- ENGINE...] [DIR]`. `DIR` selects the file system (default: the working directory).
 
-#![allow(clippy::print_stdout, reason = "figures are printed")]
+#![allow(clippy::print_stdout, reason = "benchmarks print their results")]
 
 use std::{
     path::{Path, PathBuf},
@@ -21,7 +21,7 @@ const ENGINES: [(&str, WalEngine); 3] = [
     ("raft-engine", WalEngine::RaftEngine),
     ("rocksdb", WalEngine::RocksDb),
 ];
-/// Entries of a batch, bytes of an entry, batches.
+/// Entries per batch, bytes per entry, number of batches.
 const SHAPES: [(u64, usize, u32); 5] = [
     (1, 300, 3000),
     (16, 300, 2000),
@@ -29,7 +29,7 @@ const SHAPES: [(u64, usize, u32); 5] = [
     (1, 20 * 1024, 2000),
     (1, 1024 * 1024, 60),
 ];
-/// Compaction keeps so many entries.
+/// Number of entries that log compaction retains.
 const KEPT: u64 = 10_000;
 
 fn main() {
@@ -53,7 +53,7 @@ fn main() {
                 Ok(wal) => measure(name, wal, shape, &place),
                 Err(error) => println!("{name:<12} {error}"),
             }
-            // Left over only if the engine was refused before it made anything.
+            // The directory does not exist if the engine is unavailable.
             let _ = std::fs::remove_dir_all(&place);
         }
     }

@@ -1,6 +1,5 @@
-//! The least an HTTP server can do on this machine: axum alone, which reads the body of a PUT and forgets it, and answers each GET with
-//! the same 256 bytes, and each call of etcd's benchmark with next to nothing. `scripts/bench` measures the server beside it, to see how much of
-//! the time is not HTTP's.
+//! A no-op axum server that gives the upper bound of HTTP throughput. It discards PUT bodies, returns 256 constant bytes for each GET, and
+//! returns minimal responses to etcd's benchmark. `scripts/bench` compares metcd with it to separate out the cost of HTTP.
 //!
 //! usage: ceiling ADDRESS:PORT
 
@@ -21,16 +20,16 @@ static VALUE: [u8; 256] = [b'v'; 256];
 
 /// An empty message.
 static EMPTY: [u8; 5] = [0; 5];
-/// A lease that was granted or renewed: its id is 1, and it has 60 seconds.
+/// A lease grant or renewal response with ID 1 and a TTL of 60 seconds.
 static LEASE: [u8; 9] = [0, 0, 0, 0, 4, 0x10, 1, 0x18, 60];
 
-async fn answer(request: Request) -> Response {
+async fn respond(request: Request) -> Response {
     if request
         .headers()
         .get(CONTENT_TYPE)
         .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
     {
-        return answer_call(request).await;
+        return respond_grpc(request).await;
     }
     let method = request.method().clone();
     drop(request.into_body().collect().await);
@@ -41,8 +40,8 @@ async fn answer(request: Request) -> Response {
     }
 }
 
-/// The first message is all that is waited for: a stream of requests stays open behind it.
-async fn answer_call(mut request: Request) -> Response {
+/// Waits only for the first message, because a request stream stays open.
+async fn respond_grpc(mut request: Request) -> Response {
     let message: &[u8] = if request.uri().path().starts_with("/etcdserverpb.Lease/") {
         &LEASE
     } else {
@@ -57,8 +56,8 @@ async fn answer_call(mut request: Request) -> Response {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address: SocketAddr = std::env::args().nth(1).ok_or("usage: ceiling ADDRESS:PORT")?.parse()?;
-    // As everybody who answers in small pieces.
+    // Disable Nagle's algorithm, which would delay small responses.
     let listener = TcpListener::bind(address).await?.tap_io(|socket| drop(socket.set_nodelay(true)));
-    axum::serve(listener, Router::new().fallback(answer)).await?;
+    axum::serve(listener, Router::new().fallback(respond)).await?;
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! The three engines under one random log: whatever can be observed of the state is equal on all of them, and as in the model.
+//! Applies one random log to all store engines. The observable state must be equal on all engines and match the model.
 //!
-//! The engines on disk are closed and opened again on the way, and one engine's snapshot replaces another's content.
+//! The test also reopens the disk engines and installs one engine's snapshot into another.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub const BACKENDS: [StoreBackend; 3] = [StoreBackend::Memory, StoreBackend::Sle
 #[cfg(not(feature = "rocksdb"))]
 pub const BACKENDS: [StoreBackend; 2] = [StoreBackend::Memory, StoreBackend::Sled];
 
-/// The log begins here, so that the report of the rolling hash falls due within it.
+/// First index, chosen so that a hash report becomes due within the log.
 const FIRST_INDEX: u64 = HASH_REPORT_INTERVAL - 2;
 
 /// A member's state on one engine.
@@ -39,7 +39,7 @@ struct Engine {
     live: Watcher,
 }
 
-/// What an engine can be asked besides what the model knows.
+/// Observable state that is compared between engines.
 #[derive(Debug, PartialEq)]
 struct Observed {
     applied: metcd::state::Applied,
@@ -52,7 +52,7 @@ struct Observed {
     idempotency: (Option<u64>, usize),
     revision_before: Vec<Option<u64>>,
     cluster_time_ms: u64,
-    /// All that a snapshot holds: sessions, members and idempotency records too.
+    /// All snapshot records, including sessions, members and idempotency records.
     snapshot: Vec<Record>,
 }
 
@@ -73,7 +73,7 @@ impl Engine {
         }
     }
 
-    /// As after a stop and a start; the memory engine keeps its store.
+    /// Simulates a restart. The memory engine keeps its store.
     fn reopened(self) -> Engine {
         let Engine {
             backend,
@@ -89,7 +89,7 @@ impl Engine {
             store = open(backend, directory.path()).unwrap();
         }
         let mut state = State::open(store.clone()).unwrap();
-        // A report that was due before is due again, but not on an engine that was replaced since; it was compared when it was new.
+        // Discard the pending report. It was already compared, and an engine that installed a snapshot no longer has it.
         state.take_hash_report(1);
         let reader = state.reader();
         Engine {
@@ -135,7 +135,7 @@ fn empty_entry(index: u64) -> Entry {
     entry
 }
 
-/// Some values become long enough for the engines to treat them in another way: cut in pieces, or kept apart.
+/// Enlarges some values, so that the engines split them into chunks or store them separately.
 fn with_long_values(mut steps: Vec<Step>) -> Vec<Step> {
     let lengthen = |put: &mut Put| {
         let times = match put.value.last() {
@@ -162,17 +162,17 @@ fn with_long_values(mut steps: Vec<Step>) -> Vec<Step> {
     steps
 }
 
-/// What each engine gives must be the same; that is returned.
+/// Asserts that all engines return the same value, and returns it.
 fn same<T: PartialEq + std::fmt::Debug>(engines: &mut [Engine], mut ask: impl FnMut(&mut Engine) -> T) -> T {
     let mut answers = engines.iter_mut().map(|engine| (engine.backend, ask(engine)));
     let (first, expected) = answers.next().unwrap();
     for (backend, answer) in answers {
-        assert_eq!(answer, expected, "{backend:?} (left) is not as {first:?} (right)");
+        assert_eq!(answer, expected, "{backend:?} (left) differs from {first:?} (right)");
     }
     expected
 }
 
-/// A snapshot of one engine's state replaces another's, which must not be seen from outside.
+/// Installs a snapshot of one engine into another, which must have no observable effect.
 fn copy(engines: &mut [Engine], from: usize, to: usize) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("snapshot");
@@ -181,7 +181,7 @@ fn copy(engines: &mut [Engine], from: usize, to: usize) {
     engines[to].replace_by(&path);
 }
 
-/// Cuts the log into the calls of `apply` that the steps ask for: the last step of each, with its entries.
+/// Splits the log into `apply` calls. Returns the last step and the entries of each call.
 fn calls<'a, T>(steps: &'a [Step], log: &'a [T]) -> Vec<(&'a Step, &'a [T])> {
     let mut calls = Vec::new();
     let mut begin = 0;
@@ -198,7 +198,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn rule_12_every_engine_gives_the_same_answers(
+    fn rule_12_every_engine_returns_the_same_results(
         level in 1..=FEATURE_LEVEL, steps in steps().prop_map(with_long_values),
         copy_before in 0usize..12, from in 0usize..3, to in 0usize..3,
     ) {

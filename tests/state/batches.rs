@@ -1,4 +1,4 @@
-//! One call, one write: whatever an entry changes is in the store together with the index that says so, or not at all (rule 6).
+//! Each apply call makes one atomic write that includes the applied index (rule 6).
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -13,7 +13,6 @@ use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, ConfState, E
 use crate::observed::ObservedStore;
 use crate::support::{Node, TERM, command, delete, entry, idempotency, member, payload, put, records_of};
 
-/// A copy of what is in a store now.
 fn copy_of(store: &dyn KvStore) -> MemoryStore {
     let mut batch = WriteBatch::default();
     for table in TABLES {
@@ -30,13 +29,13 @@ fn copy_of(store: &dyn KvStore) -> MemoryStore {
     copy
 }
 
-/// Members 1 to 3, and the store below them.
+/// Returns the state of a three-member cluster and its observed store.
 fn counted() -> (Node, Arc<ObservedStore>) {
     let store = Arc::new(ObservedStore::default());
     (Node::of(store.clone(), &[1, 2, 3]), store)
 }
 
-/// Runs `step`, which is to make one write: these tables are in it, and with nothing but it the state is what it has become.
+/// Asserts that `step` makes exactly one write, which touches `tables` and is sufficient to reproduce the new state.
 fn makes_one_write(node: &mut Node, store: &ObservedStore, tables: &[Table], step: impl FnOnce(&mut Node)) {
     let before = copy_of(store);
     store.batches.lock().clear();
@@ -84,7 +83,7 @@ fn rule_6_a_run_of_entries_is_one_write_with_the_applied_index_in_it() {
             .zip(commands)
             .map(|(index, commands)| entry(index, 2000, &payload(1, 1, 2, commands)))
             .collect();
-        // As a new leader writes one.
+        // The empty entry of a new leader.
         let mut empty = Entry::default();
         (empty.index, empty.term) = (first + 3, TERM);
         entries.push(empty);
@@ -131,7 +130,7 @@ fn rule_6_a_configuration_change_is_one_write_with_the_members_in_it() {
         assert!(outcome.result.is_ok(), "{outcome:?}");
         assert_eq!(node.state.applied().conf_state, with_learner);
     });
-    // The same again is refused, which moves the index all the same.
+    // The duplicate change is rejected, but still advances the applied index.
     makes_one_write(&mut node, &store, &[Table::Meta], |node| {
         let entry = add(node.next_index());
         assert_eq!(node.state.begin_conf(&entry).unwrap(), ConfDecision::Refuse);

@@ -1,4 +1,4 @@
-//! What is read to be looked at: the levels of a tree, and what changed.
+//! Tests of folder listings and the change history.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ fn level(prefix: &[u8], limit: usize, descending: bool) -> FolderQuery {
     }
 }
 
-/// All pages: keys and folders in the order in which they come.
+/// Collects the keys and folders of all pages, in order.
 fn rows(reader: &StateReader, mut query: FolderQuery) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     loop {
@@ -75,9 +75,9 @@ proptest! {
     }
 }
 
-/// Clients can make up where a page ended: rights are judged by the prefix alone.
+/// Only the prefix is authorized, and a client can send an arbitrary cursor.
 #[test]
-fn a_made_up_position_leads_to_nothing_outside_the_prefix() {
+fn arbitrary_cursor_cannot_escape_the_prefix() {
     let mut node = Node::new();
     for key in ["a", "a/1", "b/1", "b/2/x", "c", "c/1"] {
         node.put(key.as_bytes(), b"1");
@@ -96,7 +96,7 @@ fn a_made_up_position_leads_to_nothing_outside_the_prefix() {
 }
 
 #[test]
-fn what_is_inside_a_folder_is_not_looked_at() {
+fn folder_contents_are_not_scanned() {
     let store = Arc::new(ObservedStore::default());
     let mut node = Node::of(store.clone(), &[1]);
     for number in 0..3000 {
@@ -138,7 +138,7 @@ fn changes(node: &Node, span: KeySpan, limit: usize) -> Vec<(u64, Vec<String>)> 
 }
 
 #[test]
-fn changes_come_newest_first_and_reach_back_to_where_history_begins() {
+fn history_is_newest_first_and_ends_at_the_compacted_revision() {
     let mut node = Node::new();
     node.put(b"a", b"1"); // revision 2
     node.put(b"b", b"1");
@@ -164,7 +164,7 @@ fn changes_come_newest_first_and_reach_back_to_where_history_begins() {
     }
     node.run(Body::Compact(Compact { revision: 4 }));
     for _ in 0..2 {
-        // What was current when the rest was forgotten is told of a key, though its own change may be forgotten.
+        // A key's history includes its version at the compacted revision, even if that version was written earlier.
         assert_eq!(
             changes(&node, KeySpan::single(b"b"), 1),
             as_text(&[(5, &["b 1>"]), (3, &["b ->1"])])
@@ -179,7 +179,7 @@ fn changes_come_newest_first_and_reach_back_to_where_history_begins() {
 }
 
 #[test]
-fn a_change_has_the_leaders_time_of_day_if_its_entry_has() {
+fn change_reports_the_wall_clock_time_of_its_entry() {
     let mut node = Node::new();
     let day_ms = 1_800_000_000_123;
     for (seq, context) in [(1, Stamp(1000).encode()), (2, Stamp(2000).encode_with(Some(day_ms)))] {
@@ -188,7 +188,7 @@ fn a_change_has_the_leaders_time_of_day_if_its_entry_has() {
         entry.context = context;
         node.state.apply(&[entry]).unwrap();
     }
-    assert_eq!(node.reader().cluster_time_ms(), 2000, "the time of day moves no other");
+    assert_eq!(node.reader().cluster_time_ms(), 2000, "the wall clock does not affect cluster time");
     let query = HistoryQuery {
         span: KeySpan::single(b"a"),
         before: None,

@@ -1,4 +1,4 @@
-//! What reads cost: a page and its count no more with many keys than with few; one key its own rows and no other's.
+//! Read costs. Pages and counts do not depend on the number of keys, and point reads touch only their own key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use metcd::store::{KvStore, Table, WriteBatch};
 use crate::observed::{ObservedStore, Reads};
 use crate::support::{Node, all_keys, command, delete, delete_prefix, payload, put, refusal};
 
-/// More than one scan of the store looks at.
+/// More keys than one store scan covers.
 const KEYS: usize = 5000;
 
-/// Rows that a count looks at, at most, of keys that were written once: those at the two ends of its span.
+/// Maximum rows scanned at the two edges of a count, for keys with one version.
 const EDGES: usize = 2 * 256;
 
-/// Versions of one key that are looked at one by one before a seek passes the rest.
+/// Versions of one key that are scanned before a seek skips the rest.
 const RUN: usize = 16;
 
 fn observed() -> (Node, Arc<ObservedStore>) {
@@ -30,7 +30,7 @@ fn key(number: usize) -> Vec<u8> {
     format!("k/{number:04}").into_bytes()
 }
 
-/// Applies these puts, many to an entry.
+/// Applies puts in entries of 500.
 fn put_all(node: &mut Node, keys: impl Iterator<Item = Vec<u8>>, value: &[u8]) {
     let keys: Vec<Vec<u8>> = keys.collect();
     for keys in keys.chunks(500) {
@@ -42,7 +42,7 @@ fn put_all(node: &mut Node, keys: impl Iterator<Item = Vec<u8>>, value: &[u8]) {
     }
 }
 
-/// `KEYS` keys of one version each, between others.
+/// Creates `KEYS` keys with one version each, and one key on either side of their range.
 fn filled() -> (Node, Arc<ObservedStore>) {
     let (mut node, store) = observed();
     put_all(&mut node, (0..KEYS).map(key), &[7; 1000]);
@@ -64,7 +64,7 @@ fn rows(reads: &BTreeMap<Table, Reads>) -> usize {
 }
 
 #[test]
-fn a_count_alone_reads_the_edges_of_its_span_and_no_value() {
+fn count_reads_only_the_range_edges_and_no_values() {
     let (node, store) = filled();
     let query = RangeQuery {
         count_only: true,
@@ -83,7 +83,7 @@ fn a_count_alone_reads_the_edges_of_its_span_and_no_value() {
 }
 
 #[test]
-fn a_count_in_the_past_reads_what_changed_since() {
+fn count_at_a_past_revision_reads_only_later_changes() {
     let (mut node, store) = filled();
     let reader = node.reader();
     let before = reader.revision();
@@ -129,7 +129,7 @@ fn the_oldest_and_the_newest_keys_are_found_among_many() {
 }
 
 #[test]
-fn a_page_with_the_count_of_its_span_reads_the_values_that_it_returns_and_no_other() {
+fn page_with_count_reads_only_the_returned_values() {
     let (node, store) = filled();
     let reader = node.reader();
     for (descending, keys_only) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -155,7 +155,7 @@ fn a_page_with_the_count_of_its_span_reads_the_values_that_it_returns_and_no_oth
             "{reads:?}"
         );
 
-        // Without the count the next page costs what it shows, however large the span.
+        // Without a count, the cost depends only on the page size.
         let next = RangeQuery {
             after: page.kvs.last().map(|kv| kv.key.to_vec()),
             with_count: false,
@@ -174,7 +174,7 @@ fn a_page_with_the_count_of_its_span_reads_the_values_that_it_returns_and_no_oth
 }
 
 #[test]
-fn many_versions_of_a_key_cost_a_count_no_more_than_a_run_of_them() {
+fn count_skips_long_version_runs() {
     const VERSIONS: usize = 200;
     let (mut node, store) = observed();
     let keys = 20;
@@ -194,13 +194,13 @@ fn many_versions_of_a_key_cost_a_count_no_more_than_a_run_of_them() {
         rows(&reads)
     };
     assert!(counted(None) <= keys * RUN, "{} rows", counted(None));
-    // In the past: a run of what came later, and a run of what was there.
+    // At a past revision, the scan reads one run of newer versions and one run of visible versions.
     let middle = 1 + (keys * VERSIONS / 2) as u64;
     assert!(counted(Some(middle)) <= 2 * keys * RUN, "{} rows", counted(Some(middle)));
 }
 
 #[test]
-fn a_range_delete_over_its_limit_is_refused_without_a_look_at_a_value() {
+fn oversized_range_delete_is_rejected_without_reading_values() {
     let (mut node, store) = filled();
     let delete = DeleteRange {
         span: KeySpan::prefix(b"k/"),
@@ -218,7 +218,7 @@ fn a_range_delete_over_its_limit_is_refused_without_a_look_at_a_value() {
 }
 
 #[test]
-fn a_look_at_one_key_ends_with_its_own_rows_whatever_lies_behind() {
+fn point_lookup_reads_only_the_rows_of_its_key() {
     let (mut node, store) = filled();
     let reader = node.reader();
     let index_rows = |step: &dyn Fn()| store.reads_of(step).1.get(&Table::Index).map_or(0, |index| index.rows);
@@ -235,23 +235,23 @@ fn a_look_at_one_key_ends_with_its_own_rows_whatever_lies_behind() {
 }
 
 #[test]
-fn garbage_of_a_key_is_found_without_a_look_at_the_next_key() {
+fn garbage_collection_does_not_read_adjacent_keys() {
     let (mut node, store) = filled();
     put_all(&mut node, (0..KEYS).map(key), b"again");
     let revision = node.reader().revision();
     assert!(node.run(Body::Compact(Compact { revision })).result.is_ok());
     let (is_more, reads) = store.reads_of(|| node.state.collect_garbage(10 * KEYS).unwrap());
     assert!(!is_more);
-    // Both versions of each key that was overwritten. What made its key ended nothing.
+    // Two versions per overwritten key. Creations need no index lookup.
     assert_eq!(rows(&reads), 2 * KEYS);
     assert_eq!(node.value(&key(KEYS - 1)), Some(b"again".to_vec()));
 }
 
-/// Rows that a walk looks at before it knows that what follows is dead, and from the begin of a block to a live key in it.
+/// Maximum rows scanned before skipping empty blocks, plus the rows from the start of a block to its live key.
 const PASSED: usize = 256 + 2 * 256;
 
 #[test]
-fn a_page_behind_many_deleted_keys_costs_no_more_than_another() {
+fn page_skips_many_deleted_keys_at_bounded_cost() {
     for (deleted, descending, found) in [(0..4, false, 4000), (1..5, true, 999)] {
         let (mut node, store) = filled();
         let full = node.reader().revision();
@@ -276,7 +276,7 @@ fn a_page_behind_many_deleted_keys_costs_no_more_than_another() {
 }
 
 #[test]
-fn one_key_at_a_time_is_found_among_the_remains_of_many() {
+fn single_live_key_is_found_cheaply_among_tombstones() {
     let (mut node, store) = observed();
     let name = |n: usize| key(n * 7919 % KEYS);
     for first in (0..KEYS).step_by(250) {
@@ -291,7 +291,7 @@ fn one_key_at_a_time_is_found_among_the_remains_of_many() {
     assert!(rows(&reads) <= 2 * PASSED, "{reads:?}");
 }
 
-/// As an engine on disk would keep it.
+/// Returns a state on a store that claims to be persistent.
 fn kept() -> (Node, Arc<ObservedStore>) {
     let store = Arc::new(ObservedStore::kept());
     (Node::of(store.clone(), &[1]), store)
@@ -305,7 +305,7 @@ fn count(state: &State) -> u64 {
     state.reader().range(&query).unwrap().count
 }
 
-/// Opens the store again: how many keys are counted then, and how many rows of the index and of history that took.
+/// Reopens the state. Returns the key count and the numbers of index and history rows read.
 fn opened(store: &Arc<ObservedStore>) -> (u64, usize, usize) {
     let (state, reads) = store.reads_of(|| State::open(store.clone()).unwrap());
     let rows = |table| reads.get(&table).map_or(0, |reads: &Reads| reads.rows);
@@ -313,7 +313,7 @@ fn opened(store: &Arc<ObservedStore>) -> (u64, usize, usize) {
 }
 
 #[test]
-fn a_start_looks_at_what_was_written_since_the_keys_were_counted_last() {
+fn startup_reads_only_rows_after_the_count_checkpoint() {
     let (mut node, store) = kept();
     put_all(&mut node, (0..KEYS).map(key), b"v");
     assert_eq!(opened(&store), (KEYS as u64, KEYS, 0), "counted for the first time");
@@ -321,12 +321,12 @@ fn a_start_looks_at_what_was_written_since_the_keys_were_counted_last() {
     node.put(b"k/new", b"v");
     node.put(&key(0), b"again");
     assert_eq!(opened(&store), (KEYS as u64 + 1, 0, 2));
-    // History that a start would need is not removed before the keys are counted anew.
+    // Garbage collection writes a checkpoint before it deletes history that startup would need.
     let revision = node.reader().revision();
     assert!(node.run(Body::Compact(Compact { revision })).result.is_ok());
     while node.state.collect_garbage(KEYS).unwrap() {}
     assert_eq!(opened(&store), (KEYS as u64 + 1, 0, 0));
-    // Much at once: the next start finds most of it counted.
+    // A large amount of writes also triggers a checkpoint.
     put_all(&mut node, (0..KEYS).map(key), &[7; 4000]);
     let (keys, index, history) = opened(&store);
     assert!(
@@ -336,7 +336,7 @@ fn a_start_looks_at_what_was_written_since_the_keys_were_counted_last() {
 }
 
 #[test]
-fn what_an_older_release_did_meanwhile_is_counted() {
+fn writes_of_an_older_release_are_counted() {
     let copy = |store: &ObservedStore| store.get(Table::Meta, b"counts").unwrap();
     for compacts in [false, true] {
         let (mut node, store) = kept();
@@ -351,7 +351,7 @@ fn what_an_older_release_did_meanwhile_is_counted() {
             assert!(node.run(Body::Compact(Compact { revision })).result.is_ok());
             while node.state.collect_garbage(KEYS).unwrap() {}
         }
-        // It knows nothing of the record, and leaves it as it is.
+        // An older release does not update the checkpoint.
         let mut batch = WriteBatch::default();
         batch.put(Table::Meta, *b"counts", old.unwrap());
         store.write(batch).unwrap();
@@ -359,13 +359,13 @@ fn what_an_older_release_did_meanwhile_is_counted() {
         assert_eq!((keys, index > 0), (KEYS as u64 - 1000 + 7, compacts));
         assert!(
             node.records().iter().all(|Record { key, .. }| key != b"counts"),
-            "a snapshot has none"
+            "snapshots exclude the checkpoint"
         );
     }
 }
 
 #[test]
-fn a_count_is_of_the_revision_that_its_page_shows_while_others_write() {
+fn count_matches_the_page_revision_during_concurrent_writes() {
     let (mut node, _) = filled();
     let reader = node.reader();
     let is_over = std::sync::atomic::AtomicBool::new(false);

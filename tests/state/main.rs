@@ -1,4 +1,4 @@
-//! The state machine from outside: against a model, by its rules, its watches and its snapshots.
+//! Black-box tests of the state machine: model checks, rules, watches and snapshots.
 
 mod backends;
 mod batches;

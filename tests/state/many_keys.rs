@@ -1,4 +1,4 @@
-//! Counts of thousands of keys that come and go, on every engine: as a naive model has them, now and in the past.
+//! Compares current and past key counts with a naive model while thousands of keys are created and deleted, on every engine.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use crate::backends::BACKENDS;
 use crate::support::{Node, all_keys, command, delete, payload, put};
 
-/// Keys are two bytes: a number below this.
+/// Keys are two-byte numbers below this limit.
 const NUMBERS: u16 = 4000;
 
 fn key(number: u16) -> Vec<u8> {
@@ -36,12 +36,12 @@ enum Step {
     Put(Range<u16>, usize),
     Delete(Range<u16>, usize),
     DeleteRange(Range<u16>),
-    /// In one revision: two keys come, a range goes, and the first comes again.
+    /// Puts two keys, deletes a range and puts the first key again, in one revision.
     Txn(u16, Range<u16>),
-    /// History up to the middle of what is left of it is forgotten, and so much garbage removed.
+    /// Compacts half of the history and collects garbage with this budget.
     Compact(usize),
     Restart,
-    /// A snapshot of the state takes the place of its own store.
+    /// Installs the state's own snapshot.
     Install,
 }
 
@@ -61,7 +61,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A member, and which numbers it should have at some revisions.
+/// A state and its expected keys at selected revisions.
 struct Member {
     backend: StoreBackend,
     directory: TempDir,
@@ -128,7 +128,7 @@ impl Member {
             Step::Restart => {
                 let store = &mut self.node.store;
                 if store.keeps_records() {
-                    // Nobody else may have it open.
+                    // Drop all handles of the store before reopening it.
                     self.node.state = State::open(Arc::new(metcd::store::MemoryStore::new())).unwrap();
                     store.close().unwrap();
                     *store = Arc::new(metcd::store::MemoryStore::new());
@@ -176,7 +176,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 12, max_shrink_iters: 100, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn counts_are_those_of_a_naive_model(
+    fn counts_match_a_naive_model(
         steps in proptest::collection::vec(step(), 1..16), asked in proptest::collection::vec(numbers(), 3), backend in 0..BACKENDS.len(),
     ) {
         let mut member = Member::new(BACKENDS[backend]);

@@ -1,4 +1,4 @@
-//! The same rules once more, written in the simplest way: a map per revision, nothing shared with the state machine.
+//! A reference model with one map per revision. It shares no logic with the state machine.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ pub struct Model {
     /// Events of each revision.
     pub events: BTreeMap<u64, Vec<Event>>,
     pub compacted_revision: u64,
-    /// The feature level of the cluster, from its beginning.
+    /// The cluster's feature level, which is constant.
     pub level: u32,
     pub leases: BTreeMap<u64, (u64, bool)>,
     last_lease: u64,
@@ -337,7 +337,7 @@ impl Model {
         }
     }
 
-    /// The compares of a txn and of those within it that will run, on the state as it is.
+    /// Evaluates the comparisons of a transaction and its selected nested transactions against the current state.
     fn decide(&self, txn: &Txn, max_keys: u64, path: &mut Path) -> Result<(), Refusal> {
         let mut succeeded = true;
         for compare in &txn.compare {
@@ -487,13 +487,13 @@ impl Model {
     }
 }
 
-/// What a txn comes to.
+/// The selected operations of a transaction.
 #[derive(Default)]
 struct Path {
-    /// Of each txn that runs, the outer one first.
+    /// Comparison results of the executed transactions, outermost first.
     verdicts: Vec<bool>,
     ops: Vec<TxnOpBody>,
-    /// Looked at so far.
+    /// Number of keys scanned so far.
     keys: u64,
 }
 

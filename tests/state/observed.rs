@@ -1,4 +1,4 @@
-//! A memory store that keeps what it was told to write and what was read of it.
+//! A memory store that records writes and counts reads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,12 +6,12 @@ use std::sync::Arc;
 use metcd::store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
 use parking_lot::Mutex;
 
-/// What was read of a table.
+/// Read counters of a table.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Reads {
     pub gets: usize,
     pub scans: usize,
-    /// Records that the scans showed.
+    /// Records visited by scans.
     pub rows: usize,
 }
 
@@ -24,7 +24,7 @@ pub struct ObservedStore {
 }
 
 impl ObservedStore {
-    /// One that says of itself, as an engine on disk does, that what is written is there when it is opened again.
+    /// Creates a store that claims to be persistent, like a disk engine.
     pub fn kept() -> ObservedStore {
         ObservedStore {
             keeps_records: true,
@@ -32,7 +32,7 @@ impl ObservedStore {
         }
     }
 
-    /// What is read in the course of `step`, by table; one that is not touched is not there.
+    /// Runs `step` and returns its reads by table. Untouched tables are absent.
     pub fn reads_of<T>(&self, step: impl FnOnce() -> T) -> (T, BTreeMap<Table, Reads>) {
         self.reads.lock().clear();
         let done = step();

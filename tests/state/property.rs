@@ -1,4 +1,4 @@
-//! Random histories: the state machine against the model, sliced, stopped and copied in random ways.
+//! Property tests of the state machine against the model, with random batching, restarts and snapshots.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use raft::eraftpb::Entry;
 use crate::model::{Keys, Model};
 use crate::support::{CLUSTER, TERM, all_keys, command, drain, entry, everything, member_of, payload, records_of};
 
-/// The keys of the random commands: awkward to order and to escape.
+/// Keys with edge cases for ordering and escaping.
 pub const KEYS: [&[u8]; 9] = [b"a", b"a\0", b"a\0b", b"ab", b"b/1", b"b/2", b"b/3", b"\0", b"\xff\xff"];
 
 fn key() -> impl Strategy<Value = Bytes> {
@@ -189,16 +189,16 @@ fn idempotency() -> impl Strategy<Value = Option<Idempotency>> {
     proptest::option::weighted(0.2, some)
 }
 
-/// One entry of the log: new commands, and how many of the earlier ones are proposed once more before them.
+/// One log entry: `again` duplicates of earlier commands, followed by new commands.
 #[derive(Debug, Clone)]
 pub struct Step {
     pub commands: Vec<(Body, Option<Idempotency>)>,
     again: usize,
     /// Ends the call of `apply`.
     pub ends_call: bool,
-    /// After the call: open the store anew.
+    /// Reopens the state after the call.
     pub reopens: bool,
-    /// After the call: look for garbage in so many rows.
+    /// Garbage collection budget after the call.
     pub garbage: usize,
 }
 
@@ -220,20 +220,20 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..25)
 }
 
-/// What the model says of a command.
+/// The model's result for a command.
 #[derive(Debug, Clone)]
 pub enum Expected {
     Fresh(Outcome),
-    /// It was applied before, and came to this. `is_kept`: that must still be known.
+    /// A duplicate proposal with its first result. If `is_kept`, the session must still have that result.
     Again {
         first: Outcome,
         is_kept: bool,
     },
-    /// It was applied before under an idempotency key, and answers what the first request with that came to.
+    /// A duplicate proposal with an idempotency key, which replays the stored result.
     Replayed,
 }
 
-/// The log of the steps from `first_index` on, and what comes of each command.
+/// Builds the log from `first_index` on, with the expected result of each command.
 pub fn log_of(steps: &[Step], first_index: u64, model: &mut Model) -> Vec<(Entry, Vec<Expected>)> {
     let mut log = Vec::new();
     let mut proposed: Vec<(Command, Outcome)> = Vec::new();
@@ -269,8 +269,8 @@ pub fn log_of(steps: &[Step], first_index: u64, model: &mut Model) -> Vec<(Entry
     log
 }
 
-/// Whether a session keeps this outcome from level 2 on: without key-values it is small. What a txn that changed nothing saw is read again, if it
-/// is not compacted.
+/// Whether a session can replay this result since level 2. It stores results without key-values, and recomputes a transaction without
+/// changes unless its revision is compacted.
 fn is_kept(outcome: &Outcome, compacted_revision: u64) -> bool {
     match &outcome.result {
         Ok(Success::Put { prev, .. } | Success::Delete { prev }) => prev.is_none(),
@@ -395,7 +395,7 @@ fn expected_changes(model: &Model, filter: &WatchFilter, after: u64) -> Vec<Chan
     changes.filter(|change| !change.events.is_empty()).collect()
 }
 
-/// A member may still hold previous values that are compacted, if somebody watched them before.
+/// Removes compacted previous values, which may still be cached from an earlier watch.
 fn without_compacted(mut changes: Vec<Change>, compacted_revision: u64) -> Vec<Change> {
     for change in changes.iter_mut().filter(|change| change.revision <= compacted_revision) {
         let events = change.events.iter().cloned();
@@ -412,7 +412,7 @@ pub fn check_watches_from_history(reader: &StateReader, model: &Model) {
     };
     for after in model.oldest_changes() - 1..=model.revision() {
         for filter in [everything(false), everything(true), b_only.clone()] {
-            // Opened before anything else happens, so all of it is history.
+            // The watch is new, so it reads all events from the history.
             let mut watcher = reader.watch(filter.clone(), after).unwrap();
             let seen = without_compacted(drain(&mut watcher), model.compacted_revision);
             assert_eq!(seen, expected_changes(model, &filter, after));
@@ -470,7 +470,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn everything_observable_is_as_in_the_model(level in 1..=FEATURE_LEVEL, steps in steps()) {
+    fn observable_state_matches_the_model(level in 1..=FEATURE_LEVEL, steps in steps()) {
         let mut model = Model::new(level);
         let log = log_of(&steps, 2, &mut model);
         let (store, mut state) = fresh(level);
@@ -494,7 +494,7 @@ proptest! {
                 state.collect_garbage(step.garbage).unwrap();
             }
             if step.reopens {
-                // As after a crash: everything since an older index comes again, and is not applied again.
+                // After a crash, replayed entries must not be applied twice.
                 state = State::open(store.clone()).unwrap();
                 assert_eq!(state.apply(&call).unwrap(), Vec::new());
                 assert_eq!(seen.split_off(0), expected_until(&model, &live_filter, live_from, state.reader().revision()));
@@ -516,7 +516,7 @@ proptest! {
     }
 
     #[test]
-    fn equal_logs_make_equal_states_however_they_are_sliced_collected_and_copied(level in 1..=FEATURE_LEVEL, steps in steps()) {
+    fn equal_logs_give_equal_states_regardless_of_batching_gc_and_snapshots(level in 1..=FEATURE_LEVEL, steps in steps()) {
         let mut model = Model::new(level);
         let log = log_of(&steps, 2, &mut model);
         let entries: Vec<Entry> = log.into_iter().map(|(entry, _)| entry).collect();
@@ -531,7 +531,7 @@ proptest! {
         assert_eq!(records, records_of(&one_by_one));
         assert_eq!(at_once.reader().hash(None).unwrap(), one_by_one.reader().hash(None).unwrap());
 
-        // A copy made in the middle goes on like the original.
+        // A copy taken halfway must reach the same state.
         let (first, rest) = entries.split_at(entries.len() / 2);
         let (_, mut origin) = fresh(level);
         origin.apply(first).unwrap();
@@ -557,7 +557,7 @@ fn expected_until(model: &Model, filter: &WatchFilter, after: u64, until: u64) -
 }
 
 #[test]
-fn a_replayed_result_is_the_first_one_where_it_is_kept() {
+fn duplicate_proposal_replays_the_stored_result() {
     let (_, mut state) = fresh(1);
     let commands = vec![command(1, Body::Put(crate::support::put(b"k", b"v")))];
     let first = state.apply(&[entry(2, 1, &payload(1, 1, 1, commands.clone()))]).unwrap();

@@ -1,4 +1,4 @@
-//! Snapshots: complete, equal, checked, and consistent while the state goes on.
+//! Snapshot completeness, verification and isolation from later writes.
 
 use std::io::Cursor;
 use std::sync::Arc;
@@ -30,8 +30,8 @@ fn populated() -> Node {
 fn stream(state: &State) -> Vec<u8> {
     let mut writer = SnapshotWriter::new(state.snapshot_view());
     let mut bytes = Vec::new();
-    while let Some(piece) = writer.next_chunk().unwrap() {
-        bytes.extend_from_slice(&piece);
+    while let Some(chunk) = writer.next_chunk().unwrap() {
+        bytes.extend_from_slice(&chunk);
     }
     bytes
 }
@@ -46,7 +46,7 @@ fn read(bytes: &[u8]) -> Result<Vec<Record>, SnapshotError> {
 }
 
 #[test]
-fn an_installed_snapshot_is_the_state_it_was_made_of() {
+fn installed_snapshot_equals_its_source_state() {
     let node = populated();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("snapshot");
@@ -82,12 +82,12 @@ fn every_table_is_in_a_snapshot() {
     assert!(with_users.run(Body::Auth(AuthCommand { change })).result.is_ok());
     records.extend(with_users.records());
     for table in metcd::store::TABLES {
-        assert!(records.iter().any(|record| record.table == table), "nothing of {table:?}");
+        assert!(records.iter().any(|record| record.table == table), "no record of {table:?}");
     }
 }
 
 #[test]
-fn a_view_stays_what_it_was_while_the_state_is_written_compacted_and_collected() {
+fn view_is_unaffected_by_writes_compaction_and_gc() {
     let mut node = populated();
     let expected = node.records();
     let mut view = node.state.snapshot_view();
@@ -109,29 +109,29 @@ fn a_view_stays_what_it_was_while_the_state_is_written_compacted_and_collected()
 fn a_chunk_is_bounded() {
     let node = populated();
     let mut writer = SnapshotWriter::new(node.state.snapshot_view());
-    let mut pieces = 0;
-    while let Some(piece) = writer.next_chunk().unwrap() {
-        assert!(piece.len() <= metcd::snapshot::CHUNK_BYTES + 8192, "{} bytes", piece.len());
-        pieces += 1;
+    let mut chunks = 0;
+    while let Some(chunk) = writer.next_chunk().unwrap() {
+        assert!(chunk.len() <= metcd::snapshot::CHUNK_BYTES + 8192, "{} bytes", chunk.len());
+        chunks += 1;
     }
-    assert!(pieces >= 4, "{pieces} pieces");
+    assert!(chunks >= 4, "{chunks} chunks");
 }
 
 #[test]
-fn a_truncated_snapshot_is_refused_wherever_it_ends() {
+fn truncated_snapshot_is_rejected_at_any_length() {
     let bytes = stream(&populated().state);
     assert!(read(&bytes).is_ok());
     for end in (0..bytes.len()).step_by(997).chain(bytes.len() - 60..bytes.len()) {
         assert!(
             matches!(read(&bytes[..end]), Err(SnapshotError::Corrupt(_))),
-            "cut at {end} of {}",
+            "truncated at {end} of {}",
             bytes.len()
         );
     }
 }
 
 #[test]
-fn an_altered_snapshot_is_refused_whichever_bit_it_is() {
+fn bit_flip_in_a_snapshot_is_detected() {
     let mut bytes = stream(&populated().state);
     for at in (0..bytes.len()).step_by(1009).chain(0..80).chain(bytes.len() - 60..bytes.len()) {
         bytes[at] ^= 0x10;
@@ -143,7 +143,7 @@ fn an_altered_snapshot_is_refused_whichever_bit_it_is() {
 }
 
 #[test]
-fn a_damaged_file_leaves_the_store_as_it_was() {
+fn corrupted_file_leaves_the_store_unchanged() {
     let node = populated();
     let before = node.records();
     let directory = tempfile::tempdir().unwrap();
@@ -158,7 +158,7 @@ fn a_damaged_file_leaves_the_store_as_it_was() {
 }
 
 #[test]
-fn rule_8_a_store_in_memory_is_filled_with_a_whole_file_or_it_is_refused() {
+fn rule_8_filling_a_memory_store_requires_a_complete_file() {
     let node = populated();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("snapshot");
@@ -166,14 +166,14 @@ fn rule_8_a_store_in_memory_is_filled_with_a_whole_file_or_it_is_refused() {
     let store = Arc::new(MemoryStore::new());
     fill(&path, &*store).unwrap();
     assert_eq!(crate::support::records_of(&State::open(store.clone()).unwrap()), node.records());
-    // Cut off at the last byte, which only the end of the file tells.
+    // A missing last byte is detected only at the end of the file.
     let bytes = std::fs::read(&path).unwrap();
     std::fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
     assert!(matches!(fill(&path, &*store), Err(SnapshotError::Corrupt(_))));
 }
 
 #[test]
-fn writing_a_file_leaves_no_temporary_one() {
+fn writing_a_snapshot_leaves_no_temporary_file() {
     let directory = tempfile::tempdir().unwrap();
     write_file(populated().state.snapshot_view(), &directory.path().join("snapshot")).unwrap();
     let names: Vec<_> = std::fs::read_dir(directory.path())

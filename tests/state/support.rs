@@ -1,4 +1,4 @@
-//! A log in miniature: commands become entries, entries are applied.
+//! Helpers that build log entries from commands and apply them.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub fn member(id: u64) -> MemberRecord {
     }
 }
 
-/// A member of a release that has this feature level, and said so when the cluster was founded.
+/// Returns an initial member that advertises `feature_level`.
 pub fn member_of(id: u64, feature_level: u32) -> MemberRecord {
     MemberRecord {
         feature_level,
@@ -94,7 +94,7 @@ pub fn idempotency(key: &str, fingerprint: &'static [u8], max_entries: u64) -> I
     }
 }
 
-/// A state over a memory store, with the index and sequence that come next.
+/// A state with its store, next sequence number and cluster time.
 pub struct Node {
     pub store: Arc<dyn KvStore>,
     pub state: State,
@@ -111,14 +111,14 @@ impl Node {
         Node::of_release(FEATURE_LEVEL, store, members)
     }
 
-    /// In a cluster that has this feature level from the beginning.
+    /// Creates a cluster that starts at this feature level.
     pub fn at_level(level: u32) -> Node {
         let store: Arc<dyn KvStore> = Arc::new(MemoryStore::new());
         let members: Vec<MemberRecord> = (1..=3).map(|id| member_of(id, level)).collect();
         Node::founded(State::open_as(store.clone(), level).unwrap(), store, &members)
     }
 
-    /// As a build that understands these feature levels.
+    /// Emulates a build that supports feature levels up to `level`.
     pub fn of_release(level: u32, store: Arc<dyn KvStore>, members: &[u64]) -> Node {
         let members: Vec<MemberRecord> = members.iter().map(|id| member(*id)).collect();
         Node::founded(State::open_as(store.clone(), level).unwrap(), store, &members)
@@ -177,7 +177,7 @@ impl Node {
         self.run(Body::Put(put(key, value)))
     }
 
-    /// The value of a key now.
+    /// Returns the current value of a key.
     pub fn value(&self, key: &[u8]) -> Option<Vec<u8>> {
         self.reader().get(key, None).unwrap().1.map(|kv| kv.value.to_vec())
     }
@@ -191,7 +191,7 @@ impl Node {
     }
 }
 
-/// Everything a snapshot of the state holds.
+/// Returns all records of a snapshot of the state.
 pub fn records_of(state: &State) -> Vec<Record> {
     let mut view = state.snapshot_view();
     let mut all = Vec::new();
@@ -217,7 +217,7 @@ pub fn everything(want_prev: bool) -> WatchFilter {
     }
 }
 
-/// All that a watcher has to say now, without waiting for more.
+/// Returns all pending changes without waiting.
 pub fn drain(watcher: &mut Watcher) -> Vec<Change> {
     let mut changes = Vec::new();
     loop {

@@ -23,7 +23,7 @@ fn revisions(changes: &[metcd::state::watch::Change]) -> Vec<u64> {
     changes.iter().map(|change| change.revision).collect()
 }
 
-/// Puts `count` keys in one entry.
+/// Puts `key` `count` times in one entry.
 fn put_many(node: &mut Node, key: &[u8], count: u64) {
     let commands = (0..count)
         .map(|n| command(node.seq + n, Body::Put(put(key, &n.to_be_bytes()))))
@@ -34,7 +34,7 @@ fn put_many(node: &mut Node, key: &[u8], count: u64) {
 }
 
 #[test]
-fn a_watch_delivers_what_comes_after_its_revision_and_nothing_twice() {
+fn watch_delivers_each_later_revision_once() {
     let mut node = Node::new();
     node.put(b"a", b"1");
     let mut watcher = node.reader().watch(everything(false), 1).unwrap();
@@ -48,7 +48,7 @@ fn a_watch_delivers_what_comes_after_its_revision_and_nothing_twice() {
 }
 
 #[test]
-fn all_changes_of_one_revision_come_as_one() {
+fn events_of_one_revision_are_delivered_together() {
     let mut node = Node::new();
     (b'a'..=b'e').for_each(|key| drop(node.put(&[key], b"1")));
     let mut watcher = node.reader().watch(everything(true), 6).unwrap();
@@ -64,7 +64,7 @@ fn all_changes_of_one_revision_come_as_one() {
 }
 
 #[test]
-fn a_filter_passes_only_what_it_names() {
+fn filter_selects_keys_and_event_types() {
     let mut node = Node::new();
     let reader = node.reader();
     let mut puts = reader
@@ -111,7 +111,7 @@ fn a_filter_passes_only_what_it_names() {
 }
 
 #[test]
-fn the_position_of_an_idle_watch_follows_other_changes_and_a_pending_change_holds_it() {
+fn idle_watch_position_advances_up_to_the_next_pending_change() {
     let mut node = Node::new();
     let mut watcher = node.reader().watch(prefix(b"mine/"), 1).unwrap();
     node.put(b"other", b"1");
@@ -126,7 +126,7 @@ fn the_position_of_an_idle_watch_follows_other_changes_and_a_pending_change_hold
 }
 
 #[test]
-fn an_idle_watch_is_not_hurt_by_the_compaction_of_what_it_did_not_want() {
+fn idle_watch_survives_compaction_of_unrelated_changes() {
     let mut node = Node::new();
     let mut watcher = node.reader().watch(prefix(b"mine/"), 1).unwrap();
     put_many(&mut node, b"other", 100);
@@ -151,7 +151,7 @@ fn a_watch_that_fell_far_behind_reads_every_change_from_history() {
 }
 
 #[test]
-fn a_watch_behind_the_compacted_revision_is_told() {
+fn watch_behind_the_compacted_revision_fails() {
     let mut node = Node::new();
     let mut behind = node.reader().watch(everything(false), 1).unwrap();
     put_many(&mut node, b"a", 2000);
@@ -167,9 +167,9 @@ fn a_watch_behind_the_compacted_revision_is_told() {
     assert_eq!(drain(&mut at).len(), 101);
 }
 
-/// Whoever read a store and watches from that answer's revision on must not fail because the store was compacted there and is idle since.
+/// An up-to-date watch must not fail because of the compaction that a revision jump causes.
 #[test]
-fn after_a_leap_old_revisions_are_gone_and_open_watches_go_on() {
+fn revision_jump_compacts_history_and_open_watches_continue() {
     let mut node = Node::at_level(2);
     node.put(b"a", b"1");
     node.put(b"b", b"1");
@@ -197,9 +197,9 @@ fn after_a_leap_old_revisions_are_gone_and_open_watches_go_on() {
     assert!(node.reader().get(b"b", Some(5_000)).unwrap().1.is_some());
 }
 
-/// Not only when it was up to date: the next write may come before it has looked.
+/// The jump and later writes can occur before the watcher polls.
 #[test]
-fn an_open_watch_is_told_of_the_changes_before_a_leap() {
+fn open_watch_receives_changes_from_before_a_revision_jump() {
     let mut node = Node::at_level(2);
     let mut open = node.reader().watch(everything(false), 1).unwrap();
     let put = |key: &[u8]| Body::Put(put(key, b"1"));
@@ -210,7 +210,7 @@ fn an_open_watch_is_told_of_the_changes_before_a_leap() {
 }
 
 #[test]
-fn a_watch_begins_with_the_compacted_revision_and_its_deletions_too() {
+fn watch_from_the_compacted_revision_includes_its_deletions() {
     let mut node = Node::at_level(2);
     for key in [b"a", b"b", b"c"] {
         node.put(key, b"1");
@@ -235,7 +235,7 @@ fn a_watch_begins_with_the_compacted_revision_and_its_deletions_too() {
         Err(ReadError::Compacted { compacted_revision }) if compacted_revision == deleted
     ));
 
-    // Whoever is given a snapshot has them, and the next compaction forgets them on both.
+    // A snapshot includes these events, and the next compaction deletes them from both states.
     let mut copy = Node::at_level(2);
     copy.store.clear().unwrap();
     let mut batch = metcd::store::WriteBatch::default();
@@ -264,7 +264,7 @@ fn a_watch_begins_with_the_compacted_revision_and_its_deletions_too() {
 }
 
 #[test]
-fn a_watch_may_be_opened_ahead_and_says_nothing_until_then() {
+fn watch_from_a_future_revision_waits_for_it() {
     let mut node = Node::new();
     let mut ahead = node.reader().watch_ahead(everything(false), 3).unwrap();
     let marks = [ahead.mark()];
@@ -279,7 +279,7 @@ fn a_watch_may_be_opened_ahead_and_says_nothing_until_then() {
 }
 
 #[test]
-fn the_common_position_is_known_when_no_watch_has_anything_left() {
+fn common_position_requires_all_watches_to_be_up_to_date() {
     let mut node = Node::new();
     node.put(b"a/1", b"1");
     let reader = node.reader();
@@ -293,7 +293,7 @@ fn the_common_position_is_known_when_no_watch_has_anything_left() {
     assert_eq!(common(), Some(3));
     node.put(b"b/1", b"1");
     assert_eq!(common(), None);
-    // What was given counts when more is asked for: until then it is on its way.
+    // A batch counts as delivered only at the next poll.
     let changes = watchers[1].next().now_or_never().unwrap().unwrap();
     assert_eq!((revisions(&changes), common()), (vec![4], None));
     assert!(watchers[1].next().now_or_never().is_none());
@@ -301,7 +301,7 @@ fn the_common_position_is_known_when_no_watch_has_anything_left() {
 }
 
 #[tokio::test]
-async fn who_waits_for_a_physical_compaction_hears_when_the_garbage_is_gone() {
+async fn physical_compaction_completes_after_garbage_collection() {
     let mut node = Node::new();
     (0..10).for_each(|_| drop(node.put(b"a", b"1")));
     node.run(Body::Compact(Compact { revision: 9 }));
@@ -344,16 +344,16 @@ fn a_watch_survives_the_installation_of_a_snapshot_that_still_has_its_history() 
     assert_eq!(revisions(&drain(&mut watcher)), [12]);
 }
 
-/// What is read while a snapshot takes the state's place is of neither: it is an error, and never a shorter whole.
+/// A read during a snapshot installation must fail instead of returning partial data.
 #[test]
-fn nothing_is_read_of_a_store_that_is_emptied_for_a_snapshot() {
+fn reads_fail_during_snapshot_installation() {
     let mut leader = Node::new();
     put_many(&mut leader, b"a", 2000);
     let records = leader.records();
     let mut node = Node::new();
     put_many(&mut node, b"a", 2000);
     let reader = node.reader();
-    // It has to read history: more than is in memory.
+    // These events are not in memory, so the watch must read the history.
     let mut behind = reader.watch(everything(false), 1).unwrap();
     let pin = reader.pin(Some(1000)).unwrap();
     let mut backup = node.state.snapshot_view();
@@ -390,12 +390,15 @@ fn nothing_is_read_of_a_store_that_is_emptied_for_a_snapshot() {
     assert_eq!(
         revisions(&drain(&mut behind)),
         (2..=2001).collect::<Vec<_>>(),
-        "the same revisions, all of them, once"
+        "each revision exactly once"
     );
     assert!(reader.range(&whole).is_ok() && reader.get(b"a", None).is_ok());
-    assert!(matches!(backup.next_records(1), Err(StateError::Replaced)), "its moment is gone");
+    assert!(
+        matches!(backup.next_records(1), Err(StateError::Replaced)),
+        "the view stays invalid"
+    );
     assert!(matches!(backup.fork().next_records(1), Err(StateError::Replaced)));
-    // What was pinned before holds nothing now, and lets go of nothing either.
+    // A stale pin protects nothing, and dropping it does not release newer pins.
     let newer = reader.pin(Some(1000)).unwrap();
     drop(pin);
     node.seq = leader.seq;
@@ -412,7 +415,7 @@ fn nothing_is_read_of_a_store_that_is_emptied_for_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn watchers_on_other_threads_see_every_revision_once_while_the_state_goes_on() {
+async fn concurrent_watchers_see_every_revision_once() {
     const ENTRIES: u64 = 300;
     let mut node = Node::new();
     let last = 1 + ENTRIES * 5;
@@ -441,13 +444,13 @@ async fn watchers_on_other_threads_see_every_revision_once_while_the_state_goes_
     drop(node.await.unwrap());
 }
 
-/// Takes what a watcher is given next.
+/// Returns the next batch, which must be ready.
 fn take(watcher: &mut Watcher) -> Changes {
     watcher.next().now_or_never().expect("there are changes").unwrap()
 }
 
 #[test]
-fn who_is_equally_far_is_given_the_same_unless_there_is_more_by_now() {
+fn watchers_at_the_same_position_share_a_batch_unless_it_is_stale() {
     let mut node = Node::new();
     let mut watchers = [(); 3].map(|()| node.reader().watch(everything(false), 1).unwrap());
     let only_puts = WatchFilter {
@@ -466,11 +469,11 @@ fn who_is_equally_far_is_given_the_same_unless_there_is_more_by_now() {
 }
 
 #[test]
-fn watchers_that_are_not_equally_far_meet() {
+fn watchers_at_different_positions_converge() {
     let mut node = Node::new();
     put_many(&mut node, b"a", 20);
     let mut watchers = [21, 1].map(|after| node.reader().watch(everything(false), after).unwrap());
-    // More than a group remembers, and more than is taken at once.
+    // Exceed both the group's revision list and the batch size.
     put_many(&mut node, b"a", 2000);
     let [ahead, behind] = watchers.each_mut().map(|watcher| {
         let mut ends = vec![0];

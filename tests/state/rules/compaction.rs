@@ -1,9 +1,9 @@
-//! Time, compaction and what garbage collection leaves.
+//! Cluster time, compaction and garbage collection.
 
 use super::*;
 
 #[test]
-fn cluster_time_never_goes_back_and_tells_which_revision_was_current_when() {
+fn cluster_time_is_monotonic_and_maps_to_revisions() {
     let mut node = Node::new();
     let at = |index, stamp_ms, seq| entry(index, stamp_ms, &payload(1, 1, 1, vec![command(seq, Body::Put(put(b"a", b"1")))]));
     node.state.apply(&[at(2, 10_000, 1), at(3, 4_000, 2), at(4, 20_000, 3)]).unwrap();
@@ -15,7 +15,7 @@ fn cluster_time_never_goes_back_and_tells_which_revision_was_current_when() {
 }
 
 #[test]
-fn compaction_is_refused_beyond_the_current_revision_and_for_what_is_compacted() {
+fn compaction_rejects_future_and_compacted_revisions() {
     let mut node = Node::new();
     (0..5).for_each(|_| drop(node.put(b"a", b"1")));
     let compact = |revision| Body::Compact(Compact { revision });
@@ -53,7 +53,7 @@ fn a_pinned_revision_stays_readable_though_it_is_compacted() {
 }
 
 #[test]
-fn garbage_collection_leaves_what_a_snapshot_holds_and_nothing_else() {
+fn garbage_collection_retains_only_live_records() {
     let mut node = Node::new();
     for round in 0..10u8 {
         node.put(b"a", &[round]);

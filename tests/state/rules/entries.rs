@@ -1,4 +1,4 @@
-//! Entries that are none of this build's, or none at all.
+//! Unsupported, invalid and empty log entries.
 
 use super::*;
 

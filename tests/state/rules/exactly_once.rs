@@ -1,9 +1,9 @@
-//! A command is applied once, however often it is proposed (rules 13 to 15).
+//! A command is applied exactly once, even if it is proposed repeatedly (rules 13 to 15).
 
 use super::*;
 
 #[test]
-fn a_command_proposed_again_is_applied_once_and_answered_with_its_first_result() {
+fn duplicate_command_is_applied_once_and_returns_its_first_result() {
     let mut node = Node::new();
     let first = node.apply(&payload(1, 1, 1, vec![command(1, Body::Put(put(b"a", b"1")))]));
     node.apply(&payload(2, 1, 1, vec![command(1, Body::Put(put(b"a", b"2")))]));
@@ -19,22 +19,22 @@ fn a_command_proposed_again_is_applied_once_and_answered_with_its_first_result()
 }
 
 #[test]
-fn a_repeated_command_whose_result_is_not_kept_says_so() {
+fn duplicate_command_without_a_stored_result_returns_already_applied() {
     let mut node = Node::new();
     let range = payload(1, 1, 1, vec![command(1, delete_prefix(b"x"))]);
     node.apply(&range);
     assert_eq!(refusal(&node.apply(&range)[0]), Some(&Refusal::AlreadyApplied));
 }
 
-/// What a leader change makes of a request: its entry comes again, and the one who waits wants to know what it came to.
+/// After a leader change, a request is proposed again and its caller still needs the result.
 #[test]
-fn a_repeated_txn_gives_its_first_answer_unless_that_has_what_it_replaced() {
+fn duplicate_txn_returns_its_first_result_unless_it_contains_previous_values() {
     let mut node = Node::at_level(2);
     let mut twice = |body: Body| {
         let once = payload(1, 1, node.seq, vec![command(node.seq, body)]);
         node.seq += 1;
         let first = node.apply(&once).pop().unwrap();
-        // The state is opened anew in between, and others go on.
+        // Restart the state and apply another member's write in between.
         node.state = State::open(node.store.clone()).unwrap();
         node.apply(&payload(2, node.seq, 1, vec![command(1, Body::Put(put(b"k", b"of another")))]));
         let again = node.apply(&once).pop().unwrap();
@@ -64,7 +64,7 @@ fn a_repeated_txn_gives_its_first_answer_unless_that_has_what_it_replaced() {
     let created = twice(update(TxnOpBody::Put(put(b"k", b"1"))));
     assert!(matches!(&created.0.result, Ok(Success::Txn { succeeded: true, .. })));
     assert_eq!(created.0.result, created.1.result);
-    // One that failed and read what is there: the same again, though that is another value by now.
+    // The get of a failed transaction returns the original value, although the key has changed.
     let failed = twice(update(TxnOpBody::Put(put(b"k", b"2"))));
     assert!(
         matches!(&failed.0.result, Ok(Success::Txn { succeeded: false, responses }) if matches!(&responses[..], [TxnResponse::Get { kvs, .. }] if kvs.len() == 1))
@@ -99,10 +99,10 @@ fn a_newer_boot_supersedes_the_older_one() {
 }
 
 #[test]
-fn the_newest_start_of_each_member_is_known_to_readers_and_after_a_restart() {
+fn newest_boot_ids_are_published_and_survive_a_restart() {
     let mut node = Node::new();
     assert_eq!(node.reader().boots().len(), 0);
-    // An empty payload, too: a start that changes nothing.
+    // An empty payload also registers a boot.
     node.apply(&payload(1, 7, 1, vec![]));
     node.apply(&payload(2, 3, 1, vec![command(1, Body::Put(put(b"a", b"3")))]));
     node.apply(&payload(1, 8, 1, vec![]));
@@ -113,9 +113,9 @@ fn the_newest_start_of_each_member_is_known_to_readers_and_after_a_restart() {
     assert!(node.reader().boots().iter().map(|(id, boot)| (*id, *boot)).eq(known));
 }
 
-/// Whoever looks after the thread sees that it goes on, however expensive the commands of an entry are.
+/// The watchdog must see progress even during an expensive entry.
 #[test]
-fn each_command_of_an_entry_gives_a_sign_of_life() {
+fn each_command_of_an_entry_reports_progress() {
     let mut node = Node::new();
     let commands = (1..=30).map(|seq| command(seq, Body::Put(put(b"a", b"1")))).collect();
     let entry = crate::support::entry(node.next_index(), 1, &payload(1, 1, 1, commands));

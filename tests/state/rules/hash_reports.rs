@@ -1,9 +1,9 @@
-//! Reports of the own state, and who differs from the majority.
+//! Hash reports and divergence detection.
 
 use super::*;
 
 #[test]
-fn a_report_of_the_own_state_is_due_every_ten_thousand_entries_and_equal_on_equal_states() {
+fn hash_report_is_deterministic_and_due_every_ten_thousand_entries() {
     let run = |slice: usize| {
         let mut node = Node::new();
         let log: Vec<Entry> = (2..=10_001)
@@ -36,7 +36,7 @@ fn a_member_that_differs_from_the_majority_learns_it_from_the_log() {
 }
 
 #[test]
-fn a_member_that_was_found_to_differ_is_so_after_a_restart_and_to_whoever_gets_a_snapshot() {
+fn divergence_survives_restarts_and_snapshots() {
     let mut node = Node::new();
     for (member, hash) in [(1, b"same"), (2, b"same"), (3, b"else")] {
         node.run(Body::HashReport(HashReport {
@@ -59,7 +59,7 @@ fn a_member_that_was_found_to_differ_is_so_after_a_restart_and_to_whoever_gets_a
 }
 
 #[test]
-fn a_report_that_the_log_does_not_have_comes_again_after_a_restart_and_is_due_until_it_is_recorded() {
+fn pending_report_survives_a_restart_until_it_is_applied() {
     let mut node = Node::new();
     let mut empty = Entry {
         term: TERM,
@@ -79,7 +79,7 @@ fn a_report_that_the_log_does_not_have_comes_again_after_a_restart_and_is_due_un
     node.run(Body::HashReport(report.clone()));
     assert!(!node.reader().lacks_hash_report(&report));
     assert_eq!(State::open(node.store.clone()).unwrap().take_hash_report(1), None);
-    // One for an index that is forgotten would never be recorded: it is not due either.
+    // A report for a discarded index is no longer due.
     for index in 2..=6 {
         node.run(Body::HashReport(HashReport {
             index: index * 10_000,

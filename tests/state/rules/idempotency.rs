@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn an_idempotency_key_gets_the_first_answer_again_and_changes_nothing() {
+fn idempotency_key_replays_the_first_result_without_changes() {
     let mut node = Node::new();
     let first = node.run_with(Body::Put(put(b"a", b"1")), idempotency("k", b"f", 10));
     node.put(b"a", b"2");
@@ -15,7 +15,7 @@ fn an_idempotency_key_gets_the_first_answer_again_and_changes_nothing() {
 }
 
 #[test]
-fn answers_that_take_too_many_bytes_fill_the_table_too() {
+fn result_size_counts_towards_the_table_limit() {
     let mut node = Node::new();
     node.put(b"a", &[b'v'; 1000]);
     let bounded = |key| metcd::state::command::Idempotency {
@@ -31,14 +31,17 @@ fn answers_that_take_too_many_bytes_fill_the_table_too() {
     assert!(node.run_with(with_prev(b"1"), bounded("1")).result.is_ok());
     let refused = node.run_with(with_prev(b"2"), bounded("2"));
     assert_eq!(refusal(&refused), Some(&Refusal::IdempotencyTableFull));
-    assert!(node.run_with(with_prev(b"1"), bounded("1")).replayed, "what is there is answered");
+    assert!(
+        node.run_with(with_prev(b"1"), bounded("1")).replayed,
+        "stored results are still replayed"
+    );
     let up_to_stamp = node.reader().oldest_idempotency_stamp().unwrap();
     node.run(Body::Evict(Evict { up_to_stamp, term: TERM }));
     assert!(node.run_with(with_prev(b"2"), bounded("2")).result.is_ok());
 }
 
 #[test]
-fn a_full_idempotency_table_refuses_and_evicts_nothing_by_itself() {
+fn full_idempotency_table_rejects_new_keys_until_eviction() {
     let mut node = Node::new();
     node.run_with(delete(b"none"), idempotency("1", b"f", 1));
     let refused = node.run_with(Body::Put(put(b"a", b"1")), idempotency("2", b"f", 1));

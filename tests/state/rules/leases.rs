@@ -1,4 +1,4 @@
-//! Leases: what ends with them, and what does not.
+//! Lease revocation, expiry and ownership.
 
 use super::*;
 
@@ -35,7 +35,7 @@ fn an_expiry_decided_in_another_term_is_void() {
 }
 
 #[test]
-fn an_owned_lease_goes_with_its_key_whichever_way_that_ends() {
+fn owned_lease_is_removed_when_its_key_is_overwritten_or_deleted() {
     let endings: [fn() -> Body; 4] = [
         || Body::Put(put(b"a", b"2")),
         || {
@@ -67,7 +67,7 @@ fn an_owned_lease_goes_with_its_key_whichever_way_that_ends() {
 }
 
 #[test]
-fn a_refused_put_with_ttl_makes_no_lease() {
+fn rejected_put_with_ttl_creates_no_lease() {
     let mut node = Node::new();
     node.put(b"a", b"1");
     let conditions = Some(metcd::state::command::Conditions {
@@ -84,7 +84,7 @@ fn a_refused_put_with_ttl_makes_no_lease() {
 }
 
 #[test]
-fn an_owned_lease_takes_no_other_key() {
+fn other_keys_cannot_attach_to_an_owned_lease() {
     let mut node = Node::new();
     let id = lease_of(&node.run(Body::Put(Put {
         ttl_ms: 5000,

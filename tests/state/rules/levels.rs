@@ -1,4 +1,4 @@
-//! Members of several releases. What is above this build's level is injected.
+//! Mixed-release clusters. Feature levels above this build's level are simulated.
 
 use metcd::snapshot::{SnapshotError, SnapshotReader, SnapshotWriter};
 
@@ -30,14 +30,14 @@ fn the_clusters_feature_level_is_the_lowest_of_all_members_and_never_falls() {
 }
 
 #[test]
-fn until_the_last_member_is_upgraded_all_releases_have_the_same_state_and_read_each_others_snapshots() {
+fn state_and_snapshots_stay_compatible_until_all_members_are_upgraded() {
     let (mut older, mut newer) = (node(1), node(2));
     for node in [&mut older, &mut newer] {
         node.run(advertise(1, 2));
         node.run(advertise(2, 2));
         node.put(b"k", b"v");
     }
-    // The meta record, whose digest members compare, is among them.
+    // The records include the meta record, whose digest members compare.
     assert_eq!(older.records(), newer.records());
     let head = |node: &Node| SnapshotWriter::new(node.state.snapshot_view()).next_chunk().unwrap().unwrap();
     assert_eq!(head(&older), head(&newer));
@@ -48,7 +48,7 @@ fn until_the_last_member_is_upgraded_all_releases_have_the_same_state_and_read_e
     let refused = SnapshotReader::new_as(&head(&newer)[..], 1).err().unwrap();
     assert!(matches!(refused, SnapshotError::TooNew { found: 2, own: 1 }), "{refused}");
     assert!(SnapshotReader::new_as(&head(&newer)[..], 2).is_ok());
-    // What the first release reads before all else, and refuses if it is not 1.
+    // The first release reads this field first and rejects any value other than 1.
     let record = newer.store.get(metcd::store::Table::Meta, b"state").unwrap().unwrap();
     assert_eq!(record[..2], [0x08, 2]);
     assert!(matches!(
@@ -57,9 +57,9 @@ fn until_the_last_member_is_upgraded_all_releases_have_the_same_state_and_read_e
     ));
 }
 
-/// What a cluster compacted before it had level 2 is compacted whole: some members may have removed the changes of that revision already.
+/// A compaction before level 2 includes the events of the compacted revision, which some members may already have deleted.
 #[test]
-fn a_compaction_means_what_it_meant_when_the_cluster_made_it() {
+fn compaction_keeps_the_semantics_of_its_feature_level() {
     let mut node = node(2);
     let revision = node.put(b"k", b"v").revision;
     node.run(Body::Compact(Compact { revision }));
@@ -73,7 +73,7 @@ fn a_compaction_means_what_it_meant_when_the_cluster_made_it() {
 }
 
 #[test]
-fn a_member_that_claimed_more_than_it_has_stops_when_the_cluster_believes_it() {
+fn member_stops_if_the_cluster_level_exceeds_its_build() {
     let mut node = node(1);
     for id in [1, 2] {
         node.run(advertise(id, 2));
@@ -83,9 +83,10 @@ fn a_member_that_claimed_more_than_it_has_stops_when_the_cluster_believes_it() {
     assert!(matches!(stopped, StateError::NewerState { level: 2, own: 1 }), "{stopped}");
 }
 
-/// Of two members the one that leads may be the older: the other one does not know yet that it is alone, and needs its vote.
+/// In a two-member cluster, the removed leader may run the older release. The remaining member may not know of the removal yet and still
+/// needs its vote.
 #[test]
-fn a_removed_member_goes_on_although_the_others_have_a_higher_level_now() {
+fn removed_member_continues_after_the_cluster_level_rises() {
     let mut node = node(1);
     node.state.set_member(1);
     node.run(advertise(2, 2));
@@ -100,7 +101,7 @@ fn a_removed_member_goes_on_although_the_others_have_a_higher_level_now() {
 }
 
 #[test]
-fn a_command_that_says_more_than_this_build_knows_stops_the_node_instead_of_meaning_less() {
+fn command_with_unknown_fields_stops_the_member() {
     let mut node = node(1);
     let mut put = Put::encode_to_vec(&put(b"k", b"v"));
     prost::encoding::bool::encode(99, &true, &mut put);

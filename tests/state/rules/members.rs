@@ -1,4 +1,4 @@
-//! Members come, go and are known for ever (rules 21 to 25).
+//! Membership changes and removed IDs (rules 21 to 25).
 
 use super::*;
 
@@ -43,7 +43,7 @@ pub(super) fn change() -> MembershipChange {
 }
 
 impl Node {
-    /// Runs a change as raft would; `after` is the configuration it comes to.
+    /// Applies a change as Raft would. `after` is the resulting configuration.
     pub(super) fn change(&mut self, change: &MembershipChange, after: ConfState) -> Result<Success, Refusal> {
         let entry = conf_entry(self.next_index(), change, ConfChangeTransition::Auto);
         let conf = match self.state.begin_conf(&entry).unwrap() {
@@ -66,7 +66,7 @@ fn code_of(result: &Result<Success, Refusal>) -> Option<ConflictCode> {
 }
 
 #[test]
-fn rule_25_a_member_joins_as_a_learner_is_promoted_and_removed_and_its_id_never_comes_back() {
+fn rule_25_member_is_added_promoted_and_removed_and_its_id_is_not_reused() {
     let mut node = Node::new();
     let add = MembershipChange {
         add: vec![member(4)],
@@ -96,7 +96,7 @@ fn rule_25_a_member_joins_as_a_learner_is_promoted_and_removed_and_its_id_never_
 }
 
 #[test]
-fn one_that_leaves_by_joint_consensus_stays_known_until_the_joint_configuration_is_left() {
+fn outgoing_member_remains_until_the_joint_configuration_is_left() {
     let mut node = Node::new();
     node.change(
         &MembershipChange {
@@ -131,7 +131,7 @@ fn one_that_leaves_by_joint_consensus_stays_known_until_the_joint_configuration_
 }
 
 #[test]
-fn changes_that_cannot_be_are_refused_and_leave_everything_as_it_was() {
+fn invalid_changes_are_rejected_without_effect() {
     let mut node = Node::of(std::sync::Arc::new(metcd::store::MemoryStore::new()), &[1]);
     let before = node.records();
     let last = MembershipChange {
@@ -160,7 +160,7 @@ fn changes_that_cannot_be_are_refused_and_leave_everything_as_it_was() {
 }
 
 #[test]
-fn a_raft_change_that_says_something_else_than_its_membership_change_is_refused() {
+fn mismatch_between_raft_change_and_membership_change_is_rejected() {
     let mut node = Node::new();
     let honest = conf_entry(
         2,

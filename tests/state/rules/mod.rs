@@ -1,4 +1,4 @@
-//! One behaviour a test, named after what it promises; a file for each part of the state.
+//! Tests of individual state machine guarantees, with one file per feature.
 
 mod compaction;
 mod entries;

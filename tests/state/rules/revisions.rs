@@ -1,4 +1,4 @@
-//! What moves the revision, and by how much.
+//! Revisions and key versions.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn an_empty_store_is_at_revision_1_and_each_request_that_changes_something_adds_
 }
 
 #[test]
-fn what_changes_nothing_keeps_the_revision() {
+fn commands_without_key_changes_keep_the_revision() {
     let mut node = Node::new();
     node.put(b"a", b"1");
     assert_eq!(refusal(&node.run(delete(b"none"))), Some(&Refusal::NotFound));
@@ -36,7 +36,7 @@ fn version_counts_from_1_again_after_a_delete() {
 }
 
 #[test]
-fn a_put_that_was_told_to_answers_with_the_previous_value_also_within_one_entry() {
+fn put_returns_the_previous_value_from_the_same_entry() {
     let mut node = Node::new();
     let want_prev = |value: &[u8]| {
         Body::Put(Put {
@@ -54,7 +54,7 @@ fn a_put_that_was_told_to_answers_with_the_previous_value_also_within_one_entry(
 }
 
 #[test]
-fn a_put_may_keep_the_value_or_the_lease_of_a_key_that_is_there() {
+fn put_can_keep_the_value_or_lease_of_an_existing_key() {
     let mut node = Node::at_level(2);
     let lease = lease_of(&node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 9000, id: 0 })));
     let keep = |value: &[u8], keep_value, keep_lease| Put {

@@ -1,9 +1,9 @@
-//! Transactions and range deletes: all or nothing.
+//! Atomicity and limits of transactions and range deletes.
 
 use super::*;
 
 #[test]
-fn compares_see_the_state_before_and_operations_see_the_earlier_ones() {
+fn comparisons_see_the_initial_state_and_operations_see_earlier_operations() {
     let mut node = Node::new();
     node.put(b"a", b"1");
     let compare = Compare {
@@ -51,7 +51,7 @@ fn compares_see_the_state_before_and_operations_see_the_earlier_ones() {
 }
 
 #[test]
-fn a_txn_with_a_lease_that_is_gone_changes_nothing_at_all() {
+fn txn_with_a_missing_lease_changes_nothing() {
     let mut node = Node::new();
     let outcome = node.run(txn_of(vec![
         TxnOpBody::Put(put(b"a", b"1")),
@@ -65,7 +65,7 @@ fn a_txn_with_a_lease_that_is_gone_changes_nothing_at_all() {
 }
 
 #[test]
-fn a_range_delete_of_too_many_keys_is_refused_whole() {
+fn oversized_range_delete_changes_nothing() {
     let mut node = Node::new();
     node.put(b"a", b"1");
     node.put(b"b", b"1");
@@ -81,7 +81,7 @@ fn a_range_delete_of_too_many_keys_is_refused_whole() {
 }
 
 #[test]
-fn a_txn_that_would_answer_too_much_or_look_at_too_many_keys_is_refused_whole() {
+fn txn_over_the_response_or_scan_limit_changes_nothing() {
     let mut node = Node::new();
     for key in [b"a", b"b"] {
         node.put(key, &[b'v'; 500]);
@@ -119,12 +119,12 @@ fn a_txn_that_would_answer_too_much_or_look_at_too_many_keys_is_refused_whole() 
         run(vec![get(true, false, 0), get(true, false, 0), deletes]),
         Err(Refusal::TooManyKeys { max: 4 })
     );
-    assert_eq!((node.value(b"c"), node.reader().revision()), (None, 3), "nothing was done");
+    assert_eq!((node.value(b"c"), node.reader().revision()), (None, 3), "nothing was applied");
 }
 
-/// Etcd's clients write such: the inner compare sees the state before the outer put, the gets see what was done before them.
+/// As in etcd, the nested comparison sees the state before the outer put, and gets see all earlier operations.
 #[test]
-fn a_txn_within_a_txn_is_decided_beforehand_and_runs_in_its_turn() {
+fn nested_txn_is_evaluated_first_and_executed_in_order() {
     let mut node = Node::at_level(2);
     let absent = |key: &'static [u8]| Compare {
         key: Bytes::from_static(key),
@@ -162,7 +162,7 @@ fn a_txn_within_a_txn_is_decided_beforehand_and_runs_in_its_turn() {
     };
     assert_eq!((count(&inner[0]), count(&responses[2]), outcome.revision), (1, 2, 2));
 
-    // The key that was changed twice has both changes in the history, and one version that lives.
+    // The key that was written twice has two events and one live version.
     let kv = node.reader().get(b"a", None).unwrap().1.unwrap();
     assert_eq!((&kv.value[..], kv.version, kv.mod_revision), (&b"again"[..], 2, 2));
     let mut watcher = node.reader().watch(crate::support::everything(true), 1).unwrap();
@@ -171,9 +171,9 @@ fn a_txn_within_a_txn_is_decided_beforehand_and_runs_in_its_turn() {
     assert_eq!(values, [&b"1"[..], b"again", b"1"]);
 }
 
-/// Every lock and election asks for the first of its waiters: the oldest key, whatever its name.
+/// Locks and elections find their first waiter by sorting on the create revision.
 #[test]
-fn a_get_picks_and_orders_before_its_limit_cuts_and_reads_the_past() {
+fn get_filters_and_sorts_before_the_limit_and_reads_past_revisions() {
     let mut node = Node::at_level(2);
     for key in [b"c", b"a", b"b"] {
         node.put(key, b"1");
@@ -213,7 +213,7 @@ fn a_get_picks_and_orders_before_its_limit_cuts_and_reads_the_past() {
     ];
     let put_before = [TxnOpBody::Put(put(b"d", b"0"))];
     let ops: Vec<TxnOpBody> = put_before.into_iter().chain(gets.clone()).collect();
-    // Once within the entry that made the past, once after it is in the store, and once as a read.
+    // Run the gets in a write transaction, then in a read-only transaction.
     let found = |result: &Result<Success, Refusal>| -> Vec<(String, u64, bool)> {
         let Ok(Success::Txn { responses, .. }) = result else {
             panic!("{result:?}")
@@ -262,7 +262,7 @@ fn a_get_picks_and_orders_before_its_limit_cuts_and_reads_the_past() {
 }
 
 #[test]
-fn compares_take_ranges_and_negative_numbers() {
+fn comparisons_support_ranges_and_negative_numbers() {
     let mut node = Node::at_level(2);
     for key in [b"a/1", b"a/2"] {
         node.put(key, b"1");
@@ -289,7 +289,7 @@ fn compares_take_ranges_and_negative_numbers() {
     assert!(holds(b"a/", CompareTarget::Value, CompareOp::Equal, 0, "1"));
     assert!(
         !holds(b"a/", CompareTarget::CreateRevision, CompareOp::Equal, 2, ""),
-        "the other is of 3"
+        "the second key was created at revision 3"
     );
     assert!(holds(b"none", CompareTarget::CreateRevision, CompareOp::Equal, 0, ""));
     assert!(!holds(b"none", CompareTarget::Value, CompareOp::NotEqual, 0, "1"));
@@ -298,7 +298,7 @@ fn compares_take_ranges_and_negative_numbers() {
 }
 
 #[test]
-fn a_delete_and_a_put_answer_what_was_there() {
+fn delete_and_put_return_previous_values() {
     let mut node = Node::at_level(2);
     for (key, value) in [(b"a", b"1"), (b"b", b"2")] {
         node.put(key, value);

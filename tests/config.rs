@@ -554,6 +554,7 @@ const OTHER: &[(&str, &str)] = &[
     ("limits.max_store_bytes", "7"),
     ("limits.max_connections", "7"),
     ("limits.max_watchers", "7"),
+    ("limits.max_leases_per_user", "7"),
     ("limits.request_timeout", "7s"),
     ("limits.max_timeout", "7s"),
     ("limits.header_timeout", "7s"),

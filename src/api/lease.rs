@@ -22,9 +22,6 @@ pub const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
 /// Maximum number of leases of a user without permission on any key. Such a user cannot attach keys.
 const MAX_UNPRIVILEGED_LEASES: u64 = 100;
 
-/// Maximum number of leases per user.
-const MAX_LEASES: u64 = 1_000_000;
-
 /// The result of a lease grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Granted {
@@ -86,8 +83,8 @@ impl Api {
             let consumer = reader.consumer(caller);
             let max = match consumer.tier {
                 Tier::Admin => u64::MAX,
-                Tier::Regular => MAX_LEASES,
-                Tier::Unprivileged => MAX_LEASES.min(MAX_UNPRIVILEGED_LEASES),
+                Tier::Regular => self.0.config.limits.max_leases_per_user,
+                Tier::Unprivileged => self.0.config.limits.max_leases_per_user.min(MAX_UNPRIVILEGED_LEASES),
             };
             let is_retry = || idempotency.is_some_and(|idempotency| reader.has_answer(&idempotency.key, Some(caller)));
             if reader.leases_of(consumer.user) < max || is_retry() {

@@ -198,6 +198,7 @@ mod tests {
             max_store_bytes: 0,
             max_connections: 1,
             max_watchers: 1,
+            max_leases_per_user: 1,
             request_timeout: second,
             max_timeout: second,
             header_timeout: second,

@@ -199,8 +199,11 @@ configuration! {
         max_store_bytes: u64, default "4GiB", Size(0, 1_024 * TIB);
         /// Maximum number of open connections per listener.
         max_connections: usize, default 8192, Integer(1, 1_000_000);
-        /// Maximum number of open watches on this member.
+        /// Maximum number of open watches on this member. With authentication, a reserve of 50 % above it serves users with few watches.
         max_watchers: usize, default 10000, Integer(1, 1_000_000);
+        /// Maximum number of leases per user if authentication is enabled. Administrators are exempt. Users without any key permission
+        /// get at most 100.
+        max_leases_per_user: u64, default 1000000, Integer(1, 1_000_000_000);
         /// Timeout of requests without `?timeout=`. Must not exceed `max_timeout`.
         request_timeout: Duration, default "5s", Duration(ms(10), mins(10));
         /// Maximum value of `?timeout=`.

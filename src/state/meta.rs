@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn state_above_the_own_level_is_rejected() {
+    fn state_of_a_newer_level_is_rejected() {
         let store = MemoryStore::new();
         let mut meta = MetaRecord::initial();
         for level in [1, 2] {

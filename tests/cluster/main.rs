@@ -33,6 +33,7 @@ mod full_disk;
 mod hashes;
 mod membership;
 mod mixed;
+mod proposal_shares;
 mod quarantine;
 mod recovery;
 mod replacing;

@@ -40,13 +40,16 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Returns the feature level of the installed release. Initial members start at level 1 and are upgraded at a later boot. Joining
-    /// members run the newer release.
+    /// Returns the feature level of the installed release. Initial members start at level 1 and are upgraded at a later boot, some of
+    /// them by way of level 2. Joining members run the newest release.
     pub fn level(&self, founders: u64) -> u32 {
-        if self.member <= founders && self.boot <= 1 + self.member % 3 {
+        let is_initial = self.member <= founders;
+        if is_initial && self.boot <= 1 + self.member % 3 {
             1
-        } else {
+        } else if is_initial && self.boot <= 3 {
             2
+        } else {
+            metcd::state::command::FEATURE_LEVEL
         }
     }
 }

@@ -95,3 +95,27 @@ fn idempotency_keys_of_one_user_do_not_block_other_users() {
     grant(&tokens[0], 99).refused(429, "overloaded");
     assert_eq!(grant(&tokens[0], 0).header("idempotent-replayed"), "true");
 }
+
+#[test]
+fn leases_are_limited_per_user() {
+    let guarded = Guarded::on(Server::start_with(&["limits.max_leases_per_user=102"]));
+    guarded.root("PUT /v1/auth/users/anonymous", "{}");
+    let alice = guarded.writer("alice");
+    let grant = |token: &str, headers: &[(&str, &str)]| guarded.send_with(token, "POST /v1/leases", headers, r#"{"ttl":600}"#);
+    let first = grant(&alice, &[("Idempotency-Key", "first")]).json();
+    let granted = ["", &alice, &guarded.root].map(|token| (0..104).take_while(|_| grant(token, &[]).status == 201).count());
+    assert_eq!(granted, [100, 101, 104]);
+    grant(&alice, &[]).refused(429, "overloaded");
+    let rejected = guarded.etcd(&alice, "lease/grant", r#"{"TTL":600}"#);
+    assert!(
+        rejected.status == 429 && rejected.text().contains("limits.max_leases_per_user"),
+        "{rejected:?}"
+    );
+    assert_eq!(
+        grant(&alice, &[("Idempotency-Key", "first")]).json(),
+        first,
+        "a retry is replayed at the limit"
+    );
+    guarded.root(&format!("DELETE /v1/leases/{}", first["id"].as_str().unwrap()), "");
+    assert_eq!(guarded.etcd(&alice, "lease/grant", r#"{"TTL":600}"#).status, 200);
+}

@@ -1,7 +1,7 @@
-//! What the fuzzers kept, and the findings they once made, through the same entry points: see `scripts/fuzz`. The first corpora are made
-//! here by the product's own encoders: `cargo test --test fuzz_corpora -- --ignored`.
+//! Replays the fuzzing corpora and past findings through the entry points of `scripts/fuzz`. The seed corpora are generated with the
+//! production encoders: `cargo test --test fuzz_corpora -- --ignored`.
 
-#![allow(clippy::print_stdout, reason = "the input at which a target panics is named")]
+#![allow(clippy::print_stdout, reason = "prints the input on which a target panics")]
 #![allow(clippy::wildcard_enum_match_arm, reason = "most kinds of message carry nothing")]
 
 use std::fs;
@@ -26,14 +26,14 @@ fn corpus(target: &str) -> PathBuf {
 }
 
 #[test]
-fn every_input_that_was_kept_is_read_without_a_panic() {
+fn corpus_inputs_cause_no_panic() {
     for (target, _) in metcd::fuzzing::TARGETS {
         let files = fs::read_dir(corpus(target)).unwrap_or_else(|e| panic!("fuzz/corpus/{target}: {e}"));
         let mut inputs = 0;
         for file in files {
             let path = file.unwrap().path();
             let data = fs::read(&path).unwrap();
-            // A panic shows which file it was.
+            // Identifies the file after a panic.
             println!("{}", path.display());
             assert!(metcd::fuzzing::run(target, &data));
             inputs += 1;
@@ -42,10 +42,10 @@ fn every_input_that_was_kept_is_read_without_a_panic() {
     }
 }
 
-/// The fuzzers are a package of their own with a lock file of its own. A dependency that is added here makes it stale, and
-/// `scripts/fuzz`, which no test runs, would refuse to build.
+/// The fuzzers are a separate package with their own lock file. A new dependency makes it stale and breaks `scripts/fuzz`, which no test
+/// runs.
 #[test]
-fn the_fuzzers_lock_file_knows_every_dependency() {
+fn fuzz_lock_file_lists_every_dependency() {
     let read = |name: &str| -> toml::Table {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
         let text = fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
@@ -60,7 +60,7 @@ fn the_fuzzers_lock_file_knows_every_dependency() {
     }
     let packages = lock["package"].as_array().unwrap();
     let own = packages.iter().find(|package| package["name"].as_str() == Some("metcd")).unwrap();
-    // A name stands alone, or with its version where there are several.
+    // A name is followed by its version if several versions are locked.
     let dependencies = own["dependencies"].as_array().unwrap().iter();
     let mut locked: Vec<&str> = dependencies.filter_map(|name| name.as_str()?.split(' ').next()).collect();
     wanted.sort_unstable();
@@ -68,10 +68,10 @@ fn the_fuzzers_lock_file_knows_every_dependency() {
     assert_eq!(locked, wanted, "run: cargo update --workspace --manifest-path fuzz/Cargo.toml");
 }
 
-/// Mutations of each input in CI; `FUZZ_MUTATIONS` asks for another number.
+/// Default number of mutations per input. `FUZZ_MUTATIONS` overrides it.
 const MUTATIONS: u64 = 60;
 
-/// A generator whose sequence the seed decides.
+/// A seeded random number generator.
 struct Random(u64);
 
 impl Random {
@@ -84,7 +84,7 @@ impl Random {
     }
 }
 
-/// A few small changes: a flipped bit, another byte, a piece that is cut out, doubled or taken from another input.
+/// Applies up to four mutations: flip a bit, replace a byte, or delete, duplicate or splice a chunk.
 fn mutated(input: &[u8], other: &[u8], random: &mut Random) -> Vec<u8> {
     let mut data = input.to_vec();
     for _ in 0..1 + random.below(4) {
@@ -117,7 +117,7 @@ fn mutated(input: &[u8], other: &[u8], random: &mut Random) -> Vec<u8> {
 }
 
 #[test]
-fn every_small_change_of_an_input_is_read_without_a_panic() {
+fn mutated_inputs_cause_no_panic() {
     let mutations = std::env::var("FUZZ_MUTATIONS")
         .ok()
         .and_then(|text| text.parse().ok())
@@ -139,7 +139,7 @@ fn every_small_change_of_an_input_is_read_without_a_panic() {
 }
 
 #[test]
-fn what_the_fuzzers_found_is_read_without_a_panic() {
+fn archived_fuzzer_inputs_cause_no_panic() {
     for (target, run) in metcd::fuzzing::TARGETS {
         let packed = Path::new(env!("CARGO_MANIFEST_DIR"))
             .join("fuzz/found")
@@ -160,7 +160,7 @@ fn what_the_fuzzers_found_is_read_without_a_panic() {
 }
 
 #[test]
-fn every_target_has_a_program_of_its_own() {
+fn every_target_has_a_fuzzer_binary() {
     let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/fuzz_targets");
     let mut names: Vec<String> = fs::read_dir(programs)
         .unwrap()
@@ -179,8 +179,8 @@ fn write(target: &str, name: &str, data: &[u8]) {
 }
 
 #[test]
-#[ignore = "writes the first corpora"]
-fn write_the_first_corpora() {
+#[ignore = "writes the seed corpora"]
+fn write_seed_corpora() {
     peer_messages();
     wal_records();
     snapshot_stream();
@@ -365,7 +365,7 @@ fn bodies() -> Vec<Body> {
     ]
 }
 
-/// What came with feature level 2.
+/// Returns a transaction that uses the additions of feature level 2.
 fn nested() -> Txn {
     let ops = |bodies: Vec<TxnOpBody>| bodies.into_iter().map(|body| TxnOp { body: Some(body) }).collect();
     let get = TxnGet {
@@ -454,7 +454,7 @@ fn snapshot_stream() {
         pieces.push(piece);
     }
     write("snapshot_stream", "whole", &pieces.concat());
-    // Without the magic and the frames' heads: what the target seals itself.
+    // Omit the magic number and the frame headers, which the target adds with valid checksums.
     const FRAME_HEAD: usize = 9;
     let (header, chunk) = (&pieces[0][8 + FRAME_HEAD..], &pieces[1][FRAME_HEAD..]);
     let mut bare = (header.len() as u16).to_le_bytes().to_vec();

@@ -1,14 +1,11 @@
-//! What the kernel saw: between the receipt of a PUT and the first byte of its answer lies an fdatasync of the log, begun and ended. A sync
-//! that fails ends the process (`failing_sync`), what is created or renamed is durable by name (`durable_names`), and a start or a
-//! recovery can be killed at any moment (`killed_start`, `killed_recovery`).
+//! System call tests. A complete fdatasync of the log must lie between receiving a PUT and sending its response. The submodules check that
+//! a failed sync is fatal (`failing_sync`), that directory entries are durable (`durable_names`), and that startup and recovery can be
+//! killed at any point (`killed_start`, `killed_recovery`).
 //!
-//! Needs strace, and leave to trace: where either is missing this fails and says what to do.
+//! The tests need strace and permission to trace. Otherwise they fail with instructions.
 
-#![allow(clippy::print_stdout, reason = "what was seen is worth reading")]
-#![allow(
-    clippy::disallowed_methods,
-    reason = "no runtime here: a condition is looked at again after a moment, until a deadline"
-)]
+#![allow(clippy::print_stdout, reason = "prints the observed calls")]
+#![allow(clippy::disallowed_methods, reason = "polls with a deadline, without an async runtime")]
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,14 +27,14 @@ use traced::{Call, Line, Place, calls, parse};
 
 const CALLS: &str = "trace=fsync,fdatasync,read,readv,recvfrom,recvmsg,write,writev,sendto,sendmsg";
 
-/// Whether the request was read, then a sync of a file below `wal` began and ended well, then the answer was written, in this order.
+/// Checks that a sync of a file under `wal` started after the request was read and succeeded before the response was written.
 fn synced_between(trace: &str, wal: &Path, request: &str, answer: &str) -> Result<String, String> {
     let wal = wal.display().to_string();
     let is_sync = |call: &str| (call.starts_with("fdatasync(") || call.starts_with("fsync(")) && call.contains(&wal);
     let mut lines = trace.lines().filter_map(parse);
     let was_read = lines.any(|(_, line)| match line {
         Line::Whole(call) => call.contains(request) && !call.starts_with("write"),
-        // The content stands where the call ends.
+        // strace prints the data when the call returns.
         Line::Ends(call) => call.contains(request),
         Line::Begins(_) => false,
     });
@@ -58,7 +55,7 @@ fn synced_between(trace: &str, wal: &Path, request: &str, answer: &str) -> Resul
                 }
             }
             Line::Whole(call) | Line::Begins(call) if call.contains(answer) => {
-                return synced.ok_or_else(|| format!("{answer:?} left before a sync of the log had ended"));
+                return synced.ok_or_else(|| format!("{answer:?} was sent before a log sync completed"));
             }
             Line::Whole(_) | Line::Begins(_) => {}
         }
@@ -75,7 +72,7 @@ fn a_put_is_answered_after_its_sync(engine: &str) {
         let answer = traced.request(&line, "").unwrap();
         assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
         let trace = place.trace();
-        // Whatever follows the last answer is not written yet; this answer is, for it was read.
+        // The trace contains this response, because the client has read it.
         match synced_between(&trace, &wal, &line, "HTTP/1.1 201") {
             Ok(sync) => println!("{engine}: {line}: {sync}"),
             Err(fault) => panic!("{engine}: {fault}\n{}", trace.lines().rev().take(60).collect::<Vec<_>>().join("\n")),
@@ -84,12 +81,12 @@ fn a_put_is_answered_after_its_sync(engine: &str) {
 }
 
 #[test]
-fn sled_syncs_between_receipt_and_answer_of_a_put() {
+fn sled_syncs_between_request_and_response() {
     a_put_is_answered_after_its_sync("sled");
 }
 
 #[test]
-fn sleds_journal_goes_past_the_page_cache_where_the_file_system_allows_it() {
+fn sled_journal_uses_direct_io_if_supported() {
     let place = Place::new();
     let halves = ["journal-0", "journal-1"].map(|name| place.data().join("wal").join(name));
     let mut strace = vec!["-e".to_owned(), "trace=openat".to_owned()];
@@ -104,7 +101,7 @@ fn sleds_journal_goes_past_the_page_cache_where_the_file_system_allows_it() {
         let written = opened
             .iter()
             .rfind(|call| call.text.contains("O_RDWR"))
-            .expect("it is opened to be written");
+            .expect("the journal is opened for writing");
         let is_refused = opened
             .iter()
             .any(|call| call.text.contains("O_DIRECT") && call.text.contains("EINVAL"));
@@ -113,25 +110,25 @@ fn sleds_journal_goes_past_the_page_cache_where_the_file_system_allows_it() {
 }
 
 #[test]
-fn raft_engine_syncs_between_receipt_and_answer_of_a_put() {
+fn raft_engine_syncs_between_request_and_response() {
     a_put_is_answered_after_its_sync("raft-engine");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
-fn rocksdb_syncs_between_receipt_and_answer_of_a_put() {
+fn rocksdb_syncs_between_request_and_response() {
     a_put_is_answered_after_its_sync("rocksdb");
 }
 
 #[test]
-fn this_test_notices_a_sync_that_is_missing_or_late() {
+fn checker_detects_a_missing_or_late_sync() {
     let wal = Path::new("/d/wal");
     let read = "7 recvfrom(9<socket:[1]>, \"PUT /k HTTP/1.1\", 8192) = 20\n";
     let answer = "7 writev(9<socket:[1]>, [{iov_base=\"HTTP/1.1 201 Created\"}], 1) = 50\n";
     let sync = "8 fdatasync(5</d/wal/journal-0>) = 0\n";
     let between = |parts: &[&str]| synced_between(&parts.concat(), wal, "PUT /k", "HTTP/1.1 201").is_ok();
     assert!(between(&[read, sync, answer]));
-    assert!(!between(&[sync, read, answer]), "the sync of somebody else");
+    assert!(!between(&[sync, read, answer]), "a sync before the request");
     assert!(!between(&[read, answer, sync]), "too late");
     assert!(!between(&[read, "8 fdatasync(5</d/store/db>) = 0\n", answer]), "another file");
     assert!(
@@ -140,6 +137,6 @@ fn this_test_notices_a_sync_that_is_missing_or_late() {
     );
     let (begins, ends) = ("8 fdatasync(5</d/wal/x> <unfinished ...>\n", "8 <... fdatasync resumed>) = 0\n");
     assert!(between(&[read, begins, ends, answer]));
-    assert!(!between(&[begins, read, ends, answer]), "begun before the request came");
-    assert!(!between(&[read, begins, answer, ends]), "not ended when the answer left");
+    assert!(!between(&[begins, read, ends, answer]), "started before the request");
+    assert!(!between(&[read, begins, answer, ends]), "completed after the response");
 }

@@ -1,21 +1,21 @@
-//! Revisions agree with real time: whatever begins after an answer has shown a revision comes after it.
+//! Checks real-time order: a request must not return a revision below any revision observed before it started.
 
 #[derive(Default)]
 pub struct Floor(u64);
 
 impl Floor {
-    /// The highest revision that an answer has shown so far.
+    /// Returns the highest revision in any response so far.
     pub fn known(&self) -> u64 {
         self.0
     }
 
-    /// A linearizable answer showed this revision; the request began when `floor` was known. A change makes a revision above it.
+    /// Checks the revision of a linearizable response against `floor`, the lower bound when the request started. A change must exceed it.
     pub fn note(&mut self, revision: u64, floor: u64, is_change: bool, what: &str) -> Result<(), String> {
         self.0 = self.0.max(revision);
         let is_late = if is_change { revision <= floor } else { revision < floor };
         if is_late {
             return Err(format!(
-                "{what} answered with revision {revision}, though {floor} was known before it began"
+                "{what} returned revision {revision}, but {floor} was observed before it started"
             ));
         }
         Ok(())
@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_from_before_what_was_known_is_refused() {
+    fn revision_below_the_floor_is_detected() {
         let mut floor = Floor::default();
         assert_eq!(floor.note(7, 0, true, "a write"), Ok(()));
         assert_eq!(floor.known(), 7);

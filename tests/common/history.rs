@@ -1,9 +1,9 @@
-//! The history of the store as any member ever showed it: revision by revision, gap-free, each value once, equal everywhere. Answers,
-//! reads and watches are compared with it.
+//! The revision history observed on all members. It must be equal everywhere, without gaps or duplicate values. Responses, reads and
+//! watches are checked against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A change of one key: its value, or that it went.
+/// A key and its new value, or `None` for a deletion.
 pub type KeyChange = (String, Option<String>);
 
 /// A read to be compared at the end.
@@ -17,18 +17,18 @@ struct Seen {
 #[derive(Default)]
 pub struct History {
     revisions: BTreeMap<u64, Vec<KeyChange>>,
-    /// Revisions that somebody wanted to leap to: the next change is the one after.
+    /// Targets of requested revision jumps. The next change has the following revision.
     leaps: BTreeSet<u64>,
     values: BTreeMap<String, u64>,
-    /// Values of writes that were answered: they must be in the history, at this revision.
+    /// Acknowledged changes, each of which must be in the history at its revision.
     acknowledged: Vec<(KeyChange, u64)>,
-    /// Values of writes that were refused for good.
+    /// Values of writes that were reported as not applied.
     refused: BTreeSet<String>,
     seen: Vec<Seen>,
 }
 
 impl History {
-    /// A member showed the changes of a revision.
+    /// Records the changes of a revision as observed on a member.
     pub fn take(&mut self, revision: u64, changes: Vec<KeyChange>) -> Result<(), String> {
         if let Some(known) = self.revisions.get(&revision) {
             return if *known == changes {
@@ -45,37 +45,33 @@ impl History {
                 return Err(format!("{value} was written twice: in revisions {first} and {revision}"));
             }
             if self.refused.contains(value) {
-                return Err(format!(
-                    "{value} was answered with not_applied and is written in revision {revision}"
-                ));
+                return Err(format!("{value} returned not_applied, but was written at revision {revision}"));
             }
         }
         self.revisions.insert(revision, changes);
         Ok(())
     }
 
-    /// Somebody asks for a leap to this revision.
+    /// Records a requested revision jump.
     pub fn note_leap(&mut self, revision: u64) {
         self.leaps.insert(revision);
     }
 
-    /// The write of this value was answered with not_applied.
+    /// Records that the write of this value returned `not_applied`.
     pub fn note_refused(&mut self, value: &str) -> Result<(), String> {
         self.refused.insert(value.to_owned());
         match self.values.get(value) {
-            Some(revision) => Err(format!(
-                "{value} is answered with not_applied and was written in revision {revision}"
-            )),
+            Some(revision) => Err(format!("{value} returned not_applied, but was written at revision {revision}")),
             None => Ok(()),
         }
     }
 
-    /// A change was acknowledged at this revision.
+    /// Records an acknowledged change.
     pub fn note_acknowledged(&mut self, key: &str, value: Option<&str>, revision: u64) {
         self.acknowledged.push(((key.to_owned(), value.map(str::to_owned)), revision));
     }
 
-    /// A key was read at this revision.
+    /// Records a read.
     pub fn note_seen(&mut self, revision: u64, key: &str, value: Option<&str>, who: &str) {
         self.seen.push(Seen {
             revision,
@@ -85,7 +81,7 @@ impl History {
         });
     }
 
-    /// The changes of keys with this prefix in (after, until], for a watch to be compared with.
+    /// Returns the changes of a prefix in (after, until], which a watch must deliver.
     pub fn between(&self, prefix: &str, after: u64, until: u64) -> Vec<(u64, Vec<KeyChange>)> {
         let mut found = Vec::new();
         for (&revision, changes) in self.revisions.range(after + 1..).take_while(|(revision, _)| **revision <= until) {
@@ -110,7 +106,7 @@ impl History {
             if !is_there {
                 let found = self.revisions.get(revision);
                 return Err(format!(
-                    "{change:?} was acknowledged at revision {revision}, where there is {found:?}"
+                    "{change:?} was acknowledged at revision {revision}, but the history has {found:?}"
                 ));
             }
         }
@@ -133,7 +129,7 @@ impl History {
             let value = store.get(seen.key.as_str()).copied();
             if value != seen.value.as_deref() {
                 return Err(format!(
-                    "{} read {:?} for {} at revision {}, where it is {value:?}",
+                    "{} read {:?} for {} at revision {}, but the history has {value:?}",
                     seen.who, seen.value, seen.key, seen.revision
                 ));
             }
@@ -150,7 +146,7 @@ mod tests {
         (key.to_owned(), Some(value.to_owned()))
     }
 
-    /// Three revisions, as a member showed them.
+    /// Returns a history of three revisions.
     fn three() -> History {
         let mut history = History::default();
         history.take(2, vec![put("a", "v1"), put("b", "v2")]).unwrap();
@@ -175,12 +171,12 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_is_written_twice_is_refused() {
+    fn duplicate_value_is_detected() {
         assert!(three().take(5, vec![put("a", "v1")]).is_err());
     }
 
     #[test]
-    fn a_write_that_was_not_applied_and_is_there_is_refused_whichever_is_known_first() {
+    fn applied_write_that_returned_not_applied_is_detected_in_either_order() {
         assert!(three().note_refused("v2").is_err());
         let mut history = three();
         history.note_refused("v4").unwrap();
@@ -188,13 +184,13 @@ mod tests {
     }
 
     #[test]
-    fn members_that_disagree_are_refused() {
+    fn diverging_members_are_detected() {
         assert!(three().take(4, vec![put("a", "v9")]).is_err());
         assert!(three().take(2, vec![put("a", "v1")]).is_err());
     }
 
     #[test]
-    fn a_gap_without_a_leap_a_lost_write_and_a_stale_read_are_refused_at_the_end() {
+    fn final_check_detects_gaps_lost_writes_and_stale_reads() {
         let mut history = three();
         history.take(6, vec![put("a", "v6")]).unwrap();
         assert!(history.check_end().is_err());

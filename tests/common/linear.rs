@@ -1,20 +1,20 @@
-//! Linearizability by search (Wing and Gong, with Lowe's memory of what was tried), key by key: single-key operations of a linearizable
-//! store are linearizable exactly if those of each key are (Herlihy and Wing, locality). No revision is believed here.
+//! Linearizability checker (the search of Wing and Gong, with Lowe's memoization). Keys are checked separately, because linearizability is
+//! a local property (Herlihy and Wing). The check does not rely on revisions.
 
 use std::collections::{BTreeMap, HashSet};
 
 use super::Micros;
 
-/// A written value, unique; `None` is absence.
+/// A unique written value, or `None` if the key does not exist.
 pub type Value = Option<u64>;
 
-/// What must hold for a write to happen.
+/// Precondition of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expect {
     Anything,
     Present,
     Absent,
-    /// The value that was seen.
+    /// The key has this value.
     Is(u64),
 }
 
@@ -33,7 +33,7 @@ impl Expect {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     Read(Value),
-    /// `happened` is `None` if nobody knows; `existed` is what the answer said of the key before.
+    /// `happened` is `None` for an unknown outcome. `existed` is whether the response reported a previous value.
     Write {
         expect: Expect,
         to: Value,
@@ -45,7 +45,7 @@ pub enum Action {
 #[derive(Debug, Clone, Copy)]
 struct Op {
     begin: Micros,
-    /// `Micros::MAX`: it may happen at any later time.
+    /// `Micros::MAX` if the operation can take effect at any later time.
     end: Micros,
     action: Action,
 }
@@ -56,7 +56,7 @@ pub struct Linear {
     keys: BTreeMap<String, Vec<Op>>,
 }
 
-/// States looked at for one key before the search is given up.
+/// Maximum number of states to explore per key.
 const MAX_STEPS: usize = 3_000_000;
 
 impl Linear {
@@ -64,7 +64,7 @@ impl Linear {
         self.keys.entry(key.to_owned()).or_default().push(Op { begin, end, action });
     }
 
-    /// Whether each key has an order that explains everything heard of it.
+    /// Checks that the operations on each key have a valid linearization.
     pub fn check(&self) -> Result<Checked, String> {
         self.check_within(MAX_STEPS)
     }
@@ -77,7 +77,7 @@ impl Linear {
                 Verdict::GivenUp => checked.given_up += ops.len() as u64,
                 Verdict::Stuck(stuck) => {
                     return Err(format!(
-                        "{key} is not linearizable; the longest order found stops before one of:{}\nof all these:{}",
+                        "{key} is not linearizable. The longest valid order stops before one of:{}\nAll operations:{}",
                         listed(&stuck),
                         listed(ops)
                     ));
@@ -88,11 +88,11 @@ impl Linear {
     }
 }
 
-/// Operations that [`Linear::check`] has looked at.
+/// Number of operations that [`Linear::check`] processed.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Checked {
     pub operations: u64,
-    /// Those of keys whose search took too long: nothing is known of them.
+    /// Unchecked operations on keys whose search exceeded the limit.
     pub given_up: u64,
 }
 
@@ -113,7 +113,7 @@ fn listed(ops: &[Op]) -> String {
     text
 }
 
-/// The value after an operation, if it can happen there.
+/// Returns the value after an operation, or `None` if the operation is invalid in this state.
 fn apply(action: Action, value: Value) -> Option<Value> {
     match action {
         Action::Read(seen) => (seen == value).then_some(value),
@@ -133,14 +133,14 @@ fn apply(action: Action, value: Value) -> Option<Value> {
 enum Verdict {
     Linear,
     GivenUp,
-    /// What was open where the longest order ends.
+    /// The operations that were pending at the end of the longest valid order.
     Stuck(Vec<Op>),
 }
 
-/// Stands for every value that no operation tells from the others: not read, and not asked for by a condition.
+/// Placeholder for all values that no read or condition refers to.
 const UNSEEN: u64 = u64::MAX;
 
-/// The same operations with [`UNSEEN`] for such values: what differs only in them is one state.
+/// Replaces unobserved values with [`UNSEEN`], which merges states that differ only in them.
 fn merge_unseen(ops: &mut [Op]) {
     let mut seen = HashSet::new();
     for op in &*ops {
@@ -163,15 +163,15 @@ fn merge_unseen(ops: &mut [Op]) {
     }
 }
 
-/// Depth first: any operation that begins before all open ones end may be next. Those of which nobody knows whether they happened come
-/// last: most are not needed, and each that is tried in vain doubles what is left to try.
+/// Depth-first search. Any operation that starts before all pending operations end can be next. Operations with an unknown outcome are
+/// tried last, because most are unnecessary and each doubles the search space.
 fn search(ops: &[Op], max_steps: usize) -> Verdict {
     let mut originals = ops.to_vec();
     originals.sort_by_key(|op| (op.end == Micros::MAX, op.begin, op.end));
     let mut ops = originals.clone();
     merge_unseen(&mut ops);
     let wanted = ops.iter().filter(|op| op.end != Micros::MAX).count();
-    // Of operations that would do the same at any later time the first goes first.
+    // Identical operations with an unknown outcome are interchangeable, so try them only in start order.
     let twin = |i: usize| (wanted..i).rev().find(|&j| ops[j].action == ops[i].action);
     let twins: Vec<Option<usize>> = (0..ops.len()).map(twin).collect();
     let mut tried: HashSet<(Vec<u64>, Value)> = HashSet::new();
@@ -193,7 +193,7 @@ fn search(ops: &[Op], max_steps: usize) -> Verdict {
                 return None;
             }
             let after = apply(ops[i].action, value)?;
-            // A write of nobody knows that changes nothing need not be placed.
+            // Skip a write with an unknown outcome if it has no effect.
             if i >= wanted && after == value {
                 return None;
             }
@@ -309,9 +309,9 @@ mod tests {
         }
     }
 
-    /// A condition that held shows the second of two writes of which nobody knows.
+    /// A successful condition can reveal a write with an unknown outcome.
     #[test]
-    fn writes_that_nobody_reads_still_count() {
+    fn unread_writes_still_affect_conditions() {
         let replace = |expect| Action::Write {
             expect,
             to: Some(9),
@@ -324,7 +324,7 @@ mod tests {
         assert!(!check(&[(5, 6, replace(Expect::Present)), (7, Micros::MAX, unknown(1))]));
     }
 
-    /// As many as a key of a test ever has, with a reader that goes back in time at the end: found, and not given up.
+    /// With the most unknown outcomes that a key has in any test, a final stale read is still detected.
     #[test]
     fn many_unknown_outcomes_do_not_make_the_search_give_up() {
         let mut ops = Vec::new();
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_that_is_given_up_has_checked_nothing() {
+    fn abandoned_search_is_reported_as_unchecked() {
         let mut linear = Linear::default();
         linear.note("a", 0, 1, put(1));
         for value in 0..8 {

@@ -1,8 +1,8 @@
-//! What the simulation and the test of real processes hold the product to alike.
+//! Oracles shared by the simulation and the chaos test.
 
 pub mod floor;
 pub mod history;
 pub mod linear;
 
-/// Microseconds since the beginning of a run, by a clock that never goes back.
+/// Monotonic time since the start of a run, in microseconds.
 pub type Micros = u64;

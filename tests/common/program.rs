@@ -1,4 +1,4 @@
-//! Programs that a test starts, and their end.
+//! Starting child processes and waiting for their exit.
 
 #![allow(dead_code, reason = "some tests need only a part")]
 
@@ -7,18 +7,17 @@ use std::io::Read;
 use std::process::{Child, Command, ExitStatus, Output};
 use std::time::{Duration, Instant};
 
-/// For whatever a test waits for; generous, because the machine may be busy.
+/// Deadline for an exit. It is generous because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A program that has every signal as it is by default. Under `nohup`, or behind `&` in a script, the tests were started with some of
-/// them ignored, and whatever they start would inherit that and never hear of them.
+/// Returns a command with default signal dispositions. Under `nohup` or in a background job, a child would inherit ignored signals.
 pub fn program(path: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("/usr/bin/env");
     command.arg("--default-signal").arg(path);
     command
 }
 
-/// Waits for the end of a program, and ends one that does not come to it.
+/// Waits for a process to exit. Kills it and panics after the timeout.
 #[expect(clippy::disallowed_methods, reason = "a poll with a deadline, in a process that does nothing else")]
 pub fn end_of(child: &mut Child) -> ExitStatus {
     let deadline = Instant::now() + TIMEOUT;
@@ -27,16 +26,16 @@ pub fn end_of(child: &mut Child) -> ExitStatus {
             return status;
         }
         if Instant::now() > deadline {
-            // Whoever reads its output shall not wait for ever either.
+            // Killing the process also unblocks the readers of its output.
             let _ = child.kill();
             let _ = child.wait();
-            panic!("process {} did not end within {TIMEOUT:?}", child.id());
+            panic!("process {} did not exit within {TIMEOUT:?}", child.id());
         }
         std::thread::sleep(Duration::from_millis(5));
     }
 }
 
-/// The same, with what it writes meanwhile to the pipes it was given.
+/// Like [`end_of`], and also collects the piped output.
 pub fn output_of(mut child: Child) -> Output {
     let stdout = child.stdout.take().map(read_all);
     let stderr = child.stderr.take().map(read_all);

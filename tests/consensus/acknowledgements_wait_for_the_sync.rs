@@ -1,4 +1,4 @@
-//! Rule 2: what a member promises is on its disk before anybody hears of the promise.
+//! Rule 2: votes and acknowledgements are sent only after the corresponding state is durable.
 
 use raft::eraftpb::MessageType;
 
@@ -11,10 +11,10 @@ fn rule_2_no_append_is_acknowledged_before_it_is_durable() {
     cluster.cut(1, 3);
     cluster.sent.clear();
     cluster.propose(1);
-    assert!(!cluster.sent_by(1, MessageType::MsgAppend).is_empty(), "it went out");
+    assert!(!cluster.sent_by(1, MessageType::MsgAppend).is_empty(), "the append was sent");
     assert!(cluster.sent_by(2, MessageType::MsgAppendResponse).is_empty(), "{:?}", cluster.sent);
     let (last, committed) = (cluster.view(1).last_index, cluster.view(1).commit_index);
-    assert!(committed < last, "nobody else has it durably");
+    assert!(committed < last, "no follower has synced the entry");
 
     cluster.member(2).holds_syncs = false;
     cluster.settle();
@@ -28,7 +28,7 @@ fn rule_2_no_append_is_acknowledged_before_it_is_durable() {
 }
 
 #[test]
-fn rule_2_no_vote_leaves_before_it_is_durable() {
+fn rule_2_no_vote_is_sent_before_it_is_durable() {
     let mut cluster = Cluster::of(&[1, 2, 3]);
     // 1 needs the vote of 3.
     cluster.cut(1, 2);
@@ -39,7 +39,7 @@ fn rule_2_no_vote_leaves_before_it_is_durable() {
             .sent
             .iter()
             .any(|message| message.get_msg_type() == MessageType::MsgRequestVote && message.to == 3),
-        "it was asked"
+        "the vote was requested"
     );
     assert!(
         cluster.sent_by(3, MessageType::MsgRequestVoteResponse).is_empty(),

@@ -1,19 +1,18 @@
-//! Rule 22: raft's configuration changes exactly when the state machine applies the entry; neither when it is appended nor when it is
-//! committed.
+//! Rule 22: the Raft configuration changes when the state machine applies the entry, not when the entry is appended or committed.
 
 use crate::harness::{Cluster, removal};
 
 #[test]
-fn rule_22_the_configuration_changes_when_the_entry_is_applied_on_each_member_by_itself() {
+fn rule_22_each_member_changes_its_configuration_at_apply() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     for id in [1, 2, 3] {
         cluster.member(id).holds_applies = true;
     }
-    let (index, _) = cluster.change(1, &removal(3)).expect("the leader takes it");
+    let (index, _) = cluster.change(1, &removal(3)).expect("the leader accepts the change");
     cluster.tick(2);
     for id in [1, 2] {
         assert!(cluster.view(id).commit_index >= index, "member {id} knows that it is committed");
-        assert_eq!(cluster.view(id).voters, [1, 2, 3], "and still counts by the old configuration");
+        assert_eq!(cluster.view(id).voters, [1, 2, 3], "the old configuration is still in effect");
     }
 
     cluster.member(2).holds_applies = false;

@@ -1,5 +1,5 @@
-//! A few [`Consensus`] values with a wire, logs and state machines between them, all of it in the test's hands: nothing happens but
-//! what the test lets happen, and [`Cluster::settle`] lets everything happen that is not held back.
+//! A cluster of [`Consensus`] instances with a network, logs and state machines that the test drives. [`Cluster::settle`] runs all work
+//! that the test has not blocked.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,10 +19,10 @@ pub const HEARTBEAT_TICKS: u64 = 1;
 pub const LINGER_TICKS: u64 = 100;
 pub const MAX_UNAPPLIED_BYTES: usize = 4 << 20;
 
-/// Rounds of messages within one moment: nobody talks for ever.
+/// Maximum number of message rounds in one `settle` call, to detect a livelock.
 const MAX_ROUNDS: usize = 1_000;
 
-/// What a member's disk holds.
+/// Durable state of a member.
 #[derive(Clone, Default)]
 pub struct Disk {
     pub entries: BTreeMap<u64, Entry>,
@@ -35,21 +35,21 @@ pub struct Member {
     boot: u64,
     pub core: Consensus,
     pub disk: Disk,
-    /// Units that wait for a sync.
+    /// Batches that wait for a sync.
     pub unsynced: VecDeque<Persist>,
     /// Committed entries that wait for the state machine.
     pub unapplied: VecDeque<Entry>,
     pub applied: Vec<Entry>,
-    /// No sync returns.
+    /// Blocks all syncs.
     pub holds_syncs: bool,
-    /// Nothing is applied.
+    /// Blocks the state machine.
     pub holds_applies: bool,
 }
 
 pub struct Cluster {
     pub members: BTreeMap<u64, Member>,
     wire: VecDeque<Message>,
-    /// Everything that was sent, whether it arrives or not.
+    /// All sent messages, including dropped messages.
     pub sent: Vec<Message>,
     cut: BTreeSet<(u64, u64)>,
     founders: ConfState,
@@ -70,7 +70,7 @@ pub fn options(id: u64, boot: u64) -> Options {
     }
 }
 
-/// Starts from a disk and a state that was applied up to here.
+/// Starts the consensus layer from a disk and an applied position.
 pub fn start(options: Options, disk: &Disk, applied: Applied) -> Result<Consensus, StartError> {
     let mut term_runs: Vec<(u64, u64)> = Vec::new();
     for entry in disk.entries.values() {
@@ -92,7 +92,7 @@ pub fn start(options: Options, disk: &Disk, applied: Applied) -> Result<Consensu
     Consensus::start(options, image, applied, 0, &logger)
 }
 
-/// Index 1, where every cluster begins.
+/// Returns the bootstrap position at index 1.
 pub fn founded(conf_state: ConfState) -> Applied {
     Applied {
         index: 1,
@@ -129,7 +129,7 @@ pub fn removal(id: u64) -> ConfChangeV2 {
 }
 
 impl Cluster {
-    /// These voters, and nobody leads.
+    /// Creates a cluster of these voters without a leader.
     pub fn of(voters: &[u64]) -> Cluster {
         let mut cluster = Cluster {
             members: BTreeMap::new(),
@@ -145,11 +145,11 @@ impl Cluster {
         cluster
     }
 
-    /// These voters, and `leader` leads.
+    /// Creates a cluster of these voters and elects `leader`.
     pub fn led_by(leader: u64, voters: &[u64]) -> Cluster {
         let mut cluster = Cluster::of(voters);
         cluster.campaign(leader);
-        // The others hear of the commit of its first entry.
+        // Propagate the commit of the leader's first entry.
         cluster.tick(1);
         assert!(cluster.member(leader).core.is_leader());
         cluster
@@ -177,7 +177,7 @@ impl Cluster {
         self.members.insert(id, member);
     }
 
-    /// What was not synced is lost; the state begins at index 1 again and is made anew from the log.
+    /// Restarts a member. Unsynced data is lost, and the state is rebuilt from the log.
     pub fn restart(&mut self, id: u64) {
         let disk = self.member(id).disk.clone();
         self.start(id, disk);
@@ -192,12 +192,12 @@ impl Cluster {
         self.member(id).core.view()
     }
 
-    /// Nothing goes between the two any more.
+    /// Blocks a link in both directions.
     pub fn cut(&mut self, one: u64, other: u64) {
         self.cut.extend([(one, other), (other, one)]);
     }
 
-    /// Nothing gets from the one to the other any more.
+    /// Blocks a link in one direction.
     pub fn cut_one_way(&mut self, from: u64, to: u64) {
         self.cut.insert((from, to));
     }
@@ -212,7 +212,7 @@ impl Cluster {
         self.cut.clear();
     }
 
-    /// Time passes for everybody.
+    /// Advances all members by `ticks` ticks.
     pub fn tick(&mut self, ticks: u64) {
         for _ in 0..ticks {
             for member in self.members.values_mut() {
@@ -222,7 +222,7 @@ impl Cluster {
         }
     }
 
-    /// Time passes until one of these leads.
+    /// Ticks until one of the candidates is the leader.
     pub fn elect(&mut self, candidates: &[u64]) -> u64 {
         for _ in 0..10 * ELECTION_TICKS {
             self.tick(1);
@@ -236,12 +236,12 @@ impl Cluster {
         panic!("none of {candidates:?} is elected");
     }
 
-    /// A command of this member; its sequence.
+    /// Proposes a command and returns its sequence number.
     pub fn propose(&mut self, id: u64) -> u64 {
         self.propose_bytes(id, 1)
     }
 
-    /// A command of this size.
+    /// Proposes a command of the given size.
     pub fn propose_bytes(&mut self, id: u64, bytes: usize) -> u64 {
         let delete = Delete {
             key: vec![0; bytes].into(),
@@ -251,7 +251,7 @@ impl Cluster {
             body: Some(Body::Delete(delete)),
             ..Command::default()
         };
-        let proposal = Proposal::new(&command, 1, Arc::new(Gate::default()), 1_000).expect("of the first level");
+        let proposal = Proposal::new(&command, 1, Arc::new(Gate::default()), 1_000).expect("feature level 1 is enough");
         let seq = self.member(id).core.propose(proposal);
         self.settle();
         seq
@@ -269,7 +269,7 @@ impl Cluster {
         self.sent.iter().filter(is_it).collect()
     }
 
-    /// One round of work for everybody, and the messages that came of it arrive. `false`: there was nothing.
+    /// Runs one round of work on all members and delivers their messages. Returns `false` if there was no work.
     pub fn step_all(&mut self) -> bool {
         let mut has_worked = false;
         for id in self.members.keys().copied().collect::<Vec<_>>() {
@@ -285,7 +285,7 @@ impl Cluster {
         has_worked
     }
 
-    /// Until nothing is left to be done but what is held back.
+    /// Runs until only blocked work remains.
     pub fn settle(&mut self) {
         for _ in 0..MAX_ROUNDS {
             if !self.step_all() {
@@ -293,10 +293,10 @@ impl Cluster {
             }
         }
         let last: Vec<&Message> = self.sent.iter().rev().take(6).collect();
-        panic!("the members never come to rest; last sent: {last:?}");
+        panic!("the cluster does not quiesce, last sent: {last:?}");
     }
 
-    /// Performs what follows from a member's inputs. `true`: something did.
+    /// Executes a member's effects. Returns whether there were any.
     fn work(&mut self, id: u64) -> bool {
         let member = self.members.get_mut(&id).expect("a member");
         let Effects {
@@ -331,11 +331,11 @@ impl Cluster {
 }
 
 impl Member {
-    /// Everything that waits becomes durable, in order.
+    /// Makes all pending batches durable, in order.
     fn sync(&mut self) -> bool {
         let has_work = !self.unsynced.is_empty();
         while let Some(unit) = self.unsynced.pop_front() {
-            assert!(unit.snapshot.is_none(), "no log is short enough here to need a snapshot");
+            assert!(unit.snapshot.is_none(), "these tests never compact the log");
             if let Some(first) = unit.entries.first() {
                 self.disk.entries.split_off(&first.index);
             }
@@ -348,7 +348,7 @@ impl Member {
         has_work
     }
 
-    /// The state machine: it keeps the entries, and hands configuration changes to raft in their turn (rule 22).
+    /// Records the committed entries and applies configuration changes to Raft in log order (rule 22).
     fn apply(&mut self) -> bool {
         let has_work = !self.unapplied.is_empty();
         while let Some(entry) = self.unapplied.pop_front() {
@@ -360,7 +360,7 @@ impl Member {
                 }
             } else {
                 let change = ConfChangeV2::parse_from_bytes(&entry.data).expect("a change");
-                self.core.apply_conf_change(&change).expect("raft takes what is committed");
+                self.core.apply_conf_change(&change).expect("Raft accepts a committed change");
             }
             let index = entry.index;
             self.applied.push(entry);

@@ -1,4 +1,4 @@
-//! Rule 21: raft-rs takes a second configuration change in and makes an empty entry of it. So none is proposed while one is under way.
+//! Rule 21: no configuration change is proposed while another is pending, because raft-rs would silently turn it into an empty entry.
 
 use metcd::consensus::ConfRefused;
 use raft::eraftpb::ConfChangeType;
@@ -9,9 +9,13 @@ use crate::harness::{Cluster, change_of, removal};
 fn rule_21_a_second_change_waits_until_the_first_is_applied() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.member(1).holds_applies = true;
-    let (first, _) = cluster.change(1, &removal(3)).expect("the first");
+    let (first, _) = cluster.change(1, &removal(3)).expect("the leader accepts the first change");
     let learner = change_of(&[(ConfChangeType::AddLearnerNode, 4)]);
-    assert_eq!(cluster.change(1, &learner), Err(ConfRefused::Busy), "committed, and not applied");
+    assert_eq!(
+        cluster.change(1, &learner),
+        Err(ConfRefused::Busy),
+        "the first change is committed but not applied"
+    );
     assert_eq!(cluster.view(1).last_index, first, "nothing was appended for it");
 
     cluster.member(1).holds_applies = false;
@@ -26,7 +30,7 @@ fn rule_21_a_new_leader_waits_for_the_change_that_it_inherits() {
     for id in [2, 3] {
         cluster.member(id).holds_syncs = true;
     }
-    cluster.change(1, &removal(1)).expect("the leader takes it");
+    cluster.change(1, &removal(1)).expect("the leader accepts the change");
     cluster.isolate(1);
     for id in [2, 3] {
         let member = cluster.member(id);
@@ -39,12 +43,12 @@ fn rule_21_a_new_leader_waits_for_the_change_that_it_inherits() {
         cluster.member(id).holds_applies = false;
     }
     cluster.settle();
-    assert_eq!(cluster.view(leader).voters, [2, 3], "the inherited one took effect");
+    assert_eq!(cluster.view(leader).voters, [2, 3], "the inherited change took effect");
     assert!(cluster.change(leader, &learner).is_ok());
 }
 
 #[test]
-fn rule_21_who_does_not_lead_proposes_none() {
+fn rule_21_follower_cannot_propose_a_change() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     assert_eq!(cluster.change(2, &removal(3)), Err(ConfRefused::NotLeader));
 }

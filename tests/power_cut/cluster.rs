@@ -1,8 +1,8 @@
-//! The same for a cluster: three members, as the program runs them, with their data directories on one disk, so that one cut takes the power
-//! of all of them at the same moment. What is on the disk is everything that a member keeps: identity, starts, fence, log, store, snapshots.
+//! Power failure workload for a cluster. Three real members share one disk, so they lose power simultaneously. The disk holds all their
+//! files: identity, boot count, durability record, log, store and snapshots.
 //!
-//! An operation is a burst of puts and deletes through all members, and acknowledged when all of them are. Afterwards the members are started
-//! from what the cut left, must become ready, hold what was acknowledged or what the next operation made of it, and agree on their content.
+//! An operation is a burst of puts and deletes through all members, and is acknowledged when all its writes are. After the power failure,
+//! the members must become ready, agree on their content, and hold the acknowledged values or values of subsequent operations.
 
 use std::{
     collections::BTreeMap,
@@ -19,15 +19,15 @@ use super::{Random, ports::free_ports};
 const MEMBERS: usize = 3;
 const KEYS: u64 = 400;
 const WRITES_AT_ONCE: u64 = 6;
-/// For three members to start, elect a leader and be ready on a slow disk.
+/// Time limit for three members to become ready on a slow disk.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Log and store engine behind a name such as `cluster-sled-memory`; `None` if it is no cluster's.
+/// Parses the WAL and store engine from a name such as `cluster-sled-memory`. Returns `None` for other workloads.
 pub fn engines(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix("cluster-")?.rsplit_once('-')
 }
 
-/// One write: of a key, and whether it is a put.
+/// Returns the keys that an operation puts (`true`) or deletes.
 fn writes(seed: u64, op: u64) -> BTreeMap<u64, bool> {
     let mut random = Random(seed ^ (op << 32));
     (0..WRITES_AT_ONCE).map(|_| (random.below(KEYS), random.below(5) > 0)).collect()
@@ -41,7 +41,7 @@ fn value(seed: u64, op: u64, key: u64) -> Vec<u8> {
     value
 }
 
-/// Three members that run. Killed when dropped.
+/// Three running members, which are killed on drop.
 struct Cluster {
     children: Vec<Option<Child>>,
     ports: Vec<u16>,
@@ -50,19 +50,19 @@ struct Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for child in self.children.iter_mut().flatten() {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }
     }
 }
 
-/// `dir` is in a file system that is mounted in the place of this run, which is beside it.
+/// Returns the run's working directory, which contains the mount point of `dir`.
 fn place(dir: &Path) -> PathBuf {
     dir.ancestors().nth(2).unwrap_or(dir).to_owned()
 }
 
-/// The ports of a run: the members' records name them, so that they stay the same.
+/// Returns the run's ports. They are stored in a file because the member records refer to them.
 fn ports(dir: &Path) -> Vec<u16> {
     let file = place(dir).join("ports");
     if let Ok(text) = fs::read_to_string(&file) {
@@ -75,7 +75,7 @@ fn ports(dir: &Path) -> Vec<u16> {
 }
 
 impl Cluster {
-    /// Without member `but`, if it is one.
+    /// Starts all members except `but`.
     fn start(name: &str, dir: &Path, sync: bool, but: Option<usize>) -> Cluster {
         let ports = ports(dir);
         let mut cluster = Cluster {
@@ -91,7 +91,7 @@ impl Cluster {
     fn start_member(&mut self, name: &str, dir: &Path, sync: bool, at: usize) {
         let (wal, store) = engines(name).unwrap();
         let ports = &self.ports;
-        // What ran there before may still be about to end.
+        // The previous process may still hold the ports.
         let begun = Instant::now();
         for port in &ports[2 * at..2 * at + 2] {
             while TcpListener::bind(("127.0.0.1", *port)).is_err() {
@@ -109,7 +109,7 @@ impl Cluster {
             .args(["--listen-client", &format!("127.0.0.1:{}", ports[2 * at])])
             .args(["--listen-peer", &format!("127.0.0.1:{}", ports[2 * at + 1])])
             .args(founders.iter().flat_map(|founder| ["--member", founder.as_str()]))
-            // Small, so that snapshots and cuts of the log happen between two power cuts.
+            // Low thresholds cause snapshots and log compactions between power failures.
             .args(["--set", "raft.snapshot_entries=60", "--set", "raft.keep_entries=20"])
             .args(["--set", "limits.min_free_disk=0", "--set", "history.retain_revisions=500"])
             .args(["--set", "limits.request_timeout=60s"])
@@ -118,7 +118,7 @@ impl Cluster {
         self.children[at] = Some(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log).spawn().unwrap());
     }
 
-    /// Waits until all members serve. An error is what the first one that ended has said.
+    /// Waits until all members are ready. If a member exits, the error contains its last log line.
     fn ready(&mut self, dir: &Path) -> Result<(), String> {
         let begun = Instant::now();
         for (at, child) in self.children.iter_mut().enumerate() {
@@ -127,7 +127,7 @@ impl Cluster {
                 if let Ok(Some(status)) = child.try_wait() {
                     let said = fs::read_to_string(log_file(dir, at)).unwrap_or_default();
                     return Err(format!(
-                        "member {} ended ({status}): {}",
+                        "member {} exited ({status}): {}",
                         at + 1,
                         said.lines().last().unwrap_or_default()
                     ));
@@ -146,12 +146,12 @@ fn log_file(dir: &Path, at: usize) -> PathBuf {
     place(dir).join(format!("member-{}.log", at + 1))
 }
 
-/// Status and body; `None` if the connection failed.
+/// Returns the status and body, or `None` if the connection failed.
 fn request(port: u16, method: &str, target: &str, body: &[u8]) -> Option<(u16, Vec<u8>)> {
     request_with(port, method, target, "", body)
 }
 
-/// With more header lines.
+/// Like [`request`], with additional header lines.
 fn request_with(port: u16, method: &str, target: &str, more: &str, body: &[u8]) -> Option<(u16, Vec<u8>)> {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(90))).ok()?;
@@ -180,13 +180,13 @@ fn request_with(port: u16, method: &str, target: &str, more: &str, body: &[u8]) 
     Some((status, body))
 }
 
-/// Runs a cluster in `dir` and tells which operations are acknowledged, until it is killed.
+/// Runs a cluster in `dir` and prints each acknowledged operation until the process is killed.
 pub fn append(name: &str, dir: &Path, seed: u64, sync: bool) {
     fs::create_dir_all(dir).unwrap();
     let mut cluster = Cluster::start(name, dir, sync, None);
     cluster.ready(dir).unwrap();
-    // What was acknowledged before the last cut is on the disk. The newest operation in any value is done again: the cut may have come between
-    // its writes, and those that are done keep their effect.
+    // Resume by repeating the newest operation found in any value, because the power failure may have interrupted it. Repeating its
+    // completed writes is harmless.
     let newest = (0..KEYS).filter_map(|key| op_of(&read(cluster.ports[0], key)?)).max();
     for op in newest.unwrap_or(1).. {
         std::thread::scope(|scope| {
@@ -200,8 +200,8 @@ pub fn append(name: &str, dir: &Path, seed: u64, sync: bool) {
     }
 }
 
-/// Until it is acknowledged, on one member after the other. Under one idempotency key, or a try whose outcome was unknown could be applied
-/// after a later operation.
+/// Retries a write on each member in turn until it is acknowledged. The idempotency key prevents an attempt with an unknown outcome from
+/// being applied after a later operation.
 fn write(ports: &[u16], op: u64, key: u64, value: Option<Vec<u8>>) {
     let more = format!("idempotency-key: {op}-{key}\r\n");
     for attempt in op + key.. {
@@ -223,9 +223,9 @@ fn op_of(value: &[u8]) -> Option<u64> {
     std::str::from_utf8(value).ok()?.split(' ').next()?.parse().ok()
 }
 
-/// Starts the cluster in `dir` again and compares it with what was acknowledged.
+/// Restarts the cluster in `dir` and checks it against the acknowledged operations.
 pub fn verify(name: &str, dir: &Path, seed: u64, acknowledged: u64) -> String {
-    // Any two are a majority, and must hold all of it: a third one could make up for what one of them has lost.
+    // Start only two members. Any majority must have all data, and the third member could mask a loss.
     let absent = acknowledged as usize % MEMBERS;
     let mut cluster = Cluster::start(name, dir, true, Some(absent));
     if let Err(why) = cluster.ready(dir) {
@@ -238,7 +238,7 @@ pub fn verify(name: &str, dir: &Path, seed: u64, acknowledged: u64) -> String {
             other => return format!("refused: GET of key {key}: {:?}", other.map(|(status, _)| status)),
         };
         let found = (status == 200).then_some(body);
-        // As the last acknowledged operation left it, or one of those after it: the last word of one may not have been heard before the cut.
+        // Also accept the next three operations, whose acknowledgements may not have been read before the power failure.
         let as_of = |op: u64| (1..=op).rev().find_map(|op| Some((op, *writes(seed, op).get(&key)?)));
         let allowed = [0, 1, 2, 3].map(|later| as_of(acknowledged + later));
         let is_allowed = allowed.iter().any(|last| match last {

@@ -1,8 +1,8 @@
-//! A block device with a volatile write cache, as a FUSE file under a loop device.
+//! A block device with a volatile write cache, implemented as a FUSE file under a loop device.
 //!
-//! The file is served from memory by a thread here, so it is known which writes a flush has covered. A power cut is a copy of what was flushed,
-//! plus some of the writes after the last flush: none, all, the first few, or any of them, torn at a 512-byte sector. It can also fail: what
-//! is written to files is refused for a while.
+//! A thread serves the file from memory and tracks which writes were flushed. A power failure keeps the flushed data and none, all, a
+//! prefix or a random subset of the later writes. The last write can be torn at a 512-byte sector. The device can also fail writes of file
+//! data temporarily.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -21,41 +21,41 @@ const HEADER_BYTES: usize = 40;
 const SECTOR_BYTES: usize = 512;
 const EIO: i32 = 5;
 const ENOSYS: i32 = 38;
-/// Behind the file system's tables and its journal, which [`format`] puts in front of all files (but for the blocks of directories, which are
-/// written seldom). A file system whose own writes fail takes no more of them, and shows nothing of what a program does with a failed sync.
+/// Offset of file data. [`format`] places the metadata and the journal before it, except for rarely written directory blocks. Metadata
+/// writes must succeed, or the file system would become read-only and hide how the program handles a failed sync.
 const FILES_FROM: usize = 32 * 1024 * 1024;
-/// For processes that were killed to be gone.
+/// Time limit for killed processes to exit.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The device's memory.
 pub struct Disk(Mutex<State>);
 
 struct State {
-    /// What reads see.
+    /// Contents that reads return.
     current: Vec<u8>,
-    /// What a flush covered.
+    /// Contents as of the last flush.
     durable: Vec<u8>,
     /// Writes since the last flush.
     pending: Vec<(usize, Vec<u8>)>,
     flushes: u64,
-    /// Writes to files are refused, or will be.
+    /// Whether writes of file data fail.
     failing: Failing,
     refused: u64,
-    /// Where the last write ended; nothing continues a write before a flush.
+    /// End offset of the last write. A flush resets it.
     write_end: Option<usize>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Failing {
     No,
-    /// From the next write on that does not continue the one before. The kernel hands a long write over in several, and its loop device takes
-    /// one of which only the first were taken for done: it would be the disk that lied, which no log survives.
+    /// Fail from the next non-contiguous write. The kernel splits long writes, and the loop device reports a partial write as successful.
+    /// Failing midway would simulate a disk that falsely acknowledges writes, which no log survives.
     Soon,
     Yes,
 }
 
 impl Disk {
-    /// A disk with this content, all of it durable.
+    /// Creates a disk with durable content.
     pub fn new(content: Vec<u8>) -> Self {
         Self(Mutex::new(State {
             durable: content.clone(),
@@ -68,14 +68,14 @@ impl Disk {
         }))
     }
 
-    /// From now on, writes to files are refused, or taken again. Returns how many have been refused.
+    /// Enables or disables write failures. Returns the number of failed writes so far.
     pub fn fail(&self, fails: bool) -> u64 {
         let mut state = self.0.lock().unwrap();
         state.failing = if fails { Failing::Soon } else { Failing::No };
         state.refused
     }
 
-    /// What a power cut at this moment leaves, and how many unflushed writes there were.
+    /// Returns the disk image after a power failure, and the number of unflushed writes.
     pub fn cut(&self, random: &mut Random) -> (Vec<u8>, usize) {
         let state = self.0.lock().unwrap();
         let mut image = state.durable.clone();
@@ -101,7 +101,7 @@ impl Disk {
         (image, count)
     }
 
-    /// Flushes the device has been asked for.
+    /// Returns the number of flushes.
     pub fn flushes(&self) -> u64 {
         self.0.lock().unwrap().flushes
     }
@@ -116,8 +116,7 @@ pub struct Mounted {
 impl Drop for Mounted {
     fn drop(&mut self) {
         for path in std::iter::once(&self.dir).chain(&self.fuse) {
-            // Processes that were killed hold their files until they are gone. And the process that serves the disk must not end before the file
-            // system on it is unmounted: the kernel would wait for it for ever.
+            // Retry while killed processes still hold files. The FUSE server must outlive the mount, or the kernel would wait indefinitely.
             let begun = Instant::now();
             let umount = || Command::new("umount").arg(path).stderr(Stdio::null()).status();
             while !umount().is_ok_and(|status| status.success()) {
@@ -172,7 +171,7 @@ fn mount_loop(file: &Path, dir: &Path) -> io::Result<()> {
     }
 }
 
-/// An empty ext4 of `bytes`.
+/// Returns the image of an empty ext4 file system of size `bytes`.
 pub fn format(bytes: u64, place: &Path) -> io::Result<Vec<u8>> {
     let file = place.join("new.img");
     File::create(&file)?.set_len(bytes)?;
@@ -199,7 +198,7 @@ fn write_sparse(image: &[u8], path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Answers the kernel until the file is unmounted.
+/// Serves FUSE requests until the file is unmounted.
 fn serve(disk: &Disk, mut device: File) {
     let mut request = vec![0; MAX_WRITE + 4096];
     loop {
@@ -211,7 +210,7 @@ fn serve(disk: &Disk, mut device: File) {
         };
         let (header, body) = request[..bytes].split_at(HEADER_BYTES);
         let answer = match u32_at(header, 4) {
-            // FORGET, BATCH_FORGET and INTERRUPT have no answer.
+            // FORGET, BATCH_FORGET and INTERRUPT have no reply.
             2 | 42 | 36 => continue,
             opcode => disk.answer(opcode, body),
         };
@@ -223,7 +222,7 @@ fn serve(disk: &Disk, mut device: File) {
         reply.extend_from_slice(&error.to_le_bytes());
         reply.extend_from_slice(&header[8..16]);
         reply.extend_from_slice(&content);
-        // A request that was interrupted takes no answer.
+        // The reply to an interrupted request fails.
         let _ = device.write(&reply);
     }
 }
@@ -237,7 +236,7 @@ fn u64_at(raw: &[u8], at: usize) -> u64 {
 }
 
 impl Disk {
-    /// The content of the answer to one FUSE request, or an errno.
+    /// Returns the reply to a FUSE request, or an errno.
     fn answer(&self, opcode: u32, body: &[u8]) -> Result<Vec<u8>, i32> {
         let mut state = self.0.lock().unwrap();
         match opcode {

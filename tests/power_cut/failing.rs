@@ -1,16 +1,17 @@
-//! A disk that refuses writes for a moment, under a log that is opened again on the file system as it is.
+//! Temporary write errors, after which the log is reopened without remounting.
 //!
-//! The kernel tells a failed write to one sync, then keeps the page and calls it clean: to the next process it looks as if the disk had it. A
-//! log that goes on from there acknowledges entries on top of a gap. So, in each round: writes fail until the process has ended, which it must
-//! (rule 5); another one opens the log, which has to hold all that was acknowledged, and goes on; then the power is cut. All that was
-//! acknowledged, before and after, has to be there. Were what the kernel kept not dropped when a log is opened, sled and raft-engine would lose
-//! entries here.
+//! The kernel reports a failed write to one sync, then marks the page clean and keeps it cached. The next process therefore reads data that
+//! is not on disk, and could acknowledge entries after a gap. sled and raft-engine would lose entries if opening a log did not drop these
+//! pages.
+//!
+//! In each round, writes fail until the process exits (rule 5). A new process reopens the log and continues, and then the power fails. All
+//! acknowledged entries must exist both after the reopening and after the power failure.
 
 use std::{sync::Arc, time::Duration};
 
 use super::{Appender, DISK_BYTES, LOST, NO_DISK, Random, TIMEOUT, Tally, Task, disk, disk::Disk, verify};
 
-/// As the runner of power cuts.
+/// Runs all rounds and returns an exit code, like the power failure runner.
 pub fn run(task: &Task) -> i32 {
     let mut random = Random(task.seed);
     let mut tally = Tally::default();
@@ -42,7 +43,7 @@ pub fn run(task: &Task) -> i32 {
     if tally.refused + tally.silent > 0 { LOST } else { 0 }
 }
 
-/// Returns what a power cut left at the end, and the verdict on it. `floor` is what was acknowledged before, and becomes what is acknowledged after.
+/// Runs one round and returns the final disk image and its verdict. Updates `floor`, the last acknowledged operation.
 fn round(task: &Task, content: Vec<u8>, floor: &mut u64, random: &mut Random, tally: &mut Tally) -> std::io::Result<(Vec<u8>, String)> {
     let disk = Arc::new(Disk::new(content));
     let mounted = disk::mount(&disk, &task.dir)?;
@@ -53,8 +54,8 @@ fn round(task: &Task, content: Vec<u8>, floor: &mut u64, random: &mut Random, ta
     disk.fail(true);
     let ended = appender.ends_within(TIMEOUT);
     let refused = disk.fail(false);
-    assert!(ended, "a process whose writes are refused goes on");
-    assert!(refused > 0, "no write was refused");
+    assert!(ended, "the process did not exit after a write error");
+    assert!(refused > 0, "no write failed");
     let before = appender.end_and_count();
     let verdict = verify(task, &log, before, tally);
     if !verdict.starts_with("whole") {
@@ -63,7 +64,7 @@ fn round(task: &Task, content: Vec<u8>, floor: &mut u64, random: &mut Random, ta
 
     let mut appender = Appender::start(task, &log);
     if !appender.reaches(before + 1) {
-        return Ok((Vec::new(), format!("refused: after operation {before} the log did not go on")));
+        return Ok((Vec::new(), format!("refused: the log made no progress after operation {before}")));
     }
     std::thread::sleep(Duration::from_millis(random.below(2_000)));
     let acknowledged = appender.acknowledged();

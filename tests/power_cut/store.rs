@@ -1,8 +1,7 @@
-//! The same for the disk stores: batches as fast as they go, made durable now and then, and every batch a function of a seed and its number.
+//! Power failure workload for on-disk stores. Each batch is derived from a seed and its number, and some batches are made durable.
 //!
-//! A store that survives crashes is synced, as before the log is cut: what a sync covered must be there afterwards, and of what came later any
-//! number of whole batches. Any other is closed, left so for a moment, and opened again: afterwards it must be exactly as at a close that
-//! was not before the last one acknowledged, or empty.
+//! A crash-safe store is synced, as before a log compaction. It must retain all synced batches, and later batches must be atomic. Any other
+//! store is closed and reopened after a pause. It must then be empty or match a close at or after the last acknowledged close.
 
 use std::{collections::BTreeMap, io::Write, ops::Bound, ops::ControlFlow, path::Path, sync::Arc, time::Duration};
 
@@ -16,7 +15,7 @@ use super::Random;
 const KEYS: u64 = 3_000;
 const COUNTER: &[u8] = b"batch";
 
-/// The store behind a name such as `store-sled`; `None` if it is no store's.
+/// Parses the backend from a name such as `store-sled`. Returns `None` for other workloads.
 pub fn backend(engine: &str) -> Option<StoreBackend> {
     match engine {
         "store-sled" => Some(StoreBackend::Sled),
@@ -81,7 +80,7 @@ fn is_last(seed: u64, number: u64) -> bool {
     Random(seed ^ number).below(10) == 0
 }
 
-/// Writes until killed; prints the number of the newest batch after each sync or close. Without `sync` it claims what it never did.
+/// Writes until killed, and prints the batch number after each sync or close. Without `sync`, it falsely reports batches as durable.
 pub fn append(backend: StoreBackend, dir: &Path, seed: u64, sync: bool) {
     let mut store = store::open(backend, dir).unwrap();
     let closes = sync && !store.survives_crashes();
@@ -103,7 +102,7 @@ pub fn append(backend: StoreBackend, dir: &Path, seed: u64, sync: bool) {
             return;
         }
         if closes {
-            // A cut that falls in here must leave it whole.
+            // A power failure during this pause must leave the store intact.
             std::thread::sleep(Duration::from_millis(Random(!seed ^ number).below(60)));
             drop(store);
             store = store::open(backend, dir).unwrap();
@@ -112,7 +111,7 @@ pub fn append(backend: StoreBackend, dir: &Path, seed: u64, sync: bool) {
     }
 }
 
-/// Opens the store after a cut, and closes it; the verdict as for a log, or `empty` if a store may be.
+/// Opens, checks and closes the store after a power failure. Returns a verdict as for a log, or `empty` for a discarded store.
 pub fn verify(backend: StoreBackend, dir: &Path, seed: u64, acknowledged: u64) -> String {
     let store = match store::open(backend, dir) {
         Ok(store) => store,
@@ -132,7 +131,7 @@ pub fn verify(backend: StoreBackend, dir: &Path, seed: u64, acknowledged: u64) -
     }
 }
 
-/// The number of the newest batch, if the store holds exactly what all up to it have made.
+/// Checks the store against the model and returns the number of its newest batch.
 fn check(store: &dyn KvStore, seed: u64) -> Result<u64, String> {
     let newest = newest(store).map_err(|error| error.to_string())?;
     let mut model = Model::new();
@@ -144,10 +143,7 @@ fn check(store: &dyn KvStore, seed: u64) -> Result<u64, String> {
         if is_right {
             return ControlFlow::Continue(());
         }
-        fault = Some(format!(
-            "after batch {newest}: {} is not as it was written",
-            String::from_utf8_lossy(key)
-        ));
+        fault = Some(format!("after batch {newest}: {} has a wrong value", String::from_utf8_lossy(key)));
         ControlFlow::Break(())
     });
     scanned.map_err(|error| error.to_string())?;

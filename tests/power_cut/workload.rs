@@ -1,4 +1,4 @@
-//! What the child writes, as a function of a seed and the number of the operation, so that whoever knows the number knows what the log must hold.
+//! Power failure workload for the log. Each operation is derived from a seed and its number, which determine the expected log contents.
 
 use std::{collections::VecDeque, io::Write, path::Path};
 
@@ -11,11 +11,11 @@ use raft::eraftpb::{Entry, HardState};
 
 use super::Random;
 
-/// Compaction keeps so many entries: few, so that removal, and with it the engines' own cleaning, is always busy.
+/// Entries retained by compaction. A small number keeps the engines' garbage collection active.
 const KEPT: u64 = 300;
 const COMPACT_EVERY: u64 = 20;
 
-/// What the log must hold after an operation.
+/// Expected log contents after an operation.
 #[derive(Default)]
 pub struct Model {
     seed: u64,
@@ -23,11 +23,11 @@ pub struct Model {
     start: LogStart,
     /// The start before the compaction that belongs to `op`.
     start_before: LogStart,
-    /// Operation that wrote each entry behind `start_before`.
+    /// Operation that wrote each entry after `start_before`.
     writers: VecDeque<u64>,
 }
 
-/// Far less than the log that lives, so that a cut hits what only sled has.
+/// Much smaller than the retained log, so that a power failure also affects entries that are stored only in sled.
 const SMALL_JOURNAL_BYTES: u64 = 64 * 1024;
 
 pub fn open(engine: &str, dir: &Path, sync: bool) -> Result<Box<dyn Wal>, WalError> {
@@ -82,7 +82,7 @@ impl Model {
         term_of(self.writers[(index - self.start_before.index - 1) as usize])
     }
 
-    /// Goes on by one operation; returns the first index it writes.
+    /// Advances by one operation and returns the first index that it writes.
     fn step(&mut self) -> u64 {
         self.writers.drain(..(self.start.index - self.start_before.index) as usize);
         self.start_before = self.start;
@@ -107,7 +107,7 @@ impl Model {
         first
     }
 
-    /// Whether `wal` holds exactly this.
+    /// Checks that `wal` matches the model.
     pub fn check(&self, wal: &dyn Wal) -> Result<(), String> {
         let found = wal.recovered();
         let start = found.start;
@@ -128,7 +128,7 @@ impl Model {
             {
                 let writer = self.writers[(next - self.start_before.index - 1) as usize];
                 if read != entry(self.seed, next, writer) {
-                    return Err(format!("entry {next} is not the one of operation {writer}"));
+                    return Err(format!("entry {next} does not match operation {writer}"));
                 }
                 next += 1;
             }

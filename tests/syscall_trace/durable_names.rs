@@ -1,5 +1,5 @@
-//! Rule 4, as the kernel sees it: what is renamed was synced before, under its old name, and its directory is synced afterwards; and the name
-//! of everything that is there when the first write is answered is durable by an fsync of the directory that holds it.
+//! Rule 4 at the system call level. A file is synced before it is renamed, and its directory afterwards. When the first write is
+//! acknowledged, every directory entry has been made durable by an fsync of its directory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -10,28 +10,28 @@ use super::traced::{Call, Place, SOON, calls, wait_for};
 const TRACED: &str = "trace=openat,creat,mkdir,mkdirat,rename,renameat,renameat2,unlink,unlinkat,rmdir,fsync,fdatasync,\
                       write,writev,pwrite64,pwritev,ftruncate,fallocate,sendto,sendmsg";
 const WRITES: [&str; 6] = ["write", "writev", "pwrite64", "pwritev", "ftruncate", "fallocate"];
-/// What only an acknowledged write is answered with.
+/// Status line that only an acknowledged write has.
 const ACKNOWLEDGED: &str = "HTTP/1.1 201";
 const NONE_ACKNOWLEDGED: &str = "no write was acknowledged";
 
-/// Files whose names need not survive, and why.
+/// Whether the file does not need to survive a power failure.
 fn may_vanish(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-    // Locked, never read: made again when it is not there.
+    // A lock file is never read and is recreated if missing.
     let is_lock = name == "LOCK";
-    // What RocksDB says of itself, for people.
+    // RocksDB's diagnostic log.
     let is_rocksdbs_diary = name == "LOG" || name.starts_with("LOG.old");
     is_lock || is_rocksdbs_diary
 }
 
-/// What is known after some calls.
+/// File system state reconstructed from a trace. Times are line numbers.
 #[derive(Default)]
 struct Seen {
-    /// Every name that there is, and when it came.
+    /// Creation time of each existing path.
     names: BTreeMap<PathBuf, usize>,
-    /// When a file was last written to.
+    /// Time of the last write to each file.
     written: BTreeMap<PathBuf, usize>,
-    /// When the last sync that succeeded had begun.
+    /// Start time of the last successful sync of each path.
     synced: BTreeMap<PathBuf, usize>,
     /// Renames whose directory is not synced yet.
     renamed: Vec<(usize, PathBuf)>,
@@ -70,13 +70,13 @@ impl Seen {
         }
     }
 
-    /// Every name must be durable now.
+    /// Checks that all directory entries are durable.
     fn expect_durable_names(&mut self) {
         for (path, created) in &self.names {
             let parent = path.parent().unwrap_or(path);
             if !may_vanish(path) && !self.is_synced_after(parent, *created) {
                 self.faults.push(format!(
-                    "{} is there, and {} was not synced since",
+                    "{} was created, but {} was not synced afterwards",
                     path.display(),
                     parent.display()
                 ));
@@ -92,7 +92,8 @@ impl Seen {
     }
 }
 
-/// What in a trace, of files at and below `root`, breaks the rule. Names are looked at when the first write is acknowledged, which must happen.
+/// Returns the violations for paths under `root`. Directory entries are checked at the first acknowledged write, which the trace must
+/// contain.
 fn faults(trace: &str, root: &Path) -> Vec<String> {
     let mut seen = Seen::default();
     let mut is_acknowledged = false;
@@ -120,14 +121,14 @@ fn snapshots_written(trace: &str, root: &Path) -> usize {
     calls(trace).iter().filter(is_snapshot).count()
 }
 
-/// A first start, and puts until there are so many snapshot files. The founding makes the first one.
+/// Starts a new member and writes until it has created `snapshots` snapshot files, including the bootstrap snapshot.
 fn every_name_is_durable(wal: &str, store: &str, snapshots: usize) {
     let place = Place::new();
     let serve = ["--wal", wal, "--store", store, "--set", "raft.snapshot_entries=20"];
     let traced = place.start(&serve, &["-e".to_owned(), TRACED.to_owned()]);
     let root = place.data();
-    // A second after its start a member notes its cluster's level, which takes a new name: the first answer shall not fall into that.
-    wait_for("the level is not noted", || {
+    // About a second after startup, the member records the feature level with a rename. The first response must not overlap it.
+    wait_for("the feature level was not recorded", || {
         let identity = std::fs::read_to_string(root.join("identity.toml")).unwrap();
         let is_noted = !identity.contains("\nformat = 1\n");
         (is_noted && faults(&place.trace(), &root) == [NONE_ACKNOWLEDGED]).then_some(())
@@ -135,12 +136,12 @@ fn every_name_is_durable(wal: &str, store: &str, snapshots: usize) {
     let deadline = Instant::now() + SOON;
     let mut puts = 0;
     loop {
-        let answer = traced.request(&format!("PUT /k{puts}"), "v").expect("it serves");
+        let answer = traced.request(&format!("PUT /k{puts}"), "v").expect("a response");
         assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
         puts += 1;
         let trace = place.trace();
         let (written, faults) = (snapshots_written(&trace, &root), faults(&trace, &root));
-        // A rename may be the last thing that there is yet.
+        // The trace can end between a rename and its directory sync.
         if written >= snapshots && faults.is_empty() {
             println!("{wal}, {store}: {written} snapshots, {} calls", calls(&trace).len());
             return;
@@ -170,7 +171,7 @@ fn rule_4_every_name_is_durable_with_rocksdb() {
 }
 
 #[test]
-fn this_test_notices_a_name_that_is_not_durable() {
+fn checker_detects_a_name_that_is_not_durable() {
     let root = Path::new("/p/data");
     let found = |lines: &[&str]| faults(&lines.join("\n"), root);
     let made = "7 mkdir(\"/p/data\", 0700) = 0";
@@ -182,7 +183,7 @@ fn this_test_notices_a_name_that_is_not_durable() {
     let dir = "7 fsync(9</p/data>) = 0";
     let answer = "8 writev(5<socket:[1]>, [{iov_base=\"HTTP/1.1 201 Created\"}], 1) = 50";
     assert_eq!(found(&[made, parent, opened, written, file, renamed, dir, answer]), [""; 0]);
-    assert_eq!(found(&[made, parent]).len(), 1, "no answer");
+    assert_eq!(found(&[made, parent]).len(), 1, "no response");
     assert_eq!(found(&[made, answer, parent]).len(), 1, "the directory's own name");
     assert_eq!(found(&[made, parent, opened, written, file, answer, dir]).len(), 1, "a new file");
     assert_eq!(
@@ -202,9 +203,9 @@ fn this_test_notices_a_name_that_is_not_durable() {
         "not synced"
     );
     let late = [made, parent, opened, written, file, renamed, answer, dir];
-    assert!(!found(&late).is_empty(), "the new name after the answer");
+    assert!(!found(&late).is_empty(), "the directory is synced after the response");
     let never = [made, parent, answer, opened, written, file, renamed];
-    assert_eq!(found(&never).len(), 1, "a new name of later");
+    assert_eq!(found(&never).len(), 1, "a later rename is never synced");
     let (begins, ends) = ("7 fsync(9</p/data> <unfinished ...>", "7 <... fsync resumed>) = 0");
     let early = [
         made,
@@ -219,5 +220,5 @@ fn this_test_notices_a_name_that_is_not_durable() {
     ];
     assert!(!found(&early).is_empty(), "a sync that began before the rename");
     let gone = [made, parent, opened, "7 unlink(\"/p/data/f.tmp\") = 0", answer];
-    assert_eq!(found(&gone), [""; 0], "what is gone need not be durable");
+    assert_eq!(found(&gone), [""; 0], "a deleted file need not be durable");
 }

@@ -1,5 +1,5 @@
-//! `metcd recover` and `metcd snapshot restore` on a data directory that is a mount point, by a user to whom what is around it does not belong,
-//! killed before each of their changes: what is started afterwards has everything, or says what to do.
+//! Kills `metcd recover` and `metcd snapshot restore` before each file system change. The data directory is a mount point whose parent the
+//! user does not own. A member that starts afterwards must have all data or report the remedy.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,11 +10,11 @@ use std::process::{Command, Output, Stdio};
 use super::killed_start::{CHANGES, copy, copy_content};
 use super::traced::{Place, calls};
 
-/// Anybody but root.
+/// An unprivileged user.
 const USER: u32 = 65_534;
 const NONE: [&str; 2] = ["-e", "trace=none"];
 
-/// A file system of its own, for which it takes root.
+/// A tmpfs mount, which requires root.
 struct Mounted(PathBuf);
 
 impl Mounted {
@@ -29,7 +29,7 @@ impl Mounted {
         }
         let _ = std::io::Write::write_all(
             &mut std::io::stderr(),
-            b"!!! NOT TESTED: a recovery on a mount point. It takes a tmpfs, so run this as root\n",
+            b"!!! NOT TESTED: a recovery on a mount point. It needs a tmpfs, so run this as root\n",
         );
         None
     }
@@ -41,7 +41,7 @@ impl Drop for Mounted {
     }
 }
 
-/// Everything below, and this, belongs to [`USER`].
+/// Recursively changes the owner to [`USER`].
 fn give_away(path: &Path) {
     std::os::unix::fs::lchown(path, Some(USER), Some(USER)).unwrap();
     if path.is_dir() {
@@ -59,7 +59,7 @@ fn empty(dir: &Path) {
     }
 }
 
-/// A mount point for a node's data, and the program where that user can read it.
+/// A mounted data directory and a copy of the binary that [`USER`] can execute.
 struct Volume {
     place: Place,
     _mounted: Mounted,
@@ -94,7 +94,7 @@ impl Volume {
         command.stdin(Stdio::null()).current_dir("/").uid(USER).gid(USER).output().unwrap()
     }
 
-    /// As [`run`](Self::run), killed before this change; the last call that it made, or `None` if it came to its end.
+    /// Like [`run`](Self::run), but kills the tool before change number `moment`. Returns its last call, or `None` if it completed.
     fn run_killed(&self, tool: &[&str], moment: usize) -> Option<String> {
         let inject = format!("inject={CHANGES}:signal=KILL:when={moment}");
         let killed = self.run(tool, &["-e", &format!("trace={CHANGES}"), "-e", &inject]);
@@ -106,10 +106,10 @@ impl Volume {
         Some(calls(&trace).pop().map(|call| call.text).unwrap_or_default())
     }
 
-    /// The answer for the key, from a node that is started on the data; or what that has said at its end.
+    /// Starts a member and returns its response for the key, or its stderr if it exits.
     fn serve(&self) -> Result<String, String> {
         let node = self.place.try_start(&[], &NONE.map(str::to_owned)).map_err(|_| self.place.said())?;
-        Ok(node.request("GET /k", "").expect("it serves"))
+        Ok(node.request("GET /k", "").expect("a response"))
     }
 
     fn begin(&self) {
@@ -119,7 +119,7 @@ impl Volume {
 }
 
 #[test]
-fn a_recovery_on_a_mount_point_is_whole_or_not_begun_whenever_it_is_killed() {
+fn recovery_on_a_mount_point_is_atomic_if_killed() {
     const RECOVER: [&str; 2] = ["recover", "--force-new-cluster"];
     let Some(volume) = Volume::new() else { return };
     let (data, before) = (volume.place.data(), volume.beside("before"));
@@ -140,7 +140,7 @@ fn a_recovery_on_a_mount_point_is_whole_or_not_begun_whenever_it_is_killed() {
     again();
     let whole = volume.run(&RECOVER, &NONE);
     assert!(whole.status.success(), "{}", String::from_utf8_lossy(&whole.stderr));
-    assert!(holds_it("after the recovery"), "what was there is kept");
+    assert!(holds_it("after the recovery"), "the previous data is retained");
 
     let (mut old, mut new) = (0, 0);
     for moment in 1.. {
@@ -152,14 +152,14 @@ fn a_recovery_on_a_mount_point_is_whole_or_not_begun_whenever_it_is_killed() {
         }
     }
     println!(
-        "killed {} times: {old} times the old member went on, {new} times the new one",
+        "killed {} times: the old member started {old} times, the recovered member {new} times",
         old + new
     );
     assert!(old > 0 && new > 0);
 }
 
 #[test]
-fn a_restore_to_a_mount_point_is_whole_or_to_be_repeated_whenever_it_is_killed() {
+fn killed_restore_to_a_mount_point_is_complete_or_can_be_repeated() {
     let Some(volume) = Volume::new() else { return };
     let (data, file) = (volume.place.data(), volume.beside("backup.snap"));
     let node = volume.place.start(&[], &NONE.map(str::to_owned));
@@ -180,7 +180,7 @@ fn a_restore_to_a_mount_point_is_whole_or_to_be_repeated_whenever_it_is_killed()
         let last = volume.run_killed(&restore, moment);
         let when = format!("killed before change {moment}, after {last:?}");
         let is_cut_off = last.is_some();
-        // Before its first change nothing is there that could be told from an empty directory.
+        // Before the first change, the directory is indistinguishable from an empty directory.
         if is_cut_off
             && fs::read_dir(&data).unwrap().all(|entry| entry.unwrap().file_name() != "restoring")
             && !data.join("identity.toml").exists()

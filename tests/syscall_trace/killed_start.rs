@@ -1,4 +1,4 @@
-//! A start that is killed before any of its changes to the log's or the store's files: the next one finds everything that was acknowledged.
+//! Kills startup before each change to the files of the log or store. The next start must find all acknowledged writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::traced::{Place, Traced, calls, parse};
 
-/// What changes a file or a directory.
+/// System calls that change a file or directory.
 pub const CHANGES: &str =
     "write,writev,pwrite64,pwritev,pwritev2,ftruncate,fallocate,rename,renameat,renameat2,unlink,unlinkat,rmdir,mkdir,mkdirat";
 const KEYS: usize = 60;
@@ -27,7 +27,7 @@ pub fn copy_content(from: &Path, to: &Path) {
     }
 }
 
-/// For each change below `dirs` the number that it has among the changes of its thread, by which strace counts.
+/// Returns the per-thread ordinal of each change under `dirs`, which strace uses for injection.
 fn moments(trace: &str, dirs: &[std::path::PathBuf]) -> BTreeSet<usize> {
     let mut made: BTreeMap<&str, usize> = BTreeMap::new();
     let mut moments = BTreeSet::new();
@@ -51,7 +51,7 @@ fn moments(trace: &str, dirs: &[std::path::PathBuf]) -> BTreeSet<usize> {
 
 fn holds_all(traced: &Traced<'_>) {
     for number in 0..KEYS {
-        let answer = traced.request(&format!("GET /k{number}"), "").expect("it serves");
+        let answer = traced.request(&format!("GET /k{number}"), "").expect("a response");
         assert!(answer.starts_with("HTTP/1.1 200"), "key {number}: {answer}");
     }
 }
@@ -67,7 +67,7 @@ fn survives_a_killed_start(wal: &str, store: &str) {
     }
     drop(traced);
     let (data, before) = (place.data(), place.data().with_extension("before"));
-    // Large, and made anew.
+    // The reserve file is large and is recreated at startup.
     fs::remove_file(data.join("reserve")).unwrap();
     copy(&data, &before);
     let again = || {
@@ -90,7 +90,7 @@ fn survives_a_killed_start(wal: &str, store: &str) {
             format!("inject={CHANGES}:signal=KILL:when={moment}"),
         ];
         match place.try_start(&serve, &kill) {
-            // It came to serve with fewer changes than the first one.
+            // This start needed fewer changes than the traced start.
             Ok(traced) => drop(traced),
             Err(ended) => {
                 assert_eq!(ended.signal(), Some(9), "before change {moment}: {}", place.said());
@@ -102,11 +102,11 @@ fn survives_a_killed_start(wal: &str, store: &str) {
         let next = next.unwrap_or_else(|_| panic!("killed before change {moment}, after {last:?}: {}", place.said()));
         holds_all(&next);
     }
-    println!("{wal}, {store}: {killed} starts killed at {} moments", moments.len());
+    println!("{wal}, {store}: {killed} starts killed at {} points", moments.len());
     assert!(killed > 0);
 }
 
-/// The start that makes the directory: the next one begins anew or goes on, and serves.
+/// Kills the start that creates the data directory. The next start must restart or resume the initialization and serve.
 fn survives_a_killed_first_start(wal: &str, store: &str) {
     let place = Place::new();
     let data = place.data();
@@ -115,7 +115,7 @@ fn survives_a_killed_first_start(wal: &str, store: &str) {
     drop(place.start(&serve, &["-e".to_owned(), changes.clone()]));
     let trace = place.trace();
     let moments = moments(&trace, std::slice::from_ref(&data));
-    // There are about a hundred, and each takes two starts.
+    // Sample the roughly 100 points, because each needs two starts.
     for moment in moments.iter().step_by(4) {
         fs::remove_dir_all(&data).unwrap();
         let inject = format!("inject={CHANGES}:signal=KILL:when={moment}");
@@ -126,32 +126,32 @@ fn survives_a_killed_first_start(wal: &str, store: &str) {
         let next = next.unwrap_or_else(|_| panic!("killed before change {moment}, after {last:?}: {}", place.said()));
         assert!(next.request("PUT /k", "v").unwrap().starts_with("HTTP/1.1 201"));
     }
-    println!("{wal}, {store}: first starts killed at every fourth of {} moments", moments.len());
+    println!("{wal}, {store}: first starts killed at every fourth of {} points", moments.len());
 }
 
 #[test]
-fn a_first_start_that_is_killed_is_no_obstacle_with_sled() {
+fn killed_first_start_is_recoverable_with_sled() {
     survives_a_killed_first_start("sled", "sled");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
-fn a_first_start_that_is_killed_is_no_obstacle_with_rocksdb() {
+fn killed_first_start_is_recoverable_with_rocksdb() {
     survives_a_killed_first_start("rocksdb", "rocksdb");
 }
 
 #[test]
-fn a_start_that_is_killed_costs_nothing_with_sled() {
+fn killed_start_loses_no_data_with_sled() {
     survives_a_killed_start("sled", "sled");
 }
 
 #[test]
-fn a_start_that_is_killed_costs_nothing_with_raft_engine() {
+fn killed_start_loses_no_data_with_raft_engine() {
     survives_a_killed_start("raft-engine", "memory");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
-fn a_start_that_is_killed_costs_nothing_with_rocksdb() {
+fn killed_start_loses_no_data_with_rocksdb() {
     survives_a_killed_start("rocksdb", "rocksdb");
 }

@@ -1,4 +1,4 @@
-//! A single node under strace, and what its trace says.
+//! Runs a single member under strace and parses the trace.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ use crate::ports::free_ports;
 
 pub const SOON: Duration = Duration::from_secs(60);
 
-/// Looks again after a moment until there is something.
+/// Polls until the closure returns `Some`.
 pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + SOON;
     loop {
@@ -23,7 +23,7 @@ pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Where a node lives, from one start to the next.
+/// Directory and ports of a member, kept across restarts.
 pub struct Place {
     dir: tempfile::TempDir,
     client: String,
@@ -34,7 +34,7 @@ impl Place {
     pub fn new() -> Place {
         let [client, peer] = free_ports().map(|port| format!("127.0.0.1:{port}"));
         Place {
-            // As the kernel names it: strace compares names, and cannot resolve those of files that are not there yet.
+            // Use the canonical path, because strace compares paths and cannot resolve files that do not exist yet.
             dir: tempfile::tempdir_in(std::env::temp_dir().canonicalize().unwrap()).unwrap(),
             client,
             peer,
@@ -45,22 +45,22 @@ impl Place {
         self.dir.path().join("data")
     }
 
-    /// Where clients reach the node.
+    /// Returns the client address.
     pub fn client(&self) -> &str {
         &self.client
     }
 
-    /// Starts the node with these arguments, and strace with these, and waits until it serves.
+    /// Starts the member under strace and waits until it is ready.
     pub fn start(&self, serve: &[&str], strace: &[String]) -> Traced<'_> {
         self.try_start(serve, strace).unwrap_or_else(|ended| {
             panic!(
-                "strace ended with {ended:?}: tracing must be allowed (in a container: --cap-add SYS_PTRACE)\n{}",
+                "strace exited with {ended:?}: tracing must be allowed (in a container: --cap-add SYS_PTRACE)\n{}",
                 self.said()
             )
         })
     }
 
-    /// As [`start`](Self::start); the status with which strace ended if the node ended before it served.
+    /// Like [`start`](Self::start), but returns the exit status if the member exits before it is ready.
     pub fn try_start(&self, serve: &[&str], strace: &[String]) -> Result<Traced<'_>, ExitStatus> {
         let said = std::fs::File::create(self.dir.path().join("said")).unwrap();
         let started = Command::new("strace")
@@ -79,7 +79,7 @@ impl Place {
             .spawn();
         let strace = started.unwrap_or_else(|error| panic!("strace cannot be run ({error}): install it, e.g. apt-get install strace"));
         let mut traced = Traced { strace, place: self };
-        let ended = wait_for("the node is not ready", || {
+        let ended = wait_for("the member is not ready", || {
             if let Some(ended) = traced.strace.try_wait().unwrap() {
                 return Some(Some(ended));
             }
@@ -89,19 +89,19 @@ impl Place {
         ended.map_or(Ok(traced), Err)
     }
 
-    /// What the node has written to stderr since its last start.
+    /// Returns the member's stderr since its last start.
     pub fn said(&self) -> String {
         std::fs::read_to_string(self.dir.path().join("said")).unwrap()
     }
 
-    /// What strace has seen since the last start. Whatever a client has heard of is in it.
+    /// Returns the trace since the last start. It includes every response that a client has received.
     pub fn trace(&self) -> String {
         let raw = std::fs::read(self.dir.path().join("trace")).unwrap();
         String::from_utf8_lossy(&raw).into_owned()
     }
 }
 
-/// A node under strace; ended when dropped.
+/// A member under strace. It is killed on drop.
 pub struct Traced<'a> {
     strace: Child,
     place: &'a Place,
@@ -109,14 +109,14 @@ pub struct Traced<'a> {
 
 impl Drop for Traced<'_> {
     fn drop(&mut self) {
-        // strace ends with what it traces, and would only let go of it if it were killed itself.
+        // Kill the member, which also stops strace. Killing strace would only detach it.
         self.signal("KILL");
         let _ = self.strace.wait();
     }
 }
 
 impl Traced<'_> {
-    /// Sends a signal to the node.
+    /// Sends a signal to the member.
     pub fn signal(&self, name: &str) {
         let pid = self.strace.id();
         let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
@@ -125,12 +125,12 @@ impl Traced<'_> {
         }
     }
 
-    /// Waits for the node's end; strace ends as what it traced.
+    /// Waits for the member to exit. strace exits with the same status.
     pub fn ended(&mut self) -> ExitStatus {
-        wait_for("the node goes on", || self.strace.try_wait().unwrap())
+        wait_for("the member did not exit", || self.strace.try_wait().unwrap())
     }
 
-    /// Sends a request on a connection of its own and reads the whole answer.
+    /// Sends a request on a new connection and reads the complete response.
     pub fn request(&self, line: &str, body: &str) -> Option<String> {
         let client = &self.place.client;
         let mut stream = TcpStream::connect(client).ok()?;
@@ -165,7 +165,7 @@ pub fn parse(line: &str) -> Option<(&str, Line<'_>)> {
     Some((thread, parsed))
 }
 
-/// A call that has returned, put together from its lines, and the numbers of these.
+/// A completed call, with the numbers of its first and last trace line.
 pub struct Call {
     pub text: String,
     pub begun: usize,
@@ -213,13 +213,13 @@ impl Call {
         result.starts_with(|first: char| first.is_ascii_digit())
     }
 
-    /// The file behind the descriptor that is the first argument.
+    /// Returns the path of the file descriptor in the first argument.
     pub fn file(&self) -> Option<&Path> {
         let (_, rest) = self.text.split_once('<')?;
         Some(Path::new(rest.split_once('>')?.0))
     }
 
-    /// The paths among the arguments: what is in quotes, and absolute.
+    /// Returns the quoted absolute paths among the arguments.
     pub fn paths(&self) -> Vec<&Path> {
         let quoted = self.text.split('"').skip(1).step_by(2);
         quoted.filter(|text| text.starts_with('/')).map(Path::new).collect()

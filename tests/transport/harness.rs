@@ -1,4 +1,4 @@
-//! Nodes without a raft: a peer server that records what it is handed, and a transport.
+//! Test members without Raft: a peer server that records its input, and a transport.
 
 use std::{
     collections::HashMap,
@@ -30,7 +30,7 @@ use tokio::{net::TcpListener, sync::oneshot, task::JoinHandle};
 pub const CLUSTER: u64 = 0xc1a5;
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The default limits, but for those that would be over while a thread of a busy machine waits for its turn: what they cut off is lost.
+/// Returns the default limits with long timeouts, so that a busy machine causes no message loss.
 pub fn long_timeouts() -> TransportLimits {
     TransportLimits {
         connect_timeout: TIMEOUT,
@@ -42,16 +42,16 @@ pub fn long_timeouts() -> TransportLimits {
     }
 }
 
-/// Waits until `holds`, and fails loudly if it never does.
+/// Waits until `holds` returns true, and panics after the timeout.
 pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     let begin = Instant::now();
     while !holds() {
-        assert!(begin.elapsed() < TIMEOUT, "never: {what}");
+        assert!(begin.elapsed() < TIMEOUT, "timed out waiting for: {what}");
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 
-/// What a node was told.
+/// Recorded transport events.
 #[derive(Default)]
 pub struct Events {
     pub unreachable: Mutex<HashMap<u64, u64>>,
@@ -89,13 +89,13 @@ impl PeerEvents for Events {
     }
 }
 
-/// A node's receiving side.
+/// A peer service that records its input.
 pub struct Recorder {
     pub id: u64,
     pub stepped: Mutex<Vec<Message>>,
     pub snapshots: Mutex<Vec<(u64, u64, Vec<u8>)>>,
     pub refusal: Mutex<Option<Refusal>>,
-    /// Its own boot: any other one that is known is a later one.
+    /// Boot ID. Any other known boot ID counts as later.
     pub boot: Mutex<u64>,
     pub full: AtomicBool,
     pub calls: AtomicU64,
@@ -148,7 +148,7 @@ impl PeerService for Recorder {
                     remaining_ms: deadline.as_millis() as u64,
                 }),
                 LeaderRequest::Promote { id } => Err(LeaderError::MemberNotFound { id }),
-                // Longer than any deadline.
+                // These requests never complete.
                 LeaderRequest::TimeToLive { .. }
                 | LeaderRequest::AddMember(_)
                 | LeaderRequest::Remove { .. }
@@ -169,7 +169,7 @@ impl PeerService for Recorder {
         if bytes.ends_with(b"end") { Ok(()) } else { Err("no end".into()) }
     }
     fn snapshot_received(&self, from: u64, message: Message, file: PathBuf) -> Result<(), Busy> {
-        let bytes = std::fs::read(&file).expect("the file is there");
+        let bytes = std::fs::read(&file).expect("the file exists");
         self.snapshots
             .lock()
             .push((from, message.get_snapshot().get_metadata().index, bytes));
@@ -178,7 +178,7 @@ impl PeerService for Recorder {
     }
 }
 
-/// A listening node.
+/// A member with a peer listener.
 pub struct Node {
     pub recorder: Arc<Recorder>,
     pub address: SocketAddr,
@@ -206,7 +206,7 @@ impl Node {
         Node::answering(listener, id, limits, None)
     }
 
-    /// A node whose own messages may ride in its answers.
+    /// Starts a member that can piggyback messages on its responses.
     pub fn answering(listener: TcpListener, id: u64, limits: TransportLimits, transport: Option<Transport>) -> Node {
         Node::over(listener, None, id, limits, transport)
     }
@@ -249,7 +249,7 @@ impl Node {
         }
     }
 
-    /// Stops it and frees its port.
+    /// Stops the listener and frees its port.
     pub async fn stop(mut self) -> SocketAddr {
         drop(self.stop.take());
         self.task.take().expect("runs").await.expect("no panic");
@@ -305,7 +305,7 @@ pub fn snapshot_message(from: u64, to: u64, index: u64) -> Message {
     message
 }
 
-/// Chunks, then perhaps a failure.
+/// A snapshot source with a configurable ending.
 pub struct Chunks {
     pub left: usize,
     pub size: usize,
@@ -314,7 +314,7 @@ pub struct Chunks {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Ending {
-    /// With the mark that the recorder verifies.
+    /// Ends with the marker that the recorder verifies.
     Whole,
     Corrupt,
     Failure,
@@ -339,7 +339,7 @@ pub async fn in_time<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(TIMEOUT, future).await.expect("in time")
 }
 
-/// Of other programs than members.
+/// Returns a plain HTTP client.
 pub fn client() -> reqwest::Client {
     let plain = metcd::tls::no_server_config();
     let client = reqwest::Client::builder().tls_backend_preconfigured(plain).no_proxy().build();

@@ -23,14 +23,14 @@ use tokio::{
     net::TcpListener,
 };
 
-/// Where nobody listens.
+/// Returns the URL of an unused loopback port.
 fn nowhere() -> String {
     let [port] = ports::free_ports();
     format!("http://127.0.0.1:{port}")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn appends_arrive_in_order_whatever_their_size() {
+async fn appends_of_any_size_arrive_in_order() {
     let node = Node::start(2).await;
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
     for index in 0..400 {
@@ -47,12 +47,12 @@ async fn appends_arrive_in_order_whatever_their_size() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_arrives_is_in_order_also_when_some_is_lost() {
+async fn appends_stay_in_order_despite_losses() {
     let node = Node::start(2).await;
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
     let begin = Instant::now();
     let arrived = || node.recorder.stepped.lock().len();
-    // How much is lost is a matter of luck.
+    // The number of lost messages varies between runs.
     for index in 0.. {
         if index >= 3000 && events.unreachable_count(2) > 0 && arrived() > 1000 {
             break;
@@ -68,7 +68,7 @@ async fn what_arrives_is_in_order_also_when_some_is_lost() {
     let last = || node.recorder.stepped.lock().last().map(|message| message.index);
     eventually("the queue is empty", || transport.metrics()[0].append.queued == 0).await;
     const LAST: u64 = 1 << 40;
-    eventually("the last one", || {
+    eventually("the last append", || {
         transport.send(vec![append(1, 2, LAST, 10)]);
         last() == Some(LAST)
     })
@@ -91,8 +91,8 @@ async fn control_messages_arrive_unchanged() {
 }
 
 #[tokio::test]
-async fn a_dead_peer_is_reported_and_served_again_soon_after_it_is_back() {
-    // Nobody else is given it while it is down.
+async fn stopped_peer_is_reported_and_reconnected_after_a_restart() {
+    // This port is not reassigned while the peer is down.
     let [port] = ports::free_ports();
     let listener = TcpListener::bind(("127.0.0.1", port)).await.expect("bind");
     let node = Node::start_at(listener, 2, long_timeouts());
@@ -106,7 +106,7 @@ async fn a_dead_peer_is_reported_and_served_again_soon_after_it_is_back() {
         transport.send(vec![append(1, 2, 2, 10)]);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    // Dropped while it is down, without a queue that grows.
+    // While the peer is down, messages are dropped instead of queued.
     eventually("most to be dropped", || {
         (0..1000).for_each(|index| transport.send(vec![append(1, 2, index, 10)]));
         let stream = transport.metrics()[0].append;
@@ -121,7 +121,7 @@ async fn a_dead_peer_is_reported_and_served_again_soon_after_it_is_back() {
         transport.send(vec![append(1, 2, 5, 10)]);
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    eventually("it to be up", || !transport.metrics()[0].append.down).await;
+    eventually("the stream to be up", || !transport.metrics()[0].append.down).await;
 }
 
 #[tokio::test]
@@ -136,7 +136,7 @@ async fn a_full_receiver_makes_its_sender_report_it_unreachable() {
     eventually("the next", || node.recorder.indexes() == [2]).await;
 }
 
-/// Accepts connections and reads nothing: a stopped process.
+/// Simulates a paused process, which accepts connections but does not read.
 async fn stopped_peer() -> (TcpListener, Peer) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let url = format!("http://{}", listener.local_addr().expect("address"));
@@ -160,7 +160,7 @@ async fn a_full_stream_drops_and_reports() {
 }
 
 #[tokio::test]
-async fn a_stopped_peer_holds_a_stream_no_longer_than_its_timeout() {
+async fn requests_to_a_paused_peer_time_out() {
     let (_listener, peer) = stopped_peer().await;
     let limits = TransportLimits {
         append_timeout: Duration::from_millis(200),
@@ -169,7 +169,7 @@ async fn a_stopped_peer_holds_a_stream_no_longer_than_its_timeout() {
     };
     let (transport, events) = transport(1, limits, vec![peer]);
     transport.send(vec![append(1, 2, 1, 10), message(MessageType::MsgHeartbeat, 1, 2, 0)]);
-    eventually("both streams gave up", || {
+    eventually("both streams to time out", || {
         let streams = transport.metrics()[0];
         streams.append.failures > 0 && streams.control.failures > 0
     })
@@ -178,14 +178,14 @@ async fn a_stopped_peer_holds_a_stream_no_longer_than_its_timeout() {
 }
 
 #[tokio::test]
-async fn a_message_to_nobody_is_reported() {
+async fn message_to_an_unknown_peer_is_reported() {
     let (transport, events) = transport(1, long_timeouts(), vec![]);
     transport.send(vec![append(1, 9, 1, 10)]);
     assert_eq!(events.unreachable_count(9), 1);
 }
 
 #[tokio::test]
-async fn rule_27_wrong_cluster_wrong_receiver_and_unknown_senders_are_refused() {
+async fn rule_27_wrong_cluster_wrong_receiver_and_unknown_senders_are_rejected() {
     let node = Node::start(2).await;
     let refused_as = async |identity: Identity, peer: Peer| {
         let events = std::sync::Arc::new(Events::default());
@@ -225,7 +225,7 @@ async fn rule_27_wrong_cluster_wrong_receiver_and_unknown_senders_are_refused() 
 }
 
 #[tokio::test]
-async fn a_removed_member_is_told_so() {
+async fn removed_member_is_notified() {
     let node = Node::start(2).await;
     *node.recorder.refusal.lock() = Some(Refusal {
         code: MEMBER_REMOVED,
@@ -245,7 +245,7 @@ async fn post_raw(node: &Node, path: &str, body: Vec<u8>) -> u16 {
         .header("metcd-peer", header)
         .body(body)
         .send();
-    in_time(sent).await.expect("an answer").status().as_u16()
+    in_time(sent).await.expect("a response").status().as_u16()
 }
 
 fn encoded(message: &Message) -> Vec<u8> {
@@ -254,7 +254,7 @@ fn encoded(message: &Message) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn rule_27_malformed_forged_and_oversized_bodies_are_refused() {
+async fn rule_27_malformed_forged_and_oversized_bodies_are_rejected() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let node = Node::start_at(
         listener,
@@ -265,11 +265,7 @@ async fn rule_27_malformed_forged_and_oversized_bodies_are_refused() {
         },
     );
     assert_eq!(post_raw(&node, "/raft", b"\xff\xff\xff".to_vec()).await, 400);
-    assert_eq!(
-        post_raw(&node, "/raft", encoded(&append(3, 2, 1, 10))).await,
-        400,
-        "from somebody else"
-    );
+    assert_eq!(post_raw(&node, "/raft", encoded(&append(3, 2, 1, 10))).await, 400, "wrong sender");
     assert_eq!(
         post_raw(&node, "/raft", encoded(&message(MessageType::MsgHup, 1, 2, 1))).await,
         400,
@@ -287,23 +283,23 @@ async fn rule_27_malformed_forged_and_oversized_bodies_are_refused() {
         .put(format!("{}/raft", node.url()))
         .send()
         .await
-        .expect("an answer");
+        .expect("a response");
     assert_eq!(
         (put.status().as_u16(), &put.headers()["allow"]),
         (405, &"POST".parse().expect("a header"))
     );
     let misaddressed = format!("cluster={CLUSTER:016x};from=1;incarnation=0000000000000065;to=3");
     let table = harness::client().get(format!("{}/raft/members", node.url()));
-    let answer = table.header("metcd-peer", misaddressed).send().await.expect("an answer");
-    assert_eq!(answer.status(), 412, "whom it asks for is somebody else");
+    let answer = table.header("metcd-peer", misaddressed).send().await.expect("a response");
+    assert_eq!(answer.status(), 412, "wrong receiver");
     assert!(node.recorder.stepped.lock().is_empty());
     assert_eq!(post_raw(&node, "/raft", encoded(&append(1, 2, 1, 10))).await, 200);
     assert_eq!(node.recorder.indexes(), [1]);
 }
 
-/// Rule 17: raft takes the second copy of a read's request for another read, so that nothing below it may send twice.
+/// Rule 17: Raft treats a duplicate ReadIndex request as a new read, so the transport must not retry.
 #[tokio::test]
-async fn rule_17_what_was_sent_is_not_sent_again_by_the_transport() {
+async fn rule_17_transport_never_resends_a_message() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let url = format!("http://{}", listener.local_addr().expect("address"));
     let (transport, events) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
@@ -313,7 +309,7 @@ async fn rule_17_what_was_sent_is_not_sent_again_by_the_transport() {
         loop {
             let (mut stream, _) = listener.accept().await.expect("accepted");
             let mut request = Vec::new();
-            // The whole request, and then the connection ends without an answer.
+            // Read the complete request, then close without a response.
             while !is_whole(&request) && stream.read_buf(&mut request).await.is_ok_and(|n| n > 0) {}
             kept.lock().push(request);
         }
@@ -330,9 +326,9 @@ async fn rule_17_what_was_sent_is_not_sent_again_by_the_transport() {
         ..message(MessageType::MsgReadIndex, 1, 2, 0)
     };
     transport.send(vec![read(b"the first read")]);
-    eventually("its failure to be known", || events.unreachable_count(2) > 0).await;
-    // On the same stream behind it: whatever was to be sent again was sent by then.
-    eventually("the next to come", || {
+    eventually("the failure to be reported", || events.unreachable_count(2) > 0).await;
+    // A retry would have preceded this later message on the same stream.
+    eventually("the later read", || {
         transport.send(vec![read(b"a later read")]);
         holding(b"a later read") > 0
     })
@@ -351,12 +347,12 @@ fn is_whole(request: &[u8]) -> bool {
 }
 
 #[tokio::test]
-async fn a_client_at_the_wrong_port_hears_where_to_go_and_that_nothing_was_done() {
+async fn client_at_the_peer_port_gets_a_hint_and_not_applied() {
     let node = Node::start(2).await;
     let client = harness::client();
     let answer = in_time(client.put(format!("{}/hello", node.url())).body("world").send())
         .await
-        .expect("an answer");
+        .expect("a response");
     assert_eq!(answer.status(), 404);
     let problem: serde_json::Value = serde_json::from_slice(&answer.bytes().await.expect("a body")).expect("JSON");
     assert_eq!(
@@ -368,7 +364,7 @@ async fn a_client_at_the_wrong_port_hears_where_to_go_and_that_nothing_was_done(
 }
 
 #[tokio::test]
-async fn a_peer_that_points_elsewhere_is_not_followed() {
+async fn redirects_are_not_followed() {
     let elsewhere = Node::start(2).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let url = format!("http://{}", listener.local_addr().expect("address"));
@@ -378,19 +374,19 @@ async fn a_peer_that_points_elsewhere_is_not_followed() {
             let (mut stream, _) = listener.accept().await.expect("accepted");
             let answer =
                 format!("HTTP/1.1 307 Temporary Redirect\r\nlocation: {target}/raft\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-            // Read first, or the answer may be lost with the rest of the request.
+            // Read first, because closing with unread data can discard the response.
             let _ = stream.read(&mut [0; 65536]).await;
             let _ = stream.write_all(answer.as_bytes()).await;
         }
     });
     let (transport, events) = transport(1, long_timeouts(), vec![Peer { id: 2, url, boot: 0 }]);
     transport.send(vec![append(1, 2, 1, 10)]);
-    eventually("its failure to be known", || events.unreachable_count(2) > 0).await;
+    eventually("the failure to be reported", || events.unreachable_count(2) > 0).await;
     assert!(elsewhere.recorder.stepped.lock().is_empty());
 }
 
 #[tokio::test]
-async fn relayed_requests_are_answered_and_bounded() {
+async fn relayed_requests_return_a_result_or_time_out() {
     let node = Node::start(2).await;
     let (transport, _) = transport(1, long_timeouts(), vec![node.peer()]);
     let alive = transport
@@ -410,7 +406,7 @@ async fn relayed_requests_are_answered_and_bounded() {
         Err(LeaderError::NoLeader)
     );
     let late = transport.call(2, &LeaderRequest::Progress, Duration::from_millis(100)).await;
-    assert_eq!(late, Err(LeaderError::Timeout), "it was begun");
+    assert_eq!(late, Err(LeaderError::Timeout), "the request was started");
     *node.recorder.refusal.lock() = Some(Refusal {
         code: "unknown_member",
         detail: String::new(),
@@ -418,7 +414,7 @@ async fn relayed_requests_are_answered_and_bounded() {
     assert_eq!(
         transport.call(2, &LeaderRequest::Progress, TIMEOUT).await,
         Err(LeaderError::NoLeader),
-        "it was never begun"
+        "the request was not started"
     );
     transport.set_peers(vec![Peer {
         id: 2,
@@ -428,12 +424,12 @@ async fn relayed_requests_are_answered_and_bounded() {
     assert_eq!(
         transport.call(2, &LeaderRequest::Progress, TIMEOUT).await,
         Err(LeaderError::NoLeader),
-        "nobody there"
+        "the peer is down"
     );
 }
 
 #[tokio::test]
-async fn the_member_list_is_open_to_whoever_knows_the_cluster() {
+async fn member_list_requires_only_the_cluster_id() {
     let node = Node::start(2).await;
     *node.recorder.refusal.lock() = Some(Refusal {
         code: "member_reincarnated",
@@ -447,7 +443,7 @@ async fn the_member_list_is_open_to_whoever_knows_the_cluster() {
             .get(format!("{}/{path}", node.url()))
             .send()
             .await
-            .expect("an answer");
+            .expect("a response");
         assert_eq!(answer.headers()["metcd-member"], "2", "{path}");
         assert_eq!(answer.headers()["x-content-type-options"], "nosniff", "{path}");
     }
@@ -486,9 +482,9 @@ async fn peers_that_change_their_address_get_new_streams() {
     assert_eq!(first.recorder.indexes(), [1]);
 }
 
-/// The longer it had been away before, the longer it got nothing after a change of its address.
+/// A new stream must use an epoch above all earlier epochs, or the peer drops its appends as stale.
 #[tokio::test]
-async fn a_peer_that_is_told_to_be_elsewhere_takes_the_first_append_on_the_new_way() {
+async fn first_append_after_an_address_change_is_accepted() {
     let node = Node::start(2).await;
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
     node.recorder.full.store(true, SeqCst);
@@ -498,13 +494,13 @@ async fn a_peer_that_is_told_to_be_elsewhere_takes_the_first_append_on_the_new_w
     }
     node.recorder.full.store(false, SeqCst);
     transport.send(vec![append(1, 2, 10, 10)]);
-    eventually("the first way", || node.recorder.indexes() == [10]).await;
+    eventually("delivery at the old URL", || node.recorder.indexes() == [10]).await;
     transport.set_peers(vec![Peer {
         url: format!("{}/", node.url()),
         ..node.peer()
     }]);
     transport.send(vec![append(1, 2, 11, 10)]);
-    eventually("an answer", || {
+    eventually("a response", || {
         node.recorder.indexes() == [10, 11] || events.unreachable_count(2) > 5
     })
     .await;
@@ -512,21 +508,21 @@ async fn a_peer_that_is_told_to_be_elsewhere_takes_the_first_append_on_the_new_w
 }
 
 #[tokio::test]
-async fn what_answers_a_request_rides_in_its_answer() {
+async fn raft_responses_are_piggybacked() {
     let limits = long_timeouts;
     let (back, _) = transport(2, limits(), vec![]);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let node = Node::answering(listener, 2, limits(), Some(back.clone()));
     let (there, events) = transport(1, limits(), vec![node.peer()]);
-    // Where nobody listens: only a ride can arrive.
+    // The return address is unused, so only piggybacked messages can arrive.
     back.set_peers(vec![Peer {
         id: 1,
         url: nowhere(),
         boot: 0,
     }]);
     let acknowledgement = message(MessageType::MsgAppendResponse, 2, 1, 5);
-    // A request waits for a moment only.
-    eventually("an answer", || {
+    // Repeat, because a response is delayed only briefly.
+    eventually("a piggybacked acknowledgement", || {
         there.send(vec![append(1, 2, 4, 10)]);
         back.send(vec![acknowledgement.clone()]);
         events.answered.lock().first() == Some(&acknowledgement)
@@ -536,7 +532,7 @@ async fn what_answers_a_request_rides_in_its_answer() {
 }
 
 #[tokio::test]
-async fn whoever_is_sent_to_and_cannot_send_back_says_so_until_it_can() {
+async fn peer_reports_a_blocked_return_path_until_it_recovers() {
     let limits = long_timeouts;
     let (back, _) = transport(2, limits(), vec![]);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
@@ -551,11 +547,11 @@ async fn whoever_is_sent_to_and_cannot_send_back_says_so_until_it_can() {
     let beat = || vec![message(MessageType::MsgHeartbeat, 1, 2, 0)];
     there.send(beat());
     eventually("the first", || node.recorder.stepped.lock().len() == 1).await;
-    assert!(events.unreached.lock().is_empty(), "it has not tried yet");
+    assert!(events.unreached.lock().is_empty(), "the peer has not sent a request yet");
 
     back.send(vec![message(MessageType::MsgPropose, 2, 1, 0)]);
-    eventually("it to have failed", || back.metrics()[0].append.down).await;
-    // Nothing more is sent that way, and the age grows all the same.
+    eventually("the stream to fail", || back.metrics()[0].append.down).await;
+    // The reported age grows without further messages.
     eventually("a growing age", || {
         there.send(beat());
         let unreached = events.unreached.lock();
@@ -563,11 +559,11 @@ async fn whoever_is_sent_to_and_cannot_send_back_says_so_until_it_can() {
     })
     .await;
 
-    // The way is open again, and whoever found it closed notices by itself.
+    // A probe detects that the return path works again.
     let listener = TcpListener::bind(("127.0.0.1", way_back)).await.expect("bind");
     let _there = Node::answering(listener, 1, limits(), None);
-    eventually("it to be up", || !back.metrics()[0].append.down).await;
-    eventually("it to be told that all is well", || {
+    eventually("the stream to be up", || !back.metrics()[0].append.down).await;
+    eventually("the recovery to be reported", || {
         there.send(beat());
         events.unreached.lock().last() == Some(&(2, None))
     })
@@ -575,7 +571,7 @@ async fn whoever_is_sent_to_and_cannot_send_back_says_so_until_it_can() {
 }
 
 #[tokio::test]
-async fn rule_9_a_member_on_an_older_copy_of_its_directory_hears_of_its_later_start_with_every_request() {
+async fn rule_9_every_request_reveals_an_outdated_data_directory() {
     let node = Node::start(2).await;
     *node.recorder.boot.lock() = 7;
     let known = |boot| Peer { boot, ..node.peer() };
@@ -585,22 +581,22 @@ async fn rule_9_a_member_on_an_older_copy_of_its_directory_hears_of_its_later_st
         ..message(MessageType::MsgHeartbeat, 1, 2, 0)
     };
     transport.send(vec![beat(1)]);
-    eventually("it is taken", || node.recorder.stepped.lock().len() == 1).await;
-    // The streams stay; what they know is replaced.
+    eventually("the heartbeat", || node.recorder.stepped.lock().len() == 1).await;
+    // The existing streams use the new boot ID.
     transport.set_peers(vec![known(8)]);
     transport.send(vec![beat(2)]);
     eventually("refused", || !events.refused.lock().is_empty()).await;
     assert_eq!(events.refused.lock()[0], (2, "member_outdated".to_owned()));
     let called = transport.call(2, &LeaderRequest::Progress, TIMEOUT).await;
     assert_eq!(called, Err(LeaderError::NoLeader));
-    assert_eq!(node.recorder.stepped.lock().len(), 1, "nothing of it is stepped");
+    assert_eq!(node.recorder.stepped.lock().len(), 1, "the rejected message is not stepped");
     assert_eq!(node.recorder.calls.load(SeqCst), 0);
 }
 
 #[tokio::test]
-async fn rule_27_messages_in_an_answer_need_the_right_sender_receiver_and_cluster() {
+async fn rule_27_piggybacked_messages_need_the_correct_sender_receiver_and_cluster() {
     let limits = long_timeouts;
-    // Who answers calls itself 3, and is asked as 2.
+    // Member 2 responds with messages that claim to be from member 3.
     let (back, _) = transport(3, limits(), vec![]);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let node = Node::answering(listener, 2, limits(), Some(back.clone()));
@@ -611,14 +607,14 @@ async fn rule_27_messages_in_an_answer_need_the_right_sender_receiver_and_cluste
         boot: 0,
     }]);
     let rides = || back.metrics()[0].control.rides;
-    // A request waits for a moment only.
-    eventually("a wrong one to ride", || {
+    // Repeat, because a response is delayed only briefly.
+    eventually("an invalid message to be piggybacked", || {
         there.send(vec![append(1, 2, 4, 10)]);
         back.send(vec![message(MessageType::MsgAppendResponse, 3, 1, 5)]);
         rides() > 0
     })
     .await;
-    eventually("a right one", || {
+    eventually("a valid message", || {
         there.send(vec![append(1, 2, 6, 10)]);
         back.send(vec![message(MessageType::MsgAppendResponse, 2, 1, 7)]);
         !events.answered.lock().is_empty()
@@ -629,7 +625,7 @@ async fn rule_27_messages_in_an_answer_need_the_right_sender_receiver_and_cluste
 }
 
 #[tokio::test]
-async fn rule_24_a_heartbeat_never_rides_so_that_its_answer_shows_that_the_peer_is_reached() {
+async fn rule_24_heartbeats_are_never_piggybacked() {
     let limits = long_timeouts;
     let (back, _) = transport(2, limits(), vec![]);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
@@ -641,7 +637,7 @@ async fn rule_24_a_heartbeat_never_rides_so_that_its_answer_shows_that_the_peer_
         boot: 0,
     }]);
     let mut is_beat_next = true;
-    eventually("answers to ride, and heartbeats to fail", || {
+    eventually("piggybacked responses and failed heartbeats", || {
         there.send(vec![append(1, 2, 4, 10)]);
         let kind = match is_beat_next {
             true => MessageType::MsgHeartbeat,
@@ -660,9 +656,9 @@ async fn rule_24_a_heartbeat_never_rides_so_that_its_answer_shows_that_the_peer_
     );
 }
 
-/// Otherwise a leader whose peer URL is wrong is voted for by nobody, and nobody can correct the URL.
+/// Otherwise a candidate with a wrong peer URL would get no votes, and the URL could not be corrected.
 #[tokio::test]
-async fn answers_ride_to_a_peer_that_cannot_be_connected_to() {
+async fn responses_are_piggybacked_to_an_unreachable_peer() {
     let limits = long_timeouts;
     let (back, _) = transport(2, limits(), vec![]);
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
@@ -674,8 +670,8 @@ async fn answers_ride_to_a_peer_that_cannot_be_connected_to() {
         boot: 0,
     }]);
     back.send(vec![message(MessageType::MsgHeartbeatResponse, 2, 1, 0)]);
-    eventually("the way to be closed", || back.metrics()[0].control.down).await;
-    // Whatever comes while no request waits is lost, as any message may be.
+    eventually("the stream to be down", || back.metrics()[0].control.down).await;
+    // Messages are dropped while no response is pending, which Raft tolerates.
     eventually("answers", || {
         there.send(vec![append(1, 2, 4, 10)]);
         back.send(vec![message(MessageType::MsgAppendResponse, 2, 1, 5)]);
@@ -686,7 +682,7 @@ async fn answers_ride_to_a_peer_that_cannot_be_connected_to() {
 }
 
 #[tokio::test]
-async fn a_peer_is_found_where_the_list_or_its_own_word_says_while_it_is_not_where_it_was() {
+async fn peer_is_found_at_its_configured_or_advertised_address() {
     let limits = long_timeouts;
     let nowhere = Peer {
         id: 2,
@@ -703,9 +699,9 @@ async fn a_peer_is_found_where_the_list_or_its_own_word_says_while_it_is_not_whe
         !node.recorder.stepped.lock().is_empty()
     })
     .await;
-    eventually("it to be up", || !listed.metrics()[0].control.down).await;
+    eventually("the stream to be up", || !listed.metrics()[0].control.down).await;
 
-    // Somebody else listens where it was. It has moved, and says so with whatever it sends.
+    // Another member listens at the old address. The moved peer advertises its new address in every request.
     let (other, moved) = (Node::start(3).await, Node::start(2).await);
     let (told, _) = transport(1, limits(), vec![Peer { id: 2, ..other.peer() }]);
     let own = Node::answering(

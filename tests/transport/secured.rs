@@ -1,4 +1,4 @@
-//! Members that know each other by their secret, and what those get who have none.
+//! Peer TLS with a shared secret, and senders without that secret.
 
 use std::sync::Arc;
 
@@ -32,12 +32,11 @@ async fn secured_node(id: u64, keys: &Arc<PeerKeys>) -> Node {
     Node::over(listener, Some(acceptor), id, long_timeouts(), None)
 }
 
-/// T7, T9
 #[tokio::test]
-async fn only_who_has_the_secret_is_heard_and_only_once() {
+async fn peer_tls_rejects_wrong_secrets_plaintext_and_replays() {
     let keys_of_members = keys();
     let node = secured_node(2, &keys_of_members).await;
-    // Whatever the sender's first connection says, kept on the way.
+    // Record the sender's first connection in a proxy.
     let way = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("https://{}", way.local_addr().unwrap());
     let (recorded, address) = (Arc::new(Mutex::new(Vec::new())), node.address);
@@ -61,22 +60,21 @@ async fn only_who_has_the_secret_is_heard_and_only_once() {
     let mut again = TcpStream::connect(address).await.unwrap();
     let bytes = recorded.lock().clone();
     again.write_all(&bytes).await.unwrap();
-    // It ends with an alert, or a reset.
+    // The replay fails with a TLS alert or a reset.
     let _ = in_time(again.read_to_end(&mut Vec::new())).await;
 
     let (stranger, events) = transport_over(1, security(&keys(), None), vec![node.peer()]);
     stranger.send(vec![append(1, 2, 8, 10)]);
-    eventually("the stranger is refused", || events.unreachable_count(2) > 0).await;
+    eventually("the wrong secret to be rejected", || events.unreachable_count(2) > 0).await;
     let (plain, events) = transport_over(1, Security::None, vec![node.peer()]);
     plain.send(vec![append(1, 2, 9, 10)]);
-    eventually("plain HTTP is refused", || events.unreachable_count(2) > 0).await;
+    eventually("plaintext HTTP to be rejected", || events.unreachable_count(2) > 0).await;
     assert_eq!(node.recorder.indexes(), [7]);
 }
 
-/// T9
 #[tokio::test]
-async fn nothing_is_said_in_plain_text_unless_that_is_allowed() {
-    // A member of before, or somebody who would like to be taken for one.
+async fn plaintext_is_used_only_if_allowed() {
+    // Simulates a member without TLS or a downgrade attempt.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let heard = Arc::new(Mutex::new(Vec::new()));
@@ -113,5 +111,5 @@ async fn nothing_is_said_in_plain_text_unless_that_is_allowed() {
     let plain = Gauge::default();
     let (lenient, _) = transport_over(1, security(&keys(), Some(plain)), peer());
     lenient.send(vec![append(1, 2, 1, 10)]);
-    eventually("a request in plain text", || heard.lock().contains(b"POST")).await;
+    eventually("a plaintext request", || heard.lock().contains(b"POST")).await;
 }

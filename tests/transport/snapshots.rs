@@ -1,4 +1,4 @@
-//! Snapshots on their way: whole or not at all, in pieces, and reported once (rule 28).
+//! Snapshot transfers are chunked, atomic and reported exactly once (rule 28).
 
 use std::{
     sync::atomic::{AtomicUsize, Ordering::SeqCst},
@@ -14,7 +14,7 @@ use tokio::{
 use crate::{encoded, harness::*, stopped_peer};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_arrives_whole_and_is_reported_once() {
+async fn snapshot_arrives_complete_and_is_reported_once() {
     let node = Node::start(2).await;
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
     transport.send_snapshot(
@@ -37,7 +37,7 @@ async fn a_snapshot_arrives_whole_and_is_reported_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_28_a_snapshot_that_fails_is_reported_once_and_leaves_nothing_behind() {
+async fn rule_28_failed_snapshot_is_reported_once_and_leaves_no_file() {
     let node = Node::start(2).await;
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
     for (round, then) in [Ending::Corrupt, Ending::Failure].into_iter().enumerate() {
@@ -52,7 +52,7 @@ async fn rule_28_a_snapshot_that_fails_is_reported_once_and_leaves_nothing_behin
         eventually("reported", || events.snapshots.lock().len() == round + 1).await;
         eventually("cleaned up", || node.recorder.files() == 0).await;
     }
-    // Nobody there at all.
+    // The receiver is unknown.
     transport.send_snapshot(
         snapshot_message(1, 9, 5),
         Box::new(Chunks {
@@ -82,7 +82,7 @@ async fn rule_28_a_snapshot_that_cannot_be_stored_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_28_a_snapshot_to_a_stopped_peer_is_given_up() {
+async fn rule_28_snapshot_to_a_paused_peer_times_out() {
     let (_listener, peer) = stopped_peer().await;
     let limits = TransportLimits {
         snapshot_idle_timeout: Duration::from_millis(200),
@@ -97,7 +97,7 @@ async fn rule_28_a_snapshot_to_a_stopped_peer_is_given_up() {
             then: Ending::Whole,
         }),
     );
-    eventually("given up", || *events.snapshots.lock() == [(2, false)]).await;
+    eventually("the transfer to fail", || *events.snapshots.lock() == [(2, false)]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -116,7 +116,7 @@ async fn rule_28_a_second_snapshot_at_the_same_time_fails_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_28_a_sender_that_ends_within_a_snapshot_leaves_nothing_behind() {
+async fn rule_28_aborted_snapshot_leaves_no_file() {
     let node = Node::start(2).await;
     let head = encoded(&snapshot_message(1, 2, 5));
     let mut stream = tokio::net::TcpStream::connect(node.address).await.expect("connect");
@@ -138,14 +138,14 @@ async fn rule_28_a_sender_that_ends_within_a_snapshot_leaves_nothing_behind() {
         )
         .body(head)
         .send();
-    assert_eq!(in_time(second).await.expect("an answer").status(), 429, "one at a time");
+    assert_eq!(in_time(second).await.expect("a response").status(), 429, "one at a time");
     drop(stream);
     eventually("cleaned up", || node.recorder.files() == 0).await;
     assert!(node.recorder.snapshots.lock().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_28_a_sender_that_stands_still_within_a_snapshot_holds_the_place_no_longer_than_its_timeout() {
+async fn rule_28_stalled_sender_blocks_the_receiver_only_until_the_timeout() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let limits = TransportLimits {
         snapshot_idle_timeout: Duration::from_millis(200),
@@ -162,16 +162,16 @@ async fn rule_28_a_sender_that_stands_still_within_a_snapshot_holds_the_place_no
         .write_all(&[request.as_bytes(), &head, b"half of it"].concat())
         .await
         .expect("sent");
-    // The file is there for a moment only.
+    // The file exists too briefly to wait for it.
     let mut answer = [0; 12];
-    in_time(stream.read_exact(&mut answer)).await.expect("an answer");
+    in_time(stream.read_exact(&mut answer)).await.expect("a response");
     assert_eq!(&answer, b"HTTP/1.1 408");
     assert_eq!(node.recorder.files(), 0);
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
     let mut sent = 0;
-    eventually("the next arrives", || {
+    eventually("the next snapshot", || {
         let reported = events.snapshots.lock().clone();
-        // One that stood still itself, on a slow machine, is sent again, as a leader does.
+        // Retry like a leader, because this transfer can also stall on a slow machine.
         if reported.len() == sent && !reported.contains(&(2, true)) {
             let chunks = Chunks {
                 left: 3,
@@ -184,11 +184,11 @@ async fn rule_28_a_sender_that_stands_still_within_a_snapshot_holds_the_place_no
         reported.contains(&(2, true))
     })
     .await;
-    // It was connected all the time.
+    // The stalled sender stayed connected throughout.
     drop(stream);
 }
 
-/// As [`Chunks`] without an end, and how many were asked for.
+/// An endless snapshot source that counts the chunks read.
 struct Counted(std::sync::Arc<AtomicUsize>);
 
 impl SnapshotSource for Counted {
@@ -199,7 +199,7 @@ impl SnapshotSource for Counted {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rule_28_a_receiver_that_takes_nothing_makes_its_sender_read_no_further() {
+async fn rule_28_paused_receiver_applies_backpressure_to_the_source() {
     let (_listener, peer) = stopped_peer().await;
     let limits = TransportLimits {
         snapshot_idle_timeout: Duration::from_millis(500),
@@ -208,9 +208,9 @@ async fn rule_28_a_receiver_that_takes_nothing_makes_its_sender_read_no_further(
     let (transport, events) = transport(1, limits, vec![peer]);
     let read = std::sync::Arc::new(AtomicUsize::new(0));
     transport.send_snapshot(snapshot_message(1, 2, 5), Box::new(Counted(read.clone())));
-    eventually("given up", || *events.snapshots.lock() == [(2, false)]).await;
+    eventually("the transfer to fail", || *events.snapshots.lock() == [(2, false)]).await;
     eventually("something to be read", || read.load(SeqCst) > 0).await;
-    // What is read ahead, what the client's buffer holds, and what two sockets take (several MB at most).
+    // The read-ahead, the client's buffer and two socket buffers hold a few MB at most.
     let read = read.load(SeqCst);
     assert!((1..100).contains(&read), "{read} chunks of 256 KiB");
 }

@@ -1,4 +1,4 @@
-//! A member that was removed goes only when it knows, and when nobody needs it any more.
+//! A removed member stops only after it has learned of its removal and its vote is no longer needed.
 
 use metcd::consensus::Input;
 use raft::eraftpb::ConfChangeV2;
@@ -6,28 +6,28 @@ use raft::eraftpb::ConfChangeV2;
 use crate::harness::{Cluster, ELECTION_TICKS, LINGER_TICKS, removal};
 
 #[test]
-fn the_leader_goes_on_with_a_removed_member_until_it_knows() {
+fn leader_replicates_to_a_removed_member_until_it_acknowledges() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.member(3).holds_applies = true;
     let (index, _) = cluster.change(1, &removal(3)).expect("removed");
     assert_eq!(cluster.view(1).voters, [1, 2]);
-    assert_eq!(cluster.view(1).leaving, [3], "it has not heard of the commit");
+    assert_eq!(cluster.view(1).leaving, [3], "member 3 lacks the commit index");
     cluster.tick(3);
-    assert!(cluster.view(3).commit_index >= index, "now it has");
+    assert!(cluster.view(3).commit_index >= index, "member 3 has the commit index");
     assert!(cluster.view(1).leaving.is_empty());
 
     cluster.member(3).holds_applies = false;
     cluster.settle();
     assert_eq!(cluster.view(3).voters, [1, 2]);
-    assert!(cluster.member(3).disk.hard_state.commit >= index, "and its disk knows");
+    assert!(cluster.member(3).disk.hard_state.commit >= index, "the commit index is durable");
     cluster.tick(2 * LINGER_TICKS);
-    assert!(!cluster.member(3).core.has_left(), "somebody may need its vote");
+    assert!(!cluster.member(3).core.has_left(), "its vote can still be needed");
     cluster.member(3).core.step(Input::ToldRemoved);
-    assert!(cluster.member(3).core.has_left(), "nobody does");
+    assert!(cluster.member(3).core.has_left(), "the removal notice stops the member");
 }
 
 #[test]
-fn a_removed_member_that_was_cut_off_gets_the_entries_it_lacks() {
+fn partitioned_removed_member_receives_its_missing_entries() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.cut(1, 3);
     cluster.cut(2, 3);
@@ -43,26 +43,26 @@ fn a_removed_member_that_was_cut_off_gets_the_entries_it_lacks() {
     assert!(cluster.view(1).leaving.is_empty());
 }
 
-/// Seed 2172 of the simulation: raft-rs panics when entries are asked for that are not in memory.
+/// Regression test for simulation seed 2172: raft-rs panics on a request for evicted entries.
 #[test]
-fn a_removed_member_that_lags_beyond_the_leaders_memory_does_not_end_the_leader() {
+fn removed_member_lagging_beyond_the_cache_does_not_crash_the_leader() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.cut(1, 3);
     cluster.cut(2, 3);
     for _ in 0..20 {
         cluster.propose_bytes(1, 1 << 20);
     }
-    // What everybody who counts has is let go of, down to what may be kept.
+    // Evict applied entries down to the cache limit.
     cluster.tick(2);
     cluster.change(1, &removal(3)).expect("removed");
     cluster.heal();
     cluster.tick(LINGER_TICKS);
-    assert!(cluster.view(1).leaving.is_empty(), "its patience has ended");
+    assert!(cluster.view(1).leaving.is_empty(), "the linger timeout has passed");
     assert_eq!(cluster.view(1).voters, [1, 2]);
 }
 
 #[test]
-fn the_patience_of_the_leader_ends() {
+fn leader_stops_replicating_after_the_linger_timeout() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.cut(1, 3);
     cluster.cut(2, 3);
@@ -74,7 +74,7 @@ fn the_patience_of_the_leader_ends() {
 }
 
 #[test]
-fn a_member_that_is_told_before_its_log_says_so_waits_for_its_log_while_it_is_led() {
+fn notified_member_with_a_leader_waits_to_apply_its_removal() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.member(3).holds_applies = true;
     cluster.change(1, &removal(3)).expect("removed");
@@ -87,7 +87,7 @@ fn a_member_that_is_told_before_its_log_says_so_waits_for_its_log_while_it_is_le
 }
 
 #[test]
-fn a_member_that_is_told_and_led_by_nobody_goes() {
+fn notified_member_without_a_leader_stops() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.isolate(3);
     cluster.tick(2 * ELECTION_TICKS);
@@ -98,22 +98,22 @@ fn a_member_that_is_told_and_led_by_nobody_goes() {
 }
 
 #[test]
-fn a_removed_member_knows_it_after_a_restart_too() {
+fn removal_survives_a_restart() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.change(1, &removal(3)).expect("removed");
     cluster.tick(LINGER_TICKS / 2);
     cluster.isolate(3);
     cluster.restart(3);
-    assert_eq!(cluster.view(3).voters, [1, 2], "its own disk says so");
+    assert_eq!(cluster.view(3).voters, [1, 2], "the removal is on the member's disk");
     assert!(!cluster.member(3).core.has_left());
     cluster.member(3).core.step(Input::ToldRemoved);
     assert!(cluster.member(3).core.has_left());
 }
 
-/// Until member 1, which leads, has counted the acknowledgements of the change, and has done nothing yet that follows from it.
+/// Runs until the leader, member 1, has committed the change but not yet processed the commit.
 fn propose_until_committed(cluster: &mut Cluster, change: &ConfChangeV2) -> u64 {
     let proposed = cluster.member(1).core.propose_conf_change(change);
-    let (index, _) = proposed.expect("the leader takes it");
+    let (index, _) = proposed.expect("the leader accepts the change");
     for _ in 0..100 {
         cluster.step_all();
         if cluster.view(1).commit_index >= index {
@@ -123,29 +123,29 @@ fn propose_until_committed(cluster: &mut Cluster, change: &ConfChangeV2) -> u64 
     panic!("the change is never committed");
 }
 
-/// Two become one, and the one that stays has not got its sync back: if it crashed now, it would need the vote of the other.
+/// Two members shrink to one. If the remaining member crashed before syncing the commit index, it would need the removed member's vote.
 #[test]
-fn nobody_is_told_before_the_removal_is_durably_known_to_most() {
+fn removal_takes_effect_only_after_its_commit_is_durable() {
     let mut cluster = Cluster::led_by(1, &[1, 2]);
     cluster.member(2).holds_applies = true;
-    // The change itself becomes durable on both; that it is committed does not.
+    // The entry becomes durable on both members, but the commit index does not.
     propose_until_committed(&mut cluster, &removal(2));
     cluster.member(1).holds_syncs = true;
     cluster.settle();
-    assert_eq!(cluster.view(1).voters, [1, 2], "not in force: the commit index is not durable");
+    assert_eq!(cluster.view(1).voters, [1, 2], "not applied before the commit index is durable");
     assert!(cluster.member(1).unapplied.is_empty());
     cluster.member(1).holds_syncs = false;
     cluster.settle();
     assert_eq!(cluster.view(1).voters, [1]);
     let change = cluster.view(1).commit_index;
-    assert!(cluster.member(1).disk.hard_state.commit >= change, "and its disk knows");
+    assert!(cluster.member(1).disk.hard_state.commit >= change, "the commit index is durable");
 }
 
 #[test]
 fn an_acknowledgement_that_covers_a_change_waits_for_the_disk() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3, 4]);
     let index = propose_until_committed(&mut cluster, &removal(4));
-    // The others have the entry, and hear only now that it is committed.
+    // The followers have the entry but not the commit index.
     assert!(cluster.view(2).commit_index < index);
     cluster.member(2).holds_syncs = true;
     cluster.isolate(3);
@@ -153,8 +153,11 @@ fn an_acknowledgement_that_covers_a_change_waits_for_the_disk() {
     cluster.tick(3);
     assert!(cluster.view(2).commit_index >= index);
     let tells = |cluster: &Cluster| cluster.sent.iter().any(|message| message.from == 2 && message.commit >= index);
-    assert!(!tells(&cluster), "it says so before its disk knows: {:?}", cluster.sent);
-    assert!(cluster.view(1).leaving.contains(&4), "one of three knows for sure");
+    assert!(!tells(&cluster), "the commit was acknowledged before the sync: {:?}", cluster.sent);
+    assert!(
+        cluster.view(1).leaving.contains(&4),
+        "the commit is durable on only one of three voters"
+    );
     cluster.member(2).holds_syncs = false;
     cluster.settle();
     cluster.tick(2);
@@ -163,12 +166,12 @@ fn an_acknowledgement_that_covers_a_change_waits_for_the_disk() {
 }
 
 #[test]
-fn a_leader_of_a_later_term_knows_the_departed_when_an_entry_of_its_term_is_committed() {
+fn new_leader_confirms_departures_after_a_commit_in_its_term() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3, 4]);
     cluster.change(1, &removal(4)).expect("removed");
     cluster.tick(3);
     assert!(cluster.view(1).knows_the_departed);
-    assert!(!cluster.view(2).knows_the_departed, "it does not lead");
+    assert!(!cluster.view(2).knows_the_departed, "member 2 is not the leader");
     cluster.isolate(1);
     let leader = cluster.elect(&[2, 3]);
     cluster.settle();
@@ -177,16 +180,20 @@ fn a_leader_of_a_later_term_knows_the_departed_when_an_entry_of_its_term_is_comm
 }
 
 #[test]
-fn whoever_does_not_know_of_a_removal_has_the_vote_of_the_removed_member() {
+fn removed_member_still_votes_for_peers_that_missed_the_commit() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3, 4]);
     cluster.cut(1, 3);
     cluster.member(2).holds_syncs = true;
-    cluster.change(1, &removal(4)).expect("the leader takes it");
+    cluster.change(1, &removal(4)).expect("the leader accepts the change");
     cluster.cut_one_way(1, 2);
     cluster.member(2).holds_syncs = false;
     cluster.settle();
-    assert_eq!(cluster.view(1).voters, [1, 2, 3], "the acknowledgement of 2 made it committed");
-    // The leader is gone before 2 hears of the commit. Without 4 the other two are half of the old configuration.
+    assert_eq!(
+        cluster.view(1).voters,
+        [1, 2, 3],
+        "the acknowledgement of member 2 committed the change"
+    );
+    // The leader fails before member 2 learns of the commit. Members 2 and 3 need member 4 for a quorum of the old configuration.
     cluster.isolate(1);
     cluster.elect(&[2, 4]);
     assert!(!cluster.member(4).core.has_left());

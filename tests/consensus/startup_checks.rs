@@ -1,5 +1,5 @@
-//! Rules 7 and 9: a member starts only from a log and a state that are of one history, and knows as committed what either of them
-//! knows; one whose log lacks what it acknowledged takes no part.
+//! Rules 7 and 9: a member starts only if its log and state have the same history, and uses the higher commit index of the two. A member
+//! whose log lacks acknowledged entries does not participate.
 
 use metcd::consensus::StartError;
 use metcd::state::Applied;
@@ -7,7 +7,7 @@ use raft::eraftpb::{ConfState, Entry, HardState, MessageType};
 
 use crate::harness::{Cluster, Disk, ELECTION_TICKS, options, start};
 
-/// A log from 2 to 5, the last two of term 3, of which 4 is known to be committed.
+/// Returns a log with entries 2 to 5 and commit index 4. Entries 4 and 5 have term 3.
 fn disk() -> Disk {
     let entry = |index| Entry {
         index,
@@ -33,7 +33,7 @@ fn applied(index: u64, term: u64) -> Applied {
 }
 
 #[test]
-fn rule_7_a_state_ahead_of_the_log_is_refused() {
+fn rule_7_state_ahead_of_the_log_is_rejected() {
     let refused = start(options(1, 1), &disk(), applied(6, 3)).err();
     assert!(
         matches!(refused, Some(StartError::StateAhead { applied: 6, last: 5 })),
@@ -42,7 +42,7 @@ fn rule_7_a_state_ahead_of_the_log_is_refused() {
 }
 
 #[test]
-fn rule_7_a_state_that_ends_before_the_log_begins_is_refused() {
+fn rule_7_state_before_the_log_start_is_rejected() {
     let refused = start(options(1, 1), &disk(), applied(0, 0)).err();
     assert!(
         matches!(refused, Some(StartError::StateBehind { applied: 0, start: 1 })),
@@ -51,7 +51,7 @@ fn rule_7_a_state_that_ends_before_the_log_begins_is_refused() {
 }
 
 #[test]
-fn rule_7_a_state_of_another_history_is_refused() {
+fn rule_7_state_with_another_history_is_rejected() {
     let refused = start(options(1, 1), &disk(), applied(4, 2)).err();
     assert!(
         matches!(
@@ -69,13 +69,13 @@ fn rule_7_a_state_of_another_history_is_refused() {
 #[test]
 fn rule_7_the_commit_index_is_the_larger_of_the_durable_and_the_applied_one() {
     for (applied_index, term, committed) in [(3, 2, 4), (4, 3, 4), (5, 3, 5)] {
-        let core = start(options(1, 1), &disk(), applied(applied_index, term)).expect("they agree");
+        let core = start(options(1, 1), &disk(), applied(applied_index, term)).expect("log and state match");
         assert_eq!(core.view().commit_index, committed);
     }
 }
 
 #[test]
-fn rule_9_a_member_whose_log_is_older_than_what_it_acknowledged_takes_no_part() {
+fn rule_9_member_that_lost_acknowledged_entries_does_not_participate() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     let older = cluster.member(3).disk.clone();
     for _ in 0..5 {
@@ -95,7 +95,7 @@ fn rule_9_a_member_whose_log_is_older_than_what_it_acknowledged_takes_no_part() 
     ];
     let said = |cluster: &Cluster| answers.iter().map(|&kind| cluster.sent_by(3, kind).len()).sum::<usize>();
     let before = said(&cluster);
-    // With 2 it would be a majority that lacks what 1 and 3 committed, had 2 not heard of it.
+    // If member 2 lacked the entries that 1 and 3 committed, a vote from 3 would lose them.
     cluster.isolate(1);
     cluster.tick(5 * ELECTION_TICKS);
     assert!(!cluster.member(2).core.is_leader());

@@ -1,12 +1,12 @@
-//! What is committed and not applied yet is held in memory: a member whose state machine lags takes no more entries in, and its leader
-//! sends them again when it has caught up.
+//! Backpressure from the state machine. Unapplied entries stay in memory, so a member that applies slowly stops accepting entries. The
+//! leader resends them when the member has caught up.
 
 use crate::harness::{Cluster, MAX_UNAPPLIED_BYTES};
 
 const MIB: usize = 1 << 20;
 
 #[test]
-fn a_follower_that_applies_slowly_takes_in_what_it_can_hold_and_the_rest_later() {
+fn slow_follower_bounds_its_memory_and_catches_up_later() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.member(3).holds_applies = true;
     for _ in 0..60 {
@@ -14,9 +14,9 @@ fn a_follower_that_applies_slowly_takes_in_what_it_can_hold_and_the_rest_later()
         cluster.tick(1);
     }
     let (leader, follower) = (cluster.view(1), cluster.view(3));
-    assert_eq!(leader.commit_index, leader.last_index, "the other two go on");
+    assert_eq!(leader.commit_index, leader.last_index, "the other two members keep committing");
     assert!(follower.last_index < leader.last_index);
-    // What was applied stays for other members, up to 16 MiB.
+    // The cache holds up to 16 MiB in addition to the limit.
     let held = cluster.member(3).core.cached_bytes();
     assert!(held < MAX_UNAPPLIED_BYTES + 18 * MIB, "{held} bytes in memory");
 
@@ -27,7 +27,7 @@ fn a_follower_that_applies_slowly_takes_in_what_it_can_hold_and_the_rest_later()
 }
 
 #[test]
-fn a_leader_that_applies_slowly_proposes_no_more_than_it_can_hold() {
+fn slow_leader_bounds_its_memory_by_delaying_proposals() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.member(1).holds_applies = true;
     for _ in 0..60 {
@@ -40,5 +40,5 @@ fn a_leader_that_applies_slowly_proposes_no_more_than_it_can_hold() {
 
     cluster.member(1).holds_applies = false;
     cluster.tick(120);
-    assert_eq!(cluster.member(1).core.proposals_pending(), 0, "what waited was proposed");
+    assert_eq!(cluster.member(1).core.proposals_pending(), 0, "the delayed commands were proposed");
 }

@@ -1,6 +1,6 @@
-//! A member whose log was replaced by a snapshot does not stand for election before that is durable and applied: raft-rs 0.7 looks for
-//! configuration changes among committed entries that are not applied, and panics where a snapshot has taken their place. Found by the
-//! simulation (seed 2551: the disk was full, so that the snapshot never became durable).
+//! A member must not start an election until a received snapshot is durable and applied. raft-rs 0.7 scans unapplied committed entries for
+//! configuration changes and panics if a snapshot has replaced them. Regression tests for simulation seed 2551, in which a full disk kept
+//! the snapshot from becoming durable.
 
 use metcd::consensus::{Consensus, Effects, Input};
 use metcd::wal::LogStart;
@@ -21,7 +21,7 @@ fn from_leader(kind: MessageType) -> Message {
     message
 }
 
-/// Member 3, behind, is sent a snapshot: what it is to write.
+/// Sends a snapshot to member 3. Returns the member and the number of the batch to persist.
 fn sent_a_snapshot() -> (Consensus, u64) {
     let mut core = start(options(3, 1), &founding_disk(), founded(conf())).expect("starts");
     let mut message = from_leader(MessageType::MsgSnapshot);
@@ -36,7 +36,7 @@ fn sent_a_snapshot() -> (Consensus, u64) {
     (core, number)
 }
 
-/// Whether it asks for votes within a few election timeouts.
+/// Whether the member requests votes within five election timeouts.
 fn campaigns(core: &mut Consensus) -> bool {
     (0..5 * ELECTION_TICKS).any(|_| {
         core.step(Input::Tick);
@@ -54,17 +54,17 @@ fn applied(core: &mut Consensus) {
 }
 
 #[test]
-fn not_before_the_snapshot_is_durable_and_applied() {
+fn no_election_before_the_snapshot_is_durable_and_applied() {
     let (mut core, number) = sent_a_snapshot();
-    assert!(!campaigns(&mut core), "nothing of it is there yet");
+    assert!(!campaigns(&mut core), "the snapshot is neither applied nor durable");
     applied(&mut core);
-    assert!(!campaigns(&mut core), "the state has it, the log does not");
+    assert!(!campaigns(&mut core), "the snapshot is applied but not durable");
     core.step(Input::Persisted(number));
-    assert!(campaigns(&mut core), "the leader is silent, and nothing is in the way any more");
+    assert!(campaigns(&mut core), "the installation is complete and the leader is silent");
 }
 
 #[test]
-fn not_even_when_it_is_told_to() {
+fn leadership_transfer_is_ignored_during_installation() {
     let (mut core, number) = sent_a_snapshot();
     core.step(Input::Message(from_leader(MessageType::MsgTimeoutNow)));
     core.drain();

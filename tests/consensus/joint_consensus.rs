@@ -1,4 +1,4 @@
-//! Rule 23: no joint configuration outlives ten seconds of a live quorum, whoever leads.
+//! Rule 23: with a live quorum, a joint configuration is left within 10 s, even after a leader change.
 
 use metcd::replica::reconcile::{Reconciler, Step};
 use raft::eraftpb::{ConfChangeTransition, ConfChangeType, ConfChangeV2};
@@ -8,25 +8,25 @@ use crate::harness::{Cluster, change_of};
 /// Ten seconds in ticks of 100 ms.
 const MAX_JOINT_TICKS: u64 = 100;
 
-/// Five become three, and member 1, which leads, is cut off when it has entered the joint configuration: nobody has heard of its end.
+/// Shrinks five members to three and isolates the leader, member 1, as soon as it has entered the joint configuration.
 fn cut_off_within_a_joint_configuration(transition: ConfChangeTransition) -> Cluster {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3, 4, 5]);
     let mut change = change_of(&[(ConfChangeType::RemoveNode, 4), (ConfChangeType::RemoveNode, 5)]);
     change.set_transition(transition);
     let proposed = cluster.member(1).core.propose_conf_change(&change);
-    proposed.expect("the leader takes it");
+    proposed.expect("the leader accepts the change");
     for _ in 0..100 {
         if cluster.view(1).joint {
             break;
         }
         cluster.step_all();
     }
-    assert!(cluster.view(1).joint, "it is never entered");
+    assert!(cluster.view(1).joint, "the joint configuration was not entered");
     cluster.isolate(1);
     cluster
 }
 
-/// The others leave the configuration, with `care` after each tick, and member 1 does when it is back.
+/// Checks that members 2 and 3 leave the joint configuration, and member 1 after it reconnects. Calls `care` after each tick.
 fn is_left(mut cluster: Cluster, mut care: impl FnMut(&mut Cluster)) {
     let (mut was_joint, mut ticks) = (false, 0);
     while [2, 3]
@@ -39,8 +39,8 @@ fn is_left(mut cluster: Cluster, mut care: impl FnMut(&mut Cluster)) {
         was_joint |= cluster.view(2).joint;
         care(&mut cluster);
     }
-    assert!(was_joint, "they never entered it");
-    assert!(cluster.view(1).joint, "whoever was cut off knows nothing of it");
+    assert!(was_joint, "the followers did not enter the joint configuration");
+    assert!(cluster.view(1).joint, "the isolated member is still in the joint configuration");
 
     cluster.heal();
     cluster.tick(MAX_JOINT_TICKS);
@@ -50,16 +50,16 @@ fn is_left(mut cluster: Cluster, mut care: impl FnMut(&mut Cluster)) {
     }
 }
 
-/// As every change is proposed: raft leaves it by itself.
+/// Production uses automatic transitions, which Raft completes.
 #[test]
 fn rule_23_the_next_leader_leaves_the_joint_configuration_that_it_inherits() {
     let cluster = cut_off_within_a_joint_configuration(ConfChangeTransition::Auto);
     is_left(cluster, |_| {});
 }
 
-/// Where raft does not, the leader's standing care does.
+/// If Raft does not complete the transition, the reconciler does.
 #[test]
-fn rule_23_a_joint_configuration_that_raft_would_stay_in_is_left_by_the_next_leaders_care() {
+fn rule_23_reconciler_leaves_an_explicit_joint_configuration() {
     let cluster = cut_off_within_a_joint_configuration(ConfChangeTransition::Explicit);
     let mut reconciler = Reconciler::default();
     is_left(cluster, |cluster| {
@@ -71,7 +71,7 @@ fn rule_23_a_joint_configuration_that_raft_would_stay_in_is_left_by_the_next_lea
             let peers = cluster.member(id).core.progress();
             match reconciler.next_step(id, &view, &peers, &[]) {
                 Some(Step::LeaveJoint) => drop(cluster.change(id, &ConfChangeV2::default()).expect("nothing else is pending")),
-                Some(other) => panic!("nothing else is to be done: {other:?}"),
+                Some(other) => panic!("unexpected step: {other:?}"),
                 None => {}
             }
         }

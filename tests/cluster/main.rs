@@ -1,9 +1,9 @@
-//! The product as users run it: real processes, real signals, real disks. `cargo test --features rocksdb --test cluster`.
+//! End-to-end tests with real processes, signals and disks: `cargo test --features rocksdb --test cluster`.
 //!
-//! Each test is named after the promise it holds the product to. Clusters run one after the other, so that the figures that are
-//! printed (`-- --nocapture`) are not disturbed by a neighbour.
+//! Each test is named after the guarantee that it checks. Clusters run one at a time, so that the printed measurements (`-- --nocapture`)
+//! are not disturbed.
 
-#![allow(clippy::print_stdout, reason = "figures, for whoever looks with --nocapture")]
+#![allow(clippy::print_stdout, reason = "measurements are printed for --nocapture")]
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
 
 #[path = "../common/mod.rs"]

@@ -6,6 +6,7 @@ use super::Api;
 use super::access::Request;
 use super::context::{Caller, Context};
 use super::refusal::{Late, Refusal, Refused};
+use crate::config::PlainHttp;
 use crate::node::{LeaderReply, LeaderRequest, NewMember};
 use crate::node::{Node, PeerProgress};
 use crate::state::Applied;
@@ -234,7 +235,16 @@ impl Api {
             client_url: self.client_url(record.id, record.client_url),
             id: record.id,
             name: record.name,
-            peer_url: record.peer_url,
+            peer_url: self.peer_url(record.peer_url),
+        }
+    }
+
+    /// Returns a peer URL with the scheme in use. Stored peer URLs always have `http://`, so that enabling TLS does not change them.
+    fn peer_url(&self, stored: String) -> String {
+        let tls = &self.0.config.tls_peer;
+        match tls.secret_file.is_some() && tls.plain == PlainHttp::Refuse {
+            true => stored.replacen("http://", "https://", 1),
+            false => stored,
         }
     }
 

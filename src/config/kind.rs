@@ -96,6 +96,11 @@ impl Kind {
             // Deployment tools often generate JSON. If both parsers fail, report the TOML error.
             Some('[') if is_list => parse_toml_value(raw).or_else(|error| serde_json::from_str(raw).map_err(|_| error))?,
             Some('"' | '\'') if !is_list => parse_toml_value(raw)?,
+            // `docker run --env-file` keeps the quotes, around the entire list or around each item.
+            Some('"' | '\'') => match parse_toml_value(raw) {
+                Ok(Value::String(list)) => return self.read_text(&list),
+                _ => parse_toml_value(&format!("[{raw}]"))?,
+            },
             _ => Value::from(raw),
         };
         self.read(&value)

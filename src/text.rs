@@ -10,6 +10,9 @@ use std::borrow::Cow;
 use std::io::{self, Read};
 use std::path::Path;
 
+/// The byte-order mark.
+pub const BOM: char = '\u{feff}';
+
 /// Bytes of UTF-16 converted at once.
 const CHUNK_BYTES: usize = 16 << 10;
 
@@ -56,6 +59,24 @@ pub fn read_file(path: &Path) -> io::Result<String> {
     let text = std::fs::read(path)?;
     let text = String::from_utf8(to_utf8(&text)?.into_owned());
     text.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// Removes whitespace and a byte-order mark around a text, such as a token from `$(cat FILE)`.
+#[must_use]
+pub fn trim(text: &str) -> &str {
+    text.trim_matches(|c: char| c == BOM || c.is_whitespace())
+}
+
+/// Decodes Windows-1252, which Excel uses for CSV in Western locales. Returns `None` for NUL and for unassigned bytes.
+#[must_use]
+pub fn from_windows_1252(bytes: &[u8]) -> Option<String> {
+    /// The characters 0x80 to 0x9f. All other bytes equal their Unicode code point.
+    const HIGH: &str = "€\0‚ƒ„…†‡ˆ‰Š‹Œ\0Ž\0\0‘’“”•–—˜™š›œ\0žŸ";
+    let decode = |byte: u8| match byte {
+        0x80..=0x9f => HIGH.chars().nth(usize::from(byte - 0x80)),
+        _ => Some(char::from(byte)),
+    };
+    bytes.iter().map(|byte| decode(*byte).filter(|c| *c != '\0')).collect()
 }
 
 /// The streaming version of [`to_utf8`].

@@ -9,8 +9,9 @@ use clap::Subcommand;
 use super::client::output::warn;
 use super::serve::ConfigArgs;
 use super::{CliError, print};
-use crate::config::{self, Sources};
+use crate::config::{self, Config, Sources};
 use crate::server::files;
+use crate::tls::{describe_pem, describe_server_pem};
 
 /// `metcd config …`
 #[derive(Debug, Subcommand)]
@@ -51,8 +52,44 @@ fn check(file: PathBuf) -> Result<(), CliError> {
     if !problems.is_empty() {
         return Err(report(&name, &problems));
     }
-    let warnings = loaded.warnings.iter().map(|warning| format!("{name}: warning: {warning}\n"));
+    let certificates = certificate_warnings(&loaded.config);
+    let warnings = loaded
+        .warnings
+        .iter()
+        .chain(&certificates)
+        .map(|warning| format!("{name}: warning: {warning}\n"));
     print(&warnings.chain([format!("{name}: ok\n")]).collect::<String>())
+}
+
+/// Returns problems that do not prevent startup, but make TLS connections fail now or soon.
+fn certificate_warnings(config: &Config) -> Vec<String> {
+    let url: http::Uri = config.advertise.client_url.parse().unwrap_or_default();
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    let mut warnings = Vec::new();
+    for (key, file, is_server) in [
+        ("tls.client.cert", &config.tls_client.cert, true),
+        ("cluster.join_ca", &config.cluster.join_ca, false),
+    ] {
+        let Some(file) = file else { continue };
+        // `files::problems` reports unreadable files.
+        let pem = std::fs::read(file).unwrap_or_default();
+        let chain = if is_server {
+            describe_server_pem(&pem, host)
+        } else {
+            describe_pem(&pem)
+        };
+        for certificate in chain {
+            let describe = |flaw| {
+                format!(
+                    "{key}: replace the certificate {} in {}: {flaw}",
+                    certificate.subject,
+                    file.display()
+                )
+            };
+            warnings.extend(certificate.flaws.iter().map(describe));
+        }
+    }
+    warnings
 }
 
 /// Returns a single problem as the error. Prints several problems one per line and returns a summary.

@@ -3,14 +3,18 @@
 use std::net::IpAddr;
 
 use time::OffsetDateTime;
-use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
+use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
+use tokio_rustls::rustls::server::ParsedCertificate;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
+use super::pem::leading_certificates;
 use super::time::now;
 
 const WARN_DAYS: i64 = 30;
+const NO_NAMES: &str = "it has no host name or address (subjectAltName), so clients reject it as a server certificate";
 
 /// Summary of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,8 +37,28 @@ pub struct Description {
 
 /// Describes the certificates in a PEM file, in file order.
 pub fn describe_pem(pem: &[u8]) -> Vec<Description> {
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(pem).map_while(Result::ok).collect();
-    describe(&chain)
+    describe(&leading_certificates(pem))
+}
+
+/// Like [`describe_pem`], but also checks that the first certificate is valid for a server at `host`.
+pub fn describe_server_pem(pem: &[u8], host: &str) -> Vec<Description> {
+    let chain = leading_certificates(pem);
+    let mut all = describe(&chain);
+    let (Some(certificate), Some(server)) = (chain.first(), all.first_mut()) else {
+        return all;
+    };
+    if server.names.is_empty() {
+        // `describe` does not require names of a CA, and `openssl req -x509` marks self-signed server certificates as CAs.
+        server.flaws.extend(server.is_ca.then(|| NO_NAMES.to_owned()));
+    } else if let (Ok(parsed), Ok(name)) = (ParsedCertificate::try_from(certificate), ServerName::try_from(host))
+        && verify_server_name(&parsed, &name).is_err()
+    {
+        server.flaws.push(format!(
+            "it is not valid for the advertised host {host}, only for {}",
+            server.names.join(", ")
+        ));
+    }
+    all
 }
 
 /// Describes a chain that starts with the leaf certificate.
@@ -106,7 +130,7 @@ fn flaws(description: &Description, certificate: &X509Certificate<'_>) -> Vec<St
         return flaws;
     }
     if description.names.is_empty() {
-        flaws.push("it has no host name or address (subjectAltName), so clients reject it as a server certificate".to_owned());
+        flaws.push(NO_NAMES.to_owned());
     }
     let usage = certificate.extended_key_usage().ok().flatten();
     if usage.is_some_and(|usage| !usage.value.server_auth && !usage.value.any) {

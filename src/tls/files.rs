@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{self, CertificateError, ServerConfig};
 use x509_parser::parse_x509_certificate;
 
-use super::provider;
+use super::{KeyError, pem, provider};
 
 /// Paths of a certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,6 +38,14 @@ pub enum CertError {
         path: PathBuf,
         /// The expected content.
         what: &'static str,
+    },
+    /// The key is missing or encrypted.
+    #[error("{} {error}", path.display())]
+    Key {
+        /// The key file.
+        path: PathBuf,
+        /// The cause.
+        error: KeyError,
     },
     /// The certificate and key do not match or have an unsupported type.
     #[error("{} and {} cannot be used together: {error}", cert.display(), key.display())]
@@ -106,14 +113,16 @@ impl CertFiles {
             key: self.key.clone(),
             error,
         };
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&contents.cert).collect();
-        let chain = chain.map_err(|_| empty(&self.cert, "certificate"))?;
+        let chain = pem::certificates(&contents.cert).map_err(|_| empty(&self.cert, "certificate"))?;
         let own = chain.first().ok_or_else(|| empty(&self.cert, "certificate"))?;
         let ends = match parse_x509_certificate(own) {
             Ok((_, certificate)) => certificate.validity().not_after.timestamp(),
             Err(_) => return Err(unusable(CertificateError::BadEncoding.into())),
         };
-        let key = PrivateKeyDer::from_pem_slice(&contents.key).map_err(|_| empty(&self.key, "private key"))?;
+        let key = pem::private_key(&contents.key).map_err(|error| CertError::Key {
+            path: self.key.clone(),
+            error,
+        })?;
         let builder = ServerConfig::builder_with_provider(provider());
         let builder = builder.with_protocol_versions(&[&TLS13, &TLS12]).map_err(unusable)?;
         let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(unusable)?;

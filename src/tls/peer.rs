@@ -162,7 +162,7 @@ impl PeerKeys {
 }
 
 fn read(path: &Path) -> Result<String, PeerKeyError> {
-    std::fs::read_to_string(path).map_err(|error| PeerKeyError::Read {
+    crate::text::read_file(path).map_err(|error| PeerKeyError::Read {
         path: path.to_owned(),
         error,
     })

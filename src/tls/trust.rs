@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use tokio_rustls::rustls::client::WebPkiServerVerifier;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::verify_server_name;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject as _};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{
@@ -17,7 +17,7 @@ use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
 
 use super::peer::is_of_member;
-use super::provider;
+use super::{pem, provider};
 
 /// Trust anchors for server certificates. Cheap to clone.
 #[derive(Clone)]
@@ -119,7 +119,7 @@ impl Trust {
         config.alpn_protocols = vec![b"h2".to_vec()];
         if let Some((certificate, key)) = identity {
             let unusable = |error: &dyn fmt::Display| TrustError::Unusable(error.to_string());
-            let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| unusable(&format!("private key: {error}")))?;
+            let key = pem::private_key(key).map_err(|error| unusable(&format!("its key file {error}")))?;
             let own = CertifiedKey::from_der(certificates(certificate)?, key, &provider()).map_err(|error| unusable(&error))?;
             config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(own));
         }
@@ -135,8 +135,10 @@ impl Trust {
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TrustError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    found.ok().filter(|found| !found.is_empty()).ok_or(TrustError::NoCertificate)
+    pem::certificates(pem)
+        .ok()
+        .filter(|found| !found.is_empty())
+        .ok_or(TrustError::NoCertificate)
 }
 
 fn client_config(anchors: &Anchors) -> Result<Arc<ClientConfig>, TrustError> {

@@ -6,10 +6,13 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use http::Uri;
+use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::{PRIVATE, PUBLIC, failed, make_directory, replace, secret_line, write_new};
+use crate::cli::client::output::warn;
 use crate::cli::{CliError, print};
 use crate::state::auth::first_token;
+use crate::tls::time::now;
 use crate::tls::{Authority, Issued, SERVER_DAYS, describe_pem};
 
 const DEFAULT_PEER_PORT: u16 = 3380;
@@ -35,7 +38,7 @@ pub struct NewArgs {
     #[arg(long = "member", value_name = "ID=PEER_URL", value_parser = member)]
     members: Vec<Member>,
     /// Additional host name or IP address for the certificates, such as kv.example.com. Can be repeated.
-    #[arg(long = "san", value_name = "NAME")]
+    #[arg(long = "san", value_name = "NAME", value_delimiter = ',', value_parser = alternative_name)]
     names: Vec<String>,
     /// Validity period of the certificates.
     #[arg(long, value_name = "DAYS", default_value_t = SERVER_DAYS, value_parser = clap::value_parser!(u16).range(1..))]
@@ -108,19 +111,43 @@ fn member(text: &str) -> Result<Member, String> {
     Ok(Member { id, host, peer_port })
 }
 
+/// Rejects names that no client can match, such as URLs.
+fn alternative_name(text: &str) -> Result<String, String> {
+    let name = text.trim().trim_matches(['[', ']']);
+    match ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)) {
+        Ok(_) => Ok(name.to_owned()),
+        Err(_) => Err("expected a host name or IP address without scheme and port, such as kv.example.com".to_owned()),
+    }
+}
+
 pub(super) fn run(args: &NewArgs) -> Result<(), CliError> {
     if args.members.is_empty() && !args.renew {
         return Err(CliError::Usage(
             "no members specified: use --member 1=https://10.0.0.1:3380 once per member".to_owned(),
         ));
     }
+    if args.members.is_empty() && members_in(&args.dir)?.is_empty() {
+        return Err(failed(
+            &args.dir,
+            "no members to renew: specify the directory that contains ca.pem and the member directories",
+        ));
+    }
+    let ca = args.dir.join("ca.pem");
+    let is_new_ca = !ca.exists();
     make_directory(&args.dir)?;
     let authority = authority(&args.dir)?;
+    check_validity(&ca, args.days)?;
     let there = members_in(&args.dir)?;
     if args.renew {
         for member in there.values() {
+            if is_new_ca {
+                replace(&member.directory(&args.dir).join("ca.pem"), &read(&ca)?, PUBLIC)?;
+            }
             renew(args, &authority, member)?;
         }
+    }
+    if is_new_ca && !there.is_empty() {
+        warn(&format!("warning: created a new CA: distribute {} to all clients", ca.display()));
     }
     let mut new = BTreeMap::new();
     for member in &args.members {
@@ -154,7 +181,7 @@ pub(super) fn run(args: &NewArgs) -> Result<(), CliError> {
 }
 
 fn read(path: &Path) -> Result<String, CliError> {
-    std::fs::read_to_string(path).map_err(|error| failed(path, error))
+    crate::text::read_file(path).map_err(|error| failed(path, error))
 }
 
 /// Loads the CA of the directory, or creates it.
@@ -172,6 +199,26 @@ fn authority(dir: &Path) -> Result<Authority, CliError> {
     write_new(&key, &files.key, PRIVATE)?;
     write_new(&cert, &files.cert, PUBLIC)?;
     Ok(authority)
+}
+
+/// Fails if the CA is not valid now. Warns if it expires before a new certificate would.
+fn check_validity(file: &Path, days: u16) -> Result<(), CliError> {
+    const REMEDY: &str = "To create a new CA, move ca.pem and ca-key.pem away and run `metcd cert new DIR --renew`";
+    let chain = describe_pem(read(file)?.as_bytes());
+    let ca = chain.first().ok_or_else(|| failed(file, "no certificate in PEM format"))?;
+    let (start, end) = (ca.begins.date(), ca.ends.date());
+    if ca.ends <= now() {
+        return Err(failed(file, format!("the CA expired on {end}. {REMEDY}")));
+    }
+    if ca.begins > now() {
+        return Err(failed(file, format!("the CA is not valid before {start}: check the system clock")));
+    }
+    if (end - now().date()).whole_days() < i64::from(days) {
+        warn(&format!(
+            "warning: the CA expires on {end}, and clients reject the new certificates after that date. {REMEDY}"
+        ));
+    }
+    Ok(())
 }
 
 /// Reads the existing members from their configuration files.
@@ -299,14 +346,17 @@ fn what_next(dir: &Path, new: &BTreeMap<u64, Member>, there: &BTreeMap<u64, Memb
     }
     let Member { id, .. } = first;
     let endpoint = there.values().next().unwrap_or(first).client_url();
-    let environment = format!("export METCD_ENDPOINTS={endpoint} METCD_CACERT={dir}/ca.pem METCD_TOKEN=$(cat {dir}/{ROOT_TOKEN})");
+    // `metcd status` authenticates only to the listed members.
+    let running = if there.is_empty() { new } else { there };
+    let endpoints = running.values().map(Member::client_url).collect::<Vec<_>>().join(",");
+    let environment = format!("export METCD_ENDPOINTS={endpoints} METCD_CACERT={dir}/ca.pem METCD_TOKEN=$(cat {dir}/{ROOT_TOKEN})");
     if there.is_empty() {
         text += &format!("Copy each directory to its machine and start the member:  metcd serve --config member{id}/metcd.toml\n");
         text += &format!("Then:  curl -K {dir}/curlrc {endpoint}/hello -XPUT -d world\n  or:  {environment}\n");
         text += &format!("Store {dir}/ca-key.pem offline: this key can impersonate any member. {dir}/{ROOT_TOKEN} gives full access.\n");
     } else {
         text += &format!("Create a join token for the new member:  {environment}\n");
-        text += &format!("  metcd user add joiner --role join && metcd token new joiner > {dir}/member{id}/{JOIN_TOKEN}\n");
+        text += &format!("  metcd user add new-member --role join && metcd token new new-member > {dir}/member{id}/{JOIN_TOKEN}\n");
         text += &format!("Then copy the directory to its machine and start the member:  metcd serve --config member{id}/metcd.toml\n");
     }
     text

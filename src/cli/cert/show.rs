@@ -41,6 +41,11 @@ fn as_text(chain: &[Description], refused: Option<&str>) -> String {
         let _ = writeln!(text, "  valid    {} to {}", one.begins.date(), one.ends.date());
         if !one.names.is_empty() {
             let _ = writeln!(text, "  names    {}", one.names.join(", "));
+        } else if one.is_ca {
+            let _ = writeln!(
+                text,
+                "  names    none (no subjectAltName): usable as a CA, but not as a server certificate"
+            );
         }
         for flaw in &one.flaws {
             let _ = writeln!(text, "  ERROR    {flaw}");

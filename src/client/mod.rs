@@ -114,13 +114,15 @@ impl Client {
 
     /// Returns a copy of this client with different endpoints.
     ///
+    /// The copy keeps the token only if all `endpoints` are endpoints of this client. Other URLs may come from the member list, where any
+    /// user with the role `join` can register one. To authenticate to them, call [`with_token`](Client::with_token) on the copy.
+    ///
     /// # Errors
     /// See [`new`](Client::new).
     pub fn with_endpoints<E: AsRef<str>>(&self, endpoints: impl IntoIterator<Item = E>) -> Result<Client, ClientError> {
         let endpoints = Endpoints::parse(endpoints)?;
-        // Send the token in plaintext only to configured endpoints, never to URLs that a server reported.
-        let is_meant = |url: &str| url.starts_with("https:") || self.endpoints().any(|known| known == url);
-        let authorization = self.authorization.clone().filter(|_| endpoints.urls().all(is_meant));
+        let is_configured = |url: &str| self.endpoints().any(|known| known == url);
+        let authorization = self.authorization.clone().filter(|_| endpoints.urls().all(is_configured));
         Ok(Client {
             endpoints: Arc::new(endpoints),
             authorization,

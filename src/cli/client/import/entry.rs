@@ -93,7 +93,7 @@ const OWN_FIELDS: [&str; 9] = [
 
 fn metcd(fields: Fields) -> Result<Entry, String> {
     let mut entry = Entry::default();
-    let (mut key, mut is_empty) = (None, false);
+    let (mut key, mut is_null) = (None, false);
     for (name, value) in fields {
         let (target, other) = match name.as_str() {
             "key" | "key_base64" => (&mut key, "key"),
@@ -112,7 +112,7 @@ fn metcd(fields: Fields) -> Result<Entry, String> {
         };
         if value.is_null() {
             // Serializers often write null for the unused field of the pair.
-            is_empty |= other == "value";
+            is_null |= other == "value";
             continue;
         }
         let bytes = if name == other {
@@ -125,7 +125,9 @@ fn metcd(fields: Fields) -> Result<Entry, String> {
         }
     }
     entry.key = key.ok_or("missing field `key`")?;
-    entry.value = entry.value.or(is_empty.then(Vec::new));
+    if entry.value.is_none() && is_null {
+        return Err("`value` is null: write \"\" for an empty value, or remove the entry".to_owned());
+    }
     if entry.value.is_none() {
         return Err("there is no value".to_owned());
     }
@@ -210,7 +212,7 @@ fn is_set(value: &Value) -> bool {
 }
 
 /// Parses a number of seconds or a duration such as `30s`.
-fn ttl(value: &Value) -> Result<Option<Duration>, String> {
+pub(super) fn ttl(value: &Value) -> Result<Option<Duration>, String> {
     let read = match value {
         Value::Null => return Ok(None),
         Value::Number(seconds) => read_duration(&format!("{seconds}s")),
@@ -316,7 +318,6 @@ mod tests {
                 json!({"key": null, "key_base64": "YQ==", "value": "ab", "value_base64": null, "version": null}),
                 "ab",
             ),
-            (json!({"key": "a", "value": null}), ""),
         ] {
             assert_eq!(read(object.clone()), (Dialect::Metcd, Ok(entry("a", value))), "{object}");
         }
@@ -340,6 +341,7 @@ mod tests {
             (json!({"key": "a", "value_base64": "YQ"}), "`value_base64` is not base64"),
             (json!({"key": "a", "flags": 0, "value": "%"}), "`value` is not base64"),
             (json!({"value": "a"}), "missing field `key`"),
+            (json!({"key": "a", "value": null}), "`value` is null"),
             (json!({"key": "a"}), "there is no value"),
         ] {
             let (_, entry) = read(object.clone());

@@ -38,7 +38,8 @@ impl<R: BufRead> Flat<R> {
     pub(super) fn next(&mut self) -> Result<Option<(u64, String, String)>, InputError> {
         while let Some(line) = self.read_line()? {
             let number = self.line;
-            let text = line.trim_start();
+            // Concatenated files can have a byte-order mark on any line.
+            let text = line.trim_start_matches(crate::text::BOM).trim_start();
             let is_comment = text.starts_with('#') || (self.syntax == Syntax::Properties && text.starts_with('!'));
             if text.is_empty() || is_comment {
                 continue;

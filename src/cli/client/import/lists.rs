@@ -41,6 +41,8 @@ pub(super) struct Lists<R> {
     has_text: bool,
     /// Keys in the preceding pages of a paginated list.
     paged: u64,
+    /// A key had the metadata that `metcd export` writes.
+    pub(super) is_export: bool,
 }
 
 impl<R: BufRead> Lists<R> {
@@ -51,6 +53,7 @@ impl<R: BufRead> Lists<R> {
             dialect,
             has_text: false,
             paged: 0,
+            is_export: false,
         }
     }
 
@@ -137,6 +140,7 @@ impl<R: BufRead> Lists<R> {
             return self.end_of_list(&fields, 0);
         }
         let dialect = self.dialect.map_or_else(|| Dialect::guess(&fields, &mut self.has_text), Ok)?;
+        self.is_export |= dialect == Dialect::Metcd && field("create_revision").and(field("mod_revision")).is_some();
         dialect.read(fields).map(Item::Entry)
     }
 

@@ -1,18 +1,19 @@
-//! `import`: sets the keys of a file. It takes what `export` writes and what etcd, Consul and people have.
+//! `metcd import`: writes the keys of an export, of the output of etcd or Consul, or of a hand-written file.
 //!
 //! ```text
-//! file → text (UTF-8 out of what it was saved as) → lists or flat (keys, one by one) → transactions
+//! file → text (UTF-8) → lists, flat or table (entries) → transactions
 //! ```
 //!
 //! *Invariants*
-//! - One key and one transaction are in memory, however large the file is.
-//! - Nothing is dropped in silence: an unknown field is refused, what cannot be kept is counted, half a file is an error.
+//! - All formats except CSV are streamed, with one key and one transaction in memory.
+//! - No data is dropped silently. Unknown fields and truncated exports are errors, and unsupported attributes cause a warning.
 
 mod entry;
 mod flat;
 mod json;
 mod lists;
 mod live;
+mod table;
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -28,6 +29,7 @@ use self::flat::{Flat, Syntax};
 use self::json::InputError;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
+use self::table::TableArgs;
 use super::kv::shortened;
 use super::lock::is_queue_entry;
 use super::output::{Format, hint, json as print_json, row, warn};
@@ -54,20 +56,39 @@ const READ_BYTES: usize = 1 << 20;
   etcdctl get --prefix \"\" -w json | metcd import
   consul kv export | metcd import
   metcd import --format env settings.env
+  metcd import --format csv settings.csv
   metcd import --from-etcd http://10.0.0.1:2379
 
-It takes what metcd export writes, JSON lists of metcd, etcdctl and consul, and objects like {\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}, one \
-after another or in an array. Keys that are there already are overwritten; leases are not restored. Lines end with {\"end\":true}, without \
-which the input counts as cut off: exit code 1.")]
+JSON input is the output of metcd export, metcd ls, etcdctl or consul, or a sequence or array of objects like \
+{\"key\":\"a\",\"value\":\"b\",\"ttl\":\"30s\"}. Existing keys are overwritten. Leases are not restored. If the output of metcd export \
+lacks its last line, {\"end\":true}, it counts as truncated and the exit code is 1.")]
 pub struct ImportArgs {
     /// Input file [default: standard input].
     #[arg(default_value = "-", hide_default_value = true)]
     file: PathBuf,
-    /// Input format [default: json].
-    #[arg(long, value_enum, value_name = "FORMAT", default_value = "json", hide_default_value = true)]
-    format: FileFormat,
+    /// Input format [default: csv for *.csv and *.tsv, otherwise json].
+    #[arg(long, value_enum, value_name = "FORMAT")]
+    format: Option<FileFormat>,
+    #[command(flatten)]
+    table: TableArgs,
     #[command(flatten)]
     live: LiveArgs,
+}
+
+impl ImportArgs {
+    fn format(&self) -> Result<FileFormat, CliError> {
+        let extension = self.file.extension().unwrap_or_default().to_ascii_lowercase();
+        let default = if extension == "csv" || extension == "tsv" {
+            FileFormat::Csv
+        } else {
+            FileFormat::Json
+        };
+        let format = self.format.unwrap_or(default);
+        if self.table.is_set() && format != FileFormat::Csv {
+            return Err(CliError::Usage("--delimiter and --header-line require --format csv".to_owned()));
+        }
+        Ok(format)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -84,6 +105,8 @@ enum FileFormat {
     Properties,
     /// A JSON object that maps keys to values.
     JsonMap,
+    /// A table with keys and values in its first two columns, or with the headings key, value and optionally ttl.
+    Csv,
 }
 
 /// The parser for the input format.
@@ -91,24 +114,32 @@ enum Source<R> {
     Lists(Lists<R>),
     Map(JsonMap<R>),
     Flat(Flat<R>),
+    Table(std::vec::IntoIter<(u64, Entry)>),
 }
 
 impl<R: io::BufRead> Source<R> {
-    fn new(format: FileFormat, input: R) -> Source<R> {
-        match format {
+    fn new(format: FileFormat, options: &TableArgs, input: R) -> Result<Source<R>, InputError> {
+        Ok(match format {
             FileFormat::Json => Self::Lists(Lists::new(input, None)),
             FileFormat::Etcd => Self::Lists(Lists::new(input, Some(Dialect::Etcd))),
             FileFormat::Metcd => Self::Lists(Lists::new(input, Some(Dialect::Metcd))),
             FileFormat::JsonMap => Self::Map(JsonMap::new(input)),
             FileFormat::Env => Self::Flat(Flat::new(input, Syntax::Env)),
             FileFormat::Properties => Self::Flat(Flat::new(input, Syntax::Properties)),
-        }
+            FileFormat::Csv => {
+                let mut warnings = Vec::new();
+                let entries = table::read(input, options, &mut warnings)?;
+                warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
+                Self::Table(entries.into_iter())
+            }
+        })
     }
 
     fn next(&mut self) -> Result<Option<(u64, Item)>, InputError> {
         match self {
             Self::Lists(lists) => lists.next(),
             Self::Map(map) => map.next(),
+            Self::Table(entries) => Ok(entries.next().map(|(line, entry)| (line, Item::Entry(entry)))),
             Self::Flat(flat) => Ok(flat.next()?.map(|(line, name, value)| {
                 let entry = Entry {
                     key: name.into_bytes(),
@@ -120,9 +151,9 @@ impl<R: io::BufRead> Source<R> {
         }
     }
 
-    /// A flat file has nothing by which it could be seen that a part is missing.
-    fn needs_an_end(&self) -> bool {
-        matches!(self, Self::Lists(_))
+    /// Returns whether an end line is required after `read` keys. Empty JSON input usually comes from a failed export.
+    fn needs_an_end(&self, read: u64) -> bool {
+        matches!(self, Self::Lists(lists) if lists.is_export || read == 0)
     }
 }
 
@@ -130,6 +161,7 @@ pub(super) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     if let Some(urls) = &args.live.from_etcd {
         return live::run(session, &args.live, urls).await;
     }
+    let format = args.format()?;
     let name = match args.file == Path::new("-") {
         true => "standard input".to_owned(),
         false => args.file.display().to_string(),
@@ -148,15 +180,16 @@ pub(super) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         return Err(CliError::Failed(format!("{name} is {what}: {way}")));
     }
     let text = Utf8Reader::new(head.chain(input));
-    let mut source = Source::new(args.format, BufReader::with_capacity(READ_BYTES, text));
-    let mut import = Import::new(&session.client, args.format != FileFormat::Etcd);
+    let source = Source::new(format, &args.table, BufReader::with_capacity(READ_BYTES, text));
+    let mut source = source.map_err(|InputError { line, why }| CliError::Failed(format!("line {line}: {why}; no keys were imported")))?;
+    let mut import = Import::new(&session.client, format != FileFormat::Etcd);
     let result = import.read(&mut source).await;
     bar.finish_and_clear();
     result.map_err(|error| CliError::Failed(format!("{error}; {} keys were imported before", import.imported)))?;
     if let Some(lost) = import.lost.told() {
         warn(&lost);
     }
-    if let Some(why) = import.end.missing(source.needs_an_end(), import.imported) {
+    if let Some(why) = import.end.missing(source.needs_an_end(import.read), import.imported) {
         // Fail, so that a script does not mistake a partial restore for a complete one.
         return Err(CliError::Failed(format!("{name} {why}")));
     }
@@ -200,6 +233,7 @@ impl End {
         match self {
             Self::Line | Self::List => None,
             Self::Open if !needs_an_end => None,
+            Self::Open if imported == 0 => Some("contains no keys and no end line: check the program that wrote it".to_owned()),
             // The export may be truncated at a line boundary.
             Self::Open => Some(format!(
                 "has no end line and may be a truncated export. Its {imported} keys were imported. If it is complete, append \
@@ -330,7 +364,9 @@ impl Import<'_> {
             }
             Item::Entry(entry) if entry.key.is_empty() => wrong("the key is empty".to_owned()),
             Item::Entry(entry) => {
-                self.end = End::Open;
+                if self.end == End::List {
+                    self.end = End::Open;
+                }
                 self.add(line, entry).await
             }
         }

@@ -34,7 +34,7 @@ use crate::cli::client::{Session, print};
 use crate::client::{ClientError, Range, etcd_spelled_out};
 use crate::config::expand_home;
 use crate::member_url::{MemberUrl, without_password};
-use crate::tls::Trust;
+use crate::tls::{Trust, private_key};
 
 /// The source counts as idle if its revision is unchanged for this time.
 const QUIET: Duration = Duration::from_secs(1);
@@ -335,7 +335,8 @@ impl LiveArgs {
         let trust = match (&certificate, &key) {
             _ if !is_secure => trust,
             (None, None) => trust.for_http2(None).map_err(|error| CliError::Failed(error.to_string()))?,
-            (Some((file, certificate)), Some((_, key))) => {
+            (Some((file, certificate)), Some((key_file, key))) => {
+                private_key(key).map_err(|error| CliError::Usage(format!("{} {error}", key_file.display())))?;
                 trust.for_http2(Some((certificate, key))).map_err(|error| wrong(file, &error))?
             }
             _ => return Err(CliError::Usage("--etcd-cert and --etcd-key must be used together".to_owned())),

@@ -60,17 +60,25 @@ fn help_lists_the_flags_that_the_command_takes() {
         (&["config", "show", "--help"], &[]),
         (&["wal", "verify", "--help"], &[]),
         (&["version", "--help"], &["--output"]),
-        (&["get", "--help"], &["--output", "--endpoints", "--timeout", "--serializable"]),
-        (
-            &["member", "list", "--help"],
-            &["--output", "--endpoints", "--timeout", "--serializable"],
-        ),
+        (&["--help"], &["--output", "--endpoints", "--timeout", "--serializable"]),
     ] {
         let help = stdout(&metcd(args));
         for flag in ["--output", "--endpoints", "--timeout", "--serializable"] {
             assert_eq!(help.contains(flag), takes.contains(&flag), "{args:?} {flag}: {help}");
         }
     }
+}
+
+#[test]
+fn help_groups_commands_and_refers_to_the_client_options() {
+    let help = stdout(&metcd(&["--help"]));
+    for part in ["\nKey commands:\n  put ", "\nCluster commands:\n  status ", "\nClient options:\n"] {
+        assert!(help.contains(part), "{help}");
+    }
+    let help = stdout(&metcd(&["auth", "enable", "--help"]));
+    assert!(help.lines().count() < 16 && help.contains("see `metcd --help`"), "{help}");
+    assert!(fails_with(2, &["get", "a", "--endpoint", "x"]).contains("'--endpoints'"));
+    assert!(stdout(&metcd(&["member", "replace", "--help"])).contains("<REMOVE> <PEER_URL"));
 }
 
 #[test]

@@ -54,6 +54,7 @@ const WALL_CLOCKS: &[&str] = &[
 const MAY_TELL_THE_TIME: &[(&str, &str)] = &[
     ("telemetry/files.rs", "the names of log files, and when a new one is due"),
     ("serve/date.rs", "the Date of an answer"),
+    ("cli/client/holder.rs", "the acquisition time of a lock, for messages"),
     ("tls/time.rs", "when certificates begin and end"),
     ("runtime/time_of_day.rs", "when people changed what, as they are told"),
 ];

@@ -9,6 +9,7 @@ mod client;
 mod config;
 mod foreign;
 mod habits;
+mod help;
 mod serve;
 mod signals;
 mod usage;
@@ -160,7 +161,12 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let parsed = usage::read(&command, &args).and_then(|matches| Cli::from_arg_matches(&matches));
     let served = matches!(&parsed, Ok(cli) if matches!(cli.command, Command::Serve(_)));
     let result = match parsed {
-        Ok(cli) => run(&cli),
+        Ok(mut cli) => {
+            if let Command::Client(client::ClientCommand::Put(put)) = &mut cli.command {
+                put.detect_literal(&args);
+            }
+            run(&cli)
+        }
         Err(error) => usage::explain(error, &command, &args),
     };
     let code = match result {
@@ -176,28 +182,8 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// The command line, where the help of each command lists what it takes: clap shows global flags everywhere.
 fn command() -> clap::Command {
-    let mut command = Cli::command();
-    command.build();
-    let clients = client::ClientCommand::augment_subcommands(clap::Command::new("clients"));
-    let is_client = |name: &str| clients.get_subcommands().any(|client| client.get_name() == name);
-    command.mut_subcommands(|subcommand| match subcommand.get_name() {
-        name if is_client(name) => subcommand,
-        "version" => hide_client_options(subcommand, &["output"]),
-        "cert" => hide_client_options(subcommand, &["output", "cacert"]),
-        _ => hide_client_options(subcommand, &[]),
-    })
-}
-
-fn hide_client_options(command: clap::Command, but: &[&str]) -> clap::Command {
-    let hide = |argument: clap::Arg| {
-        let hidden = argument.get_help_heading() == Some(client::CLIENT_OPTIONS) && !but.contains(&argument.get_id().as_str());
-        argument.hide(hidden)
-    };
-    command
-        .mut_args(hide)
-        .mut_subcommands(|subcommand| hide_client_options(subcommand, but))
+    help::arrange(Cli::command())
 }
 
 fn run(cli: &Cli) -> Result<(), CliError> {

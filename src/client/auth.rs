@@ -94,7 +94,7 @@ impl Client {
     /// # Errors
     /// Fails if the token is not a valid header value.
     pub fn with_token(mut self, token: &str) -> Result<Client, ClientError> {
-        let value = HeaderValue::try_from(format!("Bearer {}", token.trim()));
+        let value = HeaderValue::try_from(format!("Bearer {}", crate::text::trim(token)));
         let mut value = value.map_err(|_| ClientError::Invalid("the token must be a single line of text".to_owned()))?;
         value.set_sensitive(true);
         self.authorization = Some(value);
@@ -272,6 +272,22 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn new_token(&self, user: Option<&str>, label: &str, ttl: Option<Duration>) -> Result<NewToken, ClientError> {
+        Ok(self.new_token_with_ttl(user, label, ttl).await?.0)
+    }
+
+    /// Like [`new_token`](Client::new_token), but also returns the effective TTL, which the server caps at that of the caller's credentials.
+    pub(crate) async fn new_token_with_ttl(
+        &self,
+        user: Option<&str>,
+        label: &str,
+        ttl: Option<Duration>,
+    ) -> Result<(NewToken, Option<Duration>), ClientError> {
+        #[derive(Deserialize)]
+        struct Created {
+            #[serde(flatten)]
+            token: NewToken,
+            ttl: Option<f64>,
+        }
         let mut body = json!({"label": label});
         if let Some(user) = user {
             body["user"] = user.into();
@@ -280,7 +296,8 @@ impl Client {
             body["ttl"] = ttl.as_secs_f64().into();
         }
         let call = Call::once(Method::POST, Target::new("/v1/auth/tokens"), json::to_bytes(&body)?);
-        self.answer(&call).await?.json()
+        let Created { token, ttl } = self.answer(&call).await?.json()?;
+        Ok((token, ttl.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())))
     }
 
     /// Revokes a token.

@@ -93,4 +93,6 @@ fn client_fails_over_to_a_running_member() {
     let put = run(metcd().args(["--endpoints", &endpoints, "--timeout", "1s", "put", "a", "3"]), b"");
     assert_eq!((put.code, put.stderr.lines().count()), (1, 1), "{}", put.stderr);
     assert_eq!(client(&["get", "a", "--serializable"]).text(), "2");
+    let removed = client(&["member", "remove", &next.to_string(), "--force", "--timeout", "1s"]);
+    assert!(removed.code == 1 && removed.stderr.contains("metcd recover"), "{}", removed.stderr);
 }

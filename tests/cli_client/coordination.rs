@@ -219,7 +219,7 @@ fn held_lock_is_exit_code_3_and_a_signal_releases_it() {
         assert!(
             server
                 .fails(3, &["lock", "l", "--wait", "300ms", "--", "true"])
-                .contains("somebody else")
+                .contains("held by process")
         );
         assert_eq!(
             server.ok(&["ls", "lock/", "--count"]),

@@ -257,7 +257,7 @@ const CASES: &[Case] = &[
             let mut holder = stage.server().command();
             let _holder = Running(holder.args(["lock", "held"]).stdout(Stdio::null()).spawn().unwrap());
             until("the lock is held", || stage.ok(&["ls", "lock/held/", "--count"]) == "1\n");
-            stage.fails(3, &["lock", "held", "--wait", "300ms", "--", "true"], "somebody else");
+            stage.fails(3, &["lock", "held", "--wait", "300ms", "--", "true"], "held by process");
         },
     ),
     (
@@ -609,8 +609,18 @@ fn succeeds(args: &[&str]) -> String {
 /// Returns the full names of all leaf commands that the help lists below `path`.
 fn listed(path: &[&str]) -> BTreeSet<String> {
     let help = succeeds(&[path, &["--help"]].concat());
-    let commands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let names = commands.take_while(|line| !line.is_empty()).filter_map(|line| {
+    assert_eq!(
+        help.contains("Client URLs of the cluster"),
+        path.is_empty(),
+        "client options appear once: {help}"
+    );
+    let is_command_list = |section: &&str| {
+        section
+            .lines()
+            .next()
+            .is_some_and(|heading| heading.to_lowercase().ends_with("commands:"))
+    };
+    let names = help.split("\n\n").filter(is_command_list).flat_map(str::lines).filter_map(|line| {
         let line = line.strip_prefix("  ").filter(|line| !line.starts_with(' '))?;
         line.split_whitespace().next().filter(|name| *name != "help")
     });

@@ -19,14 +19,14 @@ fn import(server: &Server, args: &[&str], input: impl AsRef<[u8]>) -> Done {
 }
 
 #[track_caller]
-fn imports(server: &Server, args: &[&str], input: impl AsRef<[u8]>, count: u64) -> String {
+pub fn imports(server: &Server, args: &[&str], input: impl AsRef<[u8]>, count: u64) -> String {
     let done = import(server, args, input);
     assert_eq!((done.code, done.text()), (0, format!("imported {count} keys\n")), "{}", done.stderr);
     done.stderr
 }
 
 #[track_caller]
-fn refused(server: &Server, args: &[&str], input: impl AsRef<[u8]>, why: &str) {
+pub fn rejects(server: &Server, args: &[&str], input: impl AsRef<[u8]>, why: &str) {
     let done = import(server, args, input);
     assert!(
         done.code == 1 && done.stderr.contains(why) && done.stderr.lines().count() == 1,
@@ -43,7 +43,7 @@ fn content(server: &Server) -> Vec<(String, String)> {
     pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
 }
 
-fn clear(server: &Server) {
+pub fn clear(server: &Server) {
     // `ok` would fail on the undo hint.
     assert_eq!(server.metcd(&["del", "--prefix", ""]).code, 0);
 }
@@ -68,12 +68,12 @@ fn etcdctl_output_is_decoded() {
     // An empty list is valid. A list without values and a partial list are errors.
     imports(&server, &[], "{\"header\":{\"revision\":5}}\n", 0);
     let names = "{\"header\":{},\"kvs\":[{\"key\":\"L2E=\",\"create_revision\":2,\"mod_revision\":2,\"version\":1}],\"count\":1}";
-    refused(&server, &[], names, "--keys-only");
+    rejects(&server, &[], names, "--keys-only");
     assert_eq!(server.ok(&["get", "/a"]), "two");
     imports(&server, &["--format", "etcd"], names, 1);
     assert_eq!(server.ok(&["get", "/a"]), "");
     let part = ETCD.replace("\"count\":3", "\"more\":true,\"count\":9");
-    refused(&server, &[], part.replace(",\"lease\":7587891234567890123", ""), "3 of 9 keys");
+    rejects(&server, &[], part.replace(",\"lease\":7587891234567890123", ""), "3 of 9 keys");
 }
 
 #[test]
@@ -119,8 +119,8 @@ fn lines_lists_arrays_and_pretty_printed_objects_are_accepted() {
             clear(&other);
         }
     }
-    refused(&other, &[], server.ok(&["ls", "-o", "json"]), "there is no value");
-    refused(
+    rejects(&other, &[], server.ok(&["ls", "-o", "json"]), "there is no value");
+    rejects(
         &other,
         &[],
         server.ok(&["ls", "--values", "--limit", "2", "-o", "json"]),
@@ -148,13 +148,13 @@ fn ttl_is_applied_and_unknown_field_is_rejected() {
         (server.ok(&["get", "c"]).as_str(), server.json(&["get", "c"])["lease"].is_null()),
         ("4", true)
     );
-    refused(
+    rejects(
         &server,
         &[],
         "{\"key\":\"d\",\"value\":\"1\",\"tll\":3}\n",
         "line 1: unknown field `tll`: did you mean `ttl`?",
     );
-    refused(&server, &[], "{\"key\":\"d\",\"value\":\"1\",\"ttl\":0}\n", "`ttl` is 0");
+    rejects(&server, &[], "{\"key\":\"d\",\"value\":\"1\",\"ttl\":0}\n", "`ttl` is 0");
     server.fails(3, &["get", "d"]);
 }
 
@@ -173,10 +173,10 @@ fn flat_formats_are_imported() {
             clear(&server);
         }
     }
-    refused(&server, &[], "HOST=db\n", "--format env");
-    refused(&server, &[], "{\"HOST\": \"db\"}", "--format json-map");
-    refused(&server, &["--format", "json-map"], "{\"a\":{\"b\":1}}", "`a` is an object");
-    refused(&server, &["--format", "env"], "A=1\nB\n", "line 2: expected NAME=VALUE");
+    rejects(&server, &[], "HOST=db\n", "--format env");
+    rejects(&server, &[], "{\"HOST\": \"db\"}", "--format json-map");
+    rejects(&server, &["--format", "json-map"], "{\"a\":{\"b\":1}}", "`a` is an object");
+    rejects(&server, &["--format", "env"], "A=1\nB\n", "line 2: expected NAME=VALUE");
 }
 
 /// Returns the start of a bolt database, the file format of etcd.
@@ -197,8 +197,8 @@ fn foreign_file_is_identified_with_a_migration_command() {
         (b"\x1f\x8b\x08\0\0\0\0\0\0\x03", "gzip", "zcat"),
         (b"metcdsnp\x01", "a snapshot of metcd", "metcd snapshot restore"),
     ] {
-        refused(&server, &[], input, what);
-        refused(&server, &[], input, way);
+        rejects(&server, &[], input, what);
+        rejects(&server, &[], input, way);
     }
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("etcd.db");
@@ -267,7 +267,7 @@ fn reserialized_export_is_imported() {
     let server = Server::start();
     let lines = r#"{"create_revision":2,"key":"app.mode","mod_revision":2,"value":"fast","version":1}
 {"create_revision":3,"key":"dGVzdA==","mod_revision":3,"value":"true","version":1}
-{"key":"empty","key_base64":null,"value":null,"lease":null}
+{"key":"empty","key_base64":null,"value":"","lease":null}
 {"key":null,"key_base64":"eA==","value":"y","value_base64":null}
 {"count":4,"end":true}
 "#;

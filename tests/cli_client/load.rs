@@ -226,7 +226,10 @@ fn import_errors_include_the_line() {
         let done = server.metcd_with(&["import"], input.as_bytes());
         assert_eq!((done.code, done.stderr.contains(why)), (1, true), "{}", done.stderr);
     }
-    let cut = server.metcd_with(&["import"], good.as_bytes());
+    let cut = server.metcd_with(
+        &["import"],
+        br#"{"key":"a","value":"1","create_revision":2,"mod_revision":2,"version":1}"#,
+    );
     assert_eq!((cut.code, cut.stdout.as_slice()), (1, &b""[..]));
     for part in ["truncated", "Its 1 keys were imported", "{\"end\":true}"] {
         assert!(cut.stderr.contains(part), "{part}: {}", cut.stderr);

@@ -1,7 +1,9 @@
 //! End-to-end tests of the client commands against real servers on loopback ports.
 
 mod backup;
+mod certificates;
 mod cluster;
+mod conventions;
 mod coordination;
 mod every_command;
 mod from_etcd;
@@ -16,5 +18,6 @@ mod program;
 mod secure;
 mod shell;
 mod support;
+mod tables;
 mod terminal;
 mod typing;

@@ -119,11 +119,25 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     assert_eq!(ok(secure(&["get", "hello"])), "world");
     let nobody = here(&["--cacert", "secure/ca.pem", "--endpoints", &url(1), "get", "hello"]);
     assert!(nobody.code == 1 && nobody.stderr.contains("unauthenticated"), "{}", nobody.stderr);
-    // Discovered members are verified with the same CA.
-    until("all three respond", || {
-        let status = ok(secure(&["status", "--output", "json"]));
+    // Discovered members are verified with the same CA, but do not receive the token.
+    until("the other members respond to an anonymous request", || {
+        ok(secure(&["status"])).matches("only to --endpoints").count() == 2
+    });
+    until("all three endpoints accept the token", || {
+        let status = ok(secure(&[
+            "status",
+            "--output",
+            "json",
+            "--endpoints",
+            &[1, 2, 3].map(url).join(","),
+        ]));
         (1..=3).all(|id| status.contains(&url(id))) && !status.contains("\"error\"")
     });
+    let members = ok(secure(&["member", "list"]));
+    assert!(
+        members.contains(&format!("https://127.0.0.1:{}", ports[1])) && !members.contains("http://"),
+        "{members}"
+    );
     ok(secure(&["bench", "put", "-n", "100", "--connections", "2", "--keys", "10"]));
 
     // Use the settings of config/prometheus/secure.yml.

@@ -52,6 +52,9 @@ pub struct ClientArgs {
     /// Admin token, set by `--local`.
     #[arg(skip)]
     token: Option<String>,
+    /// The reason why `--local` found no admin token.
+    #[arg(skip)]
+    pub(super) token_error: Option<String>,
     /// The command sends a password.
     #[arg(skip)]
     pub(super) sends_password: bool,
@@ -99,7 +102,8 @@ impl ClientArgs {
         let mut args = self.clone();
         if let Some(file) = args.local.take() {
             let local = local::find(file.as_deref())?;
-            (args.endpoints, args.certificate, args.token) = (vec![local.url], local.certificate, local.token);
+            args.token_error = local.token.clone().err();
+            (args.endpoints, args.certificate, args.token) = (vec![local.url], local.certificate, local.token.ok());
         }
         Ok(args)
     }
@@ -191,7 +195,7 @@ impl ClientArgs {
     /// Returns the token. The admin token of `--local` takes precedence, because `METCD_TOKEN` may have expired.
     pub(super) fn token(&self) -> Option<String> {
         let given = || std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.trim().is_empty());
-        self.token.clone().or_else(given)
+        self.token.clone().or_else(given).map(|token| crate::text::trim(&token).to_owned())
     }
 
     /// Returns the time limit of a request, including retries.
@@ -304,6 +308,29 @@ pub(super) fn key(argument: &(impl AsRef<OsStr> + ?Sized)) -> Result<&[u8], CliE
 /// Returns the range of a prefix. Defaults to all keys.
 pub(super) fn prefix(argument: Option<&(impl AsRef<OsStr> + ?Sized)>) -> Range {
     Range::Prefix(argument.map(|prefix| bytes(prefix).to_vec()).unwrap_or_default())
+}
+
+/// Returns a hint if a key or prefix ends with `*`, which is a wildcard in other tools.
+pub(super) fn wildcard_hint(key: &[u8]) -> Option<String> {
+    let stars = key.iter().rev().take_while(|byte| **byte == b'*').count();
+    let prefix = argument(key.get(..key.len() - stars).filter(|_| stars > 0)?);
+    Some(format!(
+        "* is not a wildcard: to select all keys with this prefix, use --prefix {prefix}"
+    ))
+}
+
+/// Prints [`wildcard_hint`] as a warning.
+pub(super) fn warn_of_wildcard(key: &[u8]) {
+    if let Some(hint) = wildcard_hint(key) {
+        warn(&format!("warning: {hint}"));
+    }
+}
+
+/// Warns if a prefix that ends with `*` matched no keys.
+pub(super) fn warn_of_unmatched_wildcard(range: &Range, count: u64) {
+    if let (Range::Prefix(prefix), 0) = (range, count) {
+        warn_of_wildcard(prefix);
+    }
 }
 
 /// Reads a file, or standard input for `-`.

@@ -8,8 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
-use super::args::{Keys, PrefixFlag, duration};
-use super::output::{self, Format, Table, hint};
+use super::args::{Keys, PrefixFlag, bytes, duration, warn_of_wildcard};
+use super::output::{self, Format, Table, argument, hint, warn};
 use super::{Session, password, print};
 use crate::cli::CliError;
 use crate::client::{NewToken, Role, Token, User};
@@ -194,11 +194,25 @@ pub struct KeysArgs {
 }
 
 impl KeysArgs {
+    /// Warns if a grant covers fewer keys than it appears to.
+    fn warn_of_intended_prefix(&self) {
+        match self.prefix.or_key(self.key.as_ref()) {
+            Ok(Keys::One(key)) if bytes(key).ends_with(b"/") => {
+                let key = argument(bytes(key));
+                warn(&format!(
+                    "warning: {key} is a single key: to select all keys with this prefix, use --prefix {key}"
+                ));
+            }
+            Ok(Keys::One(typed) | Keys::Prefix(typed)) => warn_of_wildcard(bytes(typed)),
+            Err(_) => {}
+        }
+    }
+
     /// Returns the JSON fields that identify the keys in a permission.
     fn describe(&self) -> Result<Value, CliError> {
         let (name, bytes) = match self.prefix.or_key(self.key.as_ref())? {
             Keys::One(key) => ("key", super::args::key(key)?),
-            Keys::Prefix(prefix) => ("prefix", super::args::bytes(prefix)),
+            Keys::Prefix(prefix) => ("prefix", bytes(prefix)),
         };
         Ok(match std::str::from_utf8(bytes) {
             Ok(text) => json!({name: text}),
@@ -334,6 +348,7 @@ pub(super) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
             added.ok_or_else(|| CliError::NotMet(format!("role {name} already exists")))?
         }
         RoleCommand::Grant { name, access, keys } => {
+            keys.warn_of_intended_prefix();
             let keys = keys.describe()?;
             let granted = access.to(keys.clone());
             client
@@ -393,15 +408,17 @@ fn roles(session: &Session, roles: &[Role]) -> Result<(), CliError> {
     }
 }
 
-/// `read a/*`
+/// Formats a permission, such as `read key a` or `write prefix a/`.
 fn in_words(permission: &Value) -> String {
-    let text = |name: &str| permission[name].as_str().map(|text| output::visible(text.as_bytes(), false));
-    let access = text("access").unwrap_or_default();
-    let any = |name: &str| text(name).or_else(|| text(&format!("{name}_base64")).map(|text| format!("base64:{text}")));
-    let keys = match (any("key"), any("prefix")) {
-        (Some(key), _) => key,
-        (None, Some(prefix)) => format!("{prefix}*"),
-        (None, None) => format!("{}..{}", any("start").unwrap_or_default(), any("end").unwrap_or_default()),
+    let field = |name: &str| match permission[name].as_str() {
+        Some(text) => Some(argument(text.as_bytes())),
+        None => Some(argument(&STANDARD.decode(permission[format!("{name}_base64")].as_str()?).ok()?)),
+    };
+    let access = permission["access"].as_str().unwrap_or_default();
+    let keys = match (field("key"), field("prefix")) {
+        (Some(key), _) => format!("key {key}"),
+        (None, Some(prefix)) => format!("prefix {prefix}"),
+        (None, None) => format!("range {}..{}", field("start").unwrap_or_default(), field("end").unwrap_or_default()),
     };
     format!("{access} {keys}")
 }
@@ -409,7 +426,19 @@ fn in_words(permission: &Value) -> String {
 pub(super) async fn token(session: &Session, command: &TokenCommand) -> Result<(), CliError> {
     match command {
         TokenCommand::List => tokens(session, &session.client.tokens().await?),
-        TokenCommand::New { user, label, ttl } => show_new(session, &session.client.new_token(user.as_deref(), label, *ttl).await?),
+        TokenCommand::New { user, label, ttl } => {
+            let (token, granted) = session.client.new_token_with_ttl(user.as_deref(), label, *ttl).await?;
+            // The margin covers rounding on the server.
+            if let Some(granted) = granted.filter(|granted| ttl.is_none_or(|requested| *granted + Duration::from_secs(1) < requested)) {
+                warn(&format!(
+                    "warning: the token expires in {}, with the credentials that created it. For an independent token, run \
+                     `metcd --local token new {}` on a member",
+                    output::age(granted.as_secs()),
+                    argument(token.user.as_bytes())
+                ));
+            }
+            show_new(session, &token)
+        }
         TokenCommand::Remove { id } => {
             session.client.remove_token(id).await?;
             say(session, &format!("token {id} revoked"), &json!({"id": id, "removed": true}))

@@ -1,13 +1,14 @@
 //! `put`, `get`, `del`.
 
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
 
-use super::args::{Keys, PrefixFlag, bytes, duration, key, lease_id, prefix, read_input};
+use super::args::{Keys, PrefixFlag, bytes, duration, key, lease_id, prefix, read_input, warn_of_unmatched_wildcard, wildcard_hint};
 use super::list::{Listing, list, print_all};
 use super::output::{self, Format, Table, size, visible};
 use super::{Session, print, undo};
@@ -28,7 +29,7 @@ const HINT_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct PutArgs {
     /// The key.
     key: OsString,
-    /// The value. - reads it from standard input, unless it follows --.
+    /// The value. - reads it from standard input, and `-- -` stores a dash.
     value: OsString,
     /// Delete the key automatically after this time.
     #[arg(long, value_parser = duration, value_name = "TIME", conflicts_with = "lease")]
@@ -45,6 +46,9 @@ pub struct PutArgs {
     /// Print the previous value.
     #[arg(long)]
     prev: bool,
+    /// The value directly follows `--`, so `-` and `@` have no special meaning.
+    #[arg(skip)]
+    is_literal: bool,
 }
 
 /// `metcd get`
@@ -95,7 +99,29 @@ impl GetArgs {
 
 impl PutArgs {
     pub(super) fn reads_stdin(&self) -> bool {
-        self.value == "-"
+        self.value == "-" && !self.is_literal
+    }
+
+    /// Detects `KEY -- VALUE` in the command line. In `-- KEY -`, the separator applies to the key, and `-` still means standard input.
+    pub(in crate::cli) fn detect_literal(&mut self, args: &[OsString]) {
+        self.is_literal = args.iter().skip_while(|arg| *arg != "--").count() == 2;
+    }
+
+    /// Returns a warning for `@FILE` and `@-`, which read a file in curl, Consul and Vault.
+    fn file_hint(&self) -> Option<String> {
+        let file = bytes(&self.value).strip_prefix(b"@").filter(|_| !self.is_literal)?;
+        let redirect = if file == b"-" {
+            String::new()
+        } else {
+            let path = crate::config::expand_home(Path::new(OsStr::from_bytes(file)))
+                .ok()
+                .filter(|path| path.exists() && !path.is_dir())?;
+            format!(" < {}", output::argument(bytes(&path)))
+        };
+        let (key, value) = (output::argument(bytes(&self.key)), output::argument(bytes(&self.value)));
+        Some(format!(
+            "warning: the text {value} was stored. To store the content of the file, run `metcd put {key} -{redirect}`"
+        ))
     }
 }
 
@@ -126,6 +152,9 @@ pub(super) async fn put(session: &Session, args: &PutArgs) -> Result<(), CliErro
         prev: args.prev,
     };
     let put = session.client.put_with(key(&args.key)?, value, &options).await?;
+    if let Some(hint) = args.file_hint() {
+        output::warn(&hint);
+    }
     match session.format {
         Format::Json => output::json(&put),
         Format::Plain if args.prev => match &put.prev {
@@ -214,8 +243,9 @@ async fn get_several(session: &Session, keys: &[OsString], mut revision: Option<
 async fn get_prefix(session: &Session, typed: &OsStr, revision: Option<u64>) -> Result<(), CliError> {
     match list(session, &prefix(Some(typed)), &Listing::of_values(revision)).await? {
         0 => Err(CliError::NotMet(format!(
-            "no keys with the prefix {}",
-            session.key_as_typed(bytes(typed))
+            "no keys with the prefix {}{}",
+            session.key_as_typed(bytes(typed)),
+            wildcard_hint(bytes(typed)).map(|hint| format!(" ({hint})")).unwrap_or_default()
         ))),
         _ => Ok(()),
     }
@@ -229,6 +259,9 @@ async fn no_such_key(session: &Session, key: &[u8]) -> CliError {
 /// Suggests an existing key that differs from `key` only by surrounding whitespace or a leading slash. Returns an empty string if there is
 /// none.
 pub(super) async fn similar_key_hint(session: &Session, key: &[u8]) -> String {
+    if let Some(hint) = wildcard_hint(key) {
+        return format!(" ({hint})");
+    }
     let trimmed = key.trim_ascii();
     let slashed = match trimmed.strip_prefix(b"/") {
         Some(rest) => rest.to_vec(),
@@ -266,7 +299,9 @@ pub(super) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliErro
             if !args.yes {
                 undo::confirm(session, &range).await?;
             }
-            session.client.delete_range(&range).await?
+            let deleted = session.client.delete_range(&range).await?;
+            warn_of_unmatched_wildcard(&range, deleted.deleted);
+            deleted
         }
         Keys::One(typed) => {
             let (key, condition) = (key(typed)?, args.if_match.unwrap_or_default());

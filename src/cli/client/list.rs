@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::Args;
 use serde_json::json;
 
-use super::args::{PrefixFlag, bytes};
+use super::args::{PrefixFlag, bytes, warn_of_unmatched_wildcard};
 use super::kv::table;
 use super::output::{self, Format, push_key, visible};
 use super::{Session, print, print_bytes};
@@ -90,7 +90,10 @@ pub(super) async fn ls(session: &Session, args: &LsArgs) -> Result<(), CliError>
         descending: args.desc,
         count: args.count,
     };
-    list(session, &args.range()?, &listing).await.map(|_| ())
+    let range = args.range()?;
+    let count = list(session, &range, &listing).await?;
+    warn_of_unmatched_wildcard(&range, count);
+    Ok(())
 }
 
 /// Prints the keys. Returns the number of keys in the range.

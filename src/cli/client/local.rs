@@ -3,7 +3,6 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use super::output::hint;
 use crate::cli::CliError;
 use crate::config::{self, Sources};
 use crate::datadir::ADMIN_TOKEN;
@@ -16,8 +15,8 @@ pub(super) struct Local {
     pub(super) url: String,
     /// The server certificate, if TLS is enabled.
     pub(super) certificate: Option<PathBuf>,
-    /// The admin token from the data directory.
-    pub(super) token: Option<String>,
+    /// The admin token from the data directory, or the reason why it cannot be read.
+    pub(super) token: Result<String, String>,
 }
 
 /// Loads the configuration like `metcd serve`, from `file` or the packaged file, and the environment.
@@ -30,18 +29,19 @@ pub(super) fn find(file: Option<&Path>) -> Result<Local, CliError> {
     };
     let config = config::load(&sources).map_err(|error| CliError::Failed(error.to_string()))?.config;
     let data_dir = &config.node.data_dir;
-    if data_dir.is_relative() && matches!(data_dir.try_exists(), Ok(false)) {
-        let data_dir = data_dir.display();
-        hint(&format!(
-            "warning: no admin token, because {data_dir} (node.data_dir) does not exist: run the command in the working directory \
-             of the server"
-        ));
-    }
+    let token_file = data_dir.join(ADMIN_TOKEN);
+    let token = crate::text::read_file(&token_file).map_err(|error| {
+        format!(
+            "--local cannot read the admin token {} ({error}): run the command as the user of the server, in its working directory \
+             or with --local=CONFIG",
+            token_file.display()
+        )
+    });
     let scheme = if config.tls_client.cert.is_some() { "https" } else { "http" };
     Ok(Local {
         url: format!("{scheme}://{}", reachable(config.listen.client)),
         certificate: config.tls_client.cert,
-        token: std::fs::read_to_string(data_dir.join(ADMIN_TOKEN)).ok(),
+        token,
     })
 }
 

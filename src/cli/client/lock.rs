@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-use super::args::{bytes, duration, key};
+use super::args::{bytes, duration, duration_or_none, key};
+use super::holder::{self, DETAIL_TIMEOUT};
 use super::lease::renewal;
 use super::output::{self, Format};
 use super::process::{Command, Ended, interrupted};
@@ -25,6 +26,9 @@ use crate::client::{Client, ClientError, Condition, KeyValue, Lease, ListOptions
 const CAUTION: f64 = 0.9;
 /// Delay before a failed keepalive is retried.
 const RETRY: Duration = Duration::from_millis(200);
+
+/// A candidate reports the holder after this time, so that brief contention prints nothing.
+const REPORT_AFTER: Duration = Duration::from_secs(1);
 
 const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING_TOKEN (increases with each holder), METCD_LOCK_KEY and METCD_LEASE_ID. If \
  the lease is lost, the command gets SIGTERM, then SIGKILL after 5 s, and metcd exits with code 1. SIGTERM, SIGINT, SIGQUIT and \
@@ -59,7 +63,7 @@ struct HoldArgs {
     #[arg(long, value_parser = duration, default_value = "10s", value_name = "TIME")]
     ttl: Duration,
     /// Exit with code 3 if the lock or leadership is not acquired in time. 0s tries once.
-    #[arg(long, value_parser = duration, value_name = "TIME")]
+    #[arg(long, value_parser = duration_or_none, value_name = "TIME")]
     wait: Option<Duration>,
     /// Command to run while the lock or leadership is held.
     #[arg(last = true, value_name = "CMD")]
@@ -75,13 +79,13 @@ struct Claim {
 }
 
 pub(super) async fn lock(session: &Session, args: &LockArgs) -> Result<(), CliError> {
-    compete(session, &queue(LOCKS, &args.name)?, b"", &args.hold).await
+    compete(session, &queue(LOCKS, &args.name)?, None, &args.hold).await
 }
 
 pub(super) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), CliError> {
     let queue = queue(ELECTIONS, &args.name)?;
     match &args.value {
-        Some(value) => compete(session, &queue, bytes(value), &args.hold).await,
+        Some(value) => compete(session, &queue, Some(bytes(value)), &args.hold).await,
         None if args.hold.command.is_empty() => {
             let kvs = candidates(&session.client, &queue).await?.1;
             let leader = kvs.into_iter().min_by_key(|kv| kv.create_revision);
@@ -116,7 +120,8 @@ pub(super) fn is_queue_entry(key: &[u8]) -> bool {
     is_queue && parts.next().is_some() && parts.next_back().is_some_and(is_lease)
 }
 
-async fn compete(session: &Session, queue: &[u8], value: &[u8], args: &HoldArgs) -> Result<(), CliError> {
+/// `value` is the value of an election candidate. The key of a lock identifies this process instead.
+async fn compete(session: &Session, queue: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
     let client = &session.client;
     let lease = client.grant_lease(args.ttl).await?;
     let (lost_tx, mut lost) = oneshot::channel();
@@ -134,19 +139,19 @@ async fn compete(session: &Session, queue: &[u8], value: &[u8], args: &HoldArgs)
 async fn hold(
     session: &Session,
     queue: &[u8],
-    value: &[u8],
+    value: Option<&[u8]>,
     args: &HoldArgs,
     lease: &Lease,
     lost: &mut oneshot::Receiver<String>,
 ) -> Result<(), CliError> {
     // Use one listener for the entire function, so that no signal is lost.
     let mut stop = pin!(interrupted());
-    let acquired = acquire(&session.client, queue, value, lease);
+    let acquired = acquire(session, queue, value, lease, args.wait);
     let claim = tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),
         why = &mut *lost => return Err(lease_lost(why)),
-        claim = within(args.wait, acquired) => claim?,
+        claim = acquired => claim?,
     };
     let taken_away = taken_away(&session.client, &claim);
     if args.command.is_empty() {
@@ -210,43 +215,80 @@ fn announce(format: Format, claim: &Claim) -> Result<(), CliError> {
     }
 }
 
-async fn within(wait: Option<Duration>, acquired: impl Future<Output = Result<Claim, CliError>>) -> Result<Claim, CliError> {
-    match wait {
-        None => acquired.await,
-        Some(wait) => timeout_at(Instant::now() + wait, acquired).await.unwrap_or_else(|_| {
-            Err(CliError::NotMet(
-                "somebody else holds it: wait longer (--wait), or see who with `metcd ls lock/` (or `elect/`)".to_owned(),
-            ))
-        }),
+/// Joins the queue and waits for all predecessors. The first attempt always completes, even if `wait` is zero.
+async fn acquire(session: &Session, queue: &[u8], value: Option<&[u8]>, lease: &Lease, wait: Option<Duration>) -> Result<Claim, CliError> {
+    let deadline = wait.map(|wait| Instant::now() + wait);
+    let client = &session.client;
+    let key = [queue, lease.id.as_bytes()].concat();
+    let put = async |condition| {
+        let options = PutOptions {
+            lease: lease.id.parse().ok(),
+            condition,
+            ..PutOptions::default()
+        };
+        client
+            .put_with(&key, value.map_or_else(holder::this_process, <[u8]>::to_vec), &options)
+            .await
+    };
+    let token = put(Condition::Absent).await?.revision;
+    let claim = Claim {
+        key: key.clone(),
+        token,
+        lease: lease.id.clone(),
+    };
+    let (_, ahead) = predecessors(client, queue, &claim).await?;
+    let Some(first) = ahead.first() else { return Ok(claim) };
+
+    let report = async || {
+        // The holder may have changed during the wait.
+        let current = predecessors(&client.clone().with_timeout(DETAIL_TIMEOUT), queue, &claim)
+            .await
+            .unwrap_or_default()
+            .1;
+        let subject = if value.is_some() { "leadership" } else { "lock" };
+        format!(
+            "the {subject} is {}",
+            holder::describe(session, current.first().unwrap_or(first)).await
+        )
+    };
+    let expired = async {
+        if wait.is_none_or(|wait| wait > REPORT_AFTER) {
+            sleep(REPORT_AFTER).await;
+            output::warn(&format!("waiting: {}", report().await));
+        }
+        match deadline {
+            Some(deadline) => sleep_until(deadline).await,
+            None => std::future::pending().await,
+        }
+    };
+    tokio::select! {
+        () = expired => return Err(CliError::NotMet(report().await)),
+        turn = wait_for_turn(client, queue, &claim) => turn?,
+    }
+    // Record the time of the acquisition. A failure matters only if the key was deleted, which the second check detects.
+    if value.is_none() && put(Condition::Revision(token)).await.is_err() {
+        predecessors(client, queue, &claim).await?;
+    }
+    Ok(claim)
+}
+
+async fn wait_for_turn(client: &Client, queue: &[u8], claim: &Claim) -> Result<(), CliError> {
+    loop {
+        let (revision, ahead) = predecessors(client, queue, claim).await?;
+        let Some(previous) = ahead.last() else { return Ok(()) };
+        wait_for_end(client, &previous.key, revision).await?;
     }
 }
 
-/// Queues up and waits until nobody is before.
-async fn acquire(client: &Client, queue: &[u8], value: &[u8], lease: &Lease) -> Result<Claim, CliError> {
-    let key = [queue, lease.id.as_bytes()].concat();
-    let options = PutOptions {
-        lease: lease.id.parse().ok(),
-        condition: Condition::Absent,
-        ..PutOptions::default()
-    };
-    let token = client.put_with(&key, value.to_vec(), &options).await?.revision;
-    loop {
-        let (revision, kvs) = candidates(client, queue).await?;
-        if !kvs.iter().any(|kv| kv.key == key) {
-            return Err(CliError::Failed("the key of this candidate was deleted while waiting".to_owned()));
-        }
-        let before = kvs
-            .into_iter()
-            .filter(|kv| kv.create_revision < token)
-            .max_by_key(|kv| kv.create_revision);
-        match before {
-            None => {
-                let lease = lease.id.clone();
-                return Ok(Claim { key, token, lease });
-            }
-            Some(before) => wait_for_end(client, &before.key, revision).await?,
-        }
+/// Returns the current revision and the candidates ahead of `claim`, starting with the holder. Fails if the claim was deleted.
+async fn predecessors(client: &Client, queue: &[u8], claim: &Claim) -> Result<(u64, Vec<KeyValue>), CliError> {
+    let (revision, mut kvs) = candidates(client, queue).await?;
+    if !kvs.iter().any(|kv| kv.key == claim.key) {
+        return Err(CliError::Failed("the key of this candidate was deleted while waiting".to_owned()));
     }
+    kvs.retain(|kv| kv.create_revision < claim.token);
+    kvs.sort_by_key(|kv| kv.create_revision);
+    Ok((revision, kvs))
 }
 
 async fn candidates(client: &Client, queue: &[u8]) -> Result<(u64, Vec<KeyValue>), CliError> {

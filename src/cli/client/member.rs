@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use super::output::{self, Format, Table};
 use super::{Session, print};
 use crate::cli::CliError;
-use crate::client::{Leader, Member, Members, NewMember, peer_spelled_out, spelled_out};
+use crate::client::{ClientError, Leader, Member, Members, NewMember, peer_spelled_out, spelled_out};
 
 /// `metcd member …`
 #[derive(Debug, Subcommand)]
@@ -118,6 +118,8 @@ pub struct UpdateArgs {
 /// `metcd member replace`
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  metcd member replace 2 http://127.0.0.1:6380 --id 4")]
+// clap would list the required argument group first.
+#[command(override_usage = "metcd member replace [OPTIONS] <REMOVE> <PEER_URL|--peer-url <URL>>")]
 pub struct ReplaceArgs {
     /// ID of the member to remove.
     remove: u64,
@@ -158,19 +160,19 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<()
         MemberCommand::List => list(session, &client.members().await?),
         MemberCommand::Add(args) => {
             let member = new_member(args.id, args.address.url(), &args.described, args.learner);
-            let (member, is_new) = client.add_member(&member).await?;
+            let (member, is_new) = client.add_member(&member).await.map_err(change_failed)?;
             let what = if is_new { "added" } else { "already exists with this peer URL" };
             show(session, what, &member)
         }
         MemberCommand::Remove(args) => {
-            client.remove_member(args.id, args.force).await?;
+            client.remove_member(args.id, args.force).await.map_err(change_failed)?;
             match session.format {
                 Format::Json => output::json(&serde_json::json!({"id": args.id, "removed": true})),
                 Format::Plain => print(&format!("member {} removed\n", args.id)),
                 Format::Table => output::row(["ID", "REMOVED"], [args.id.to_string(), "true".to_owned()]),
             }
         }
-        MemberCommand::Promote { id } => show(session, "promoted", &client.promote_member(*id).await?),
+        MemberCommand::Promote { id } => show(session, "promoted", &client.promote_member(*id).await.map_err(change_failed)?),
         MemberCommand::Update(args) => {
             let fields = [
                 ("peer_url", args.peer_url.as_deref().map(peer_url)),
@@ -187,11 +189,15 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<()
                 ));
             }
             let fields = Value::Object(fields);
-            show(session, "updated", &client.update_member(args.id, &fields).await?)
+            show(
+                session,
+                "updated",
+                &client.update_member(args.id, &fields).await.map_err(change_failed)?,
+            )
         }
         MemberCommand::Replace(args) => {
             let add = new_member(args.id, args.address.url(), &args.described, false);
-            let (member, done) = client.replace_member(args.remove, &add).await?;
+            let (member, done) = client.replace_member(args.remove, &add).await.map_err(change_failed)?;
             let what = if done {
                 "has replaced the old member"
             } else {
@@ -200,6 +206,20 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<()
             show(session, what, &member)
         }
     }
+}
+
+/// Adds the remedy for quorum loss, which operators often try to repair with a membership change.
+fn change_failed(error: ClientError) -> CliError {
+    let is_unavailable =
+        matches!(error, ClientError::Deadline { .. }) || error.problem().is_some_and(|problem| matches!(problem.status, 503 | 504));
+    let error = CliError::from(error);
+    if !is_unavailable {
+        return error;
+    }
+    CliError::Failed(format!(
+        "{error}. This change cannot be made without a quorum. If a majority is permanently lost, stop all members and run \
+         `metcd recover --force-new-cluster --data-dir DIR` on one of them"
+    ))
 }
 
 fn show(session: &Session, what: &str, member: &Member) -> Result<(), CliError> {
@@ -246,7 +266,7 @@ fn table(leader: Option<u64>, members: &[Member]) -> Result<(), CliError> {
 pub(super) async fn leader(session: &Session, command: &LeaderCommand) -> Result<(), CliError> {
     let leader = match command {
         LeaderCommand::Show => session.client.leader().await?,
-        LeaderCommand::Transfer { id } => session.client.transfer_leader(*id).await?,
+        LeaderCommand::Transfer { id } => session.client.transfer_leader(*id).await.map_err(change_failed)?,
     };
     let Leader { id, term, client_url } = &leader;
     let url = client_url.as_deref().unwrap_or("-");

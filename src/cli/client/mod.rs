@@ -5,6 +5,7 @@ mod atomic_file;
 mod auth;
 mod bench;
 mod history;
+mod holder;
 mod import;
 mod kv;
 mod lease;
@@ -108,7 +109,7 @@ pub enum ClientCommand {
     Health(ops::HealthArgs),
     /// Delete the history before a revision.
     Compact(ops::CompactArgs),
-    /// Print the hash of the store, for comparing members.
+    /// Print the hash of the store, to compare members. Needs the role backup or root.
     Hash(ops::HashArgs),
     /// Export keys as JSON lines.
     Export(transfer::ExportArgs),
@@ -183,7 +184,12 @@ pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     let result = runtime.block_on(dispatch(&args.session()?, command));
     // After an interrupt, exit without waiting for blocking I/O.
     runtime.shutdown_background();
-    result
+    match (result, &args.token_error) {
+        (Err(CliError::Failed(message)), Some(cause)) if message.contains("(unauthenticated)") => {
+            Err(CliError::Failed(format!("{cause} (unauthenticated)")))
+        }
+        (result, _) => result,
+    }
 }
 
 async fn dispatch(session: &Session, command: &ClientCommand) -> Result<(), CliError> {
@@ -246,18 +252,16 @@ impl From<ClientError> for CliError {
 }
 
 /// Remedies in server errors, with their command line equivalents.
-const ADVICE: [(&str, &str); 7] = [
-    (
-        "there is nothing here; the API is described at `/openapi.json`",
-        "the server does not support this command: check whether it runs an older release",
-    ),
+const ADVICE: [(&str, &str); 6] = [
+    // The wording of release 0.1.
+    ("there is nothing here; the API is described at `/openapi.json`", UNSUPPORTED),
+    ("unknown route; `/openapi.json` describes the API", UNSUPPORTED),
     ("`?timeout=`", "--timeout"),
     ("`?consistency=serializable`", "--serializable"),
-    ("(`GET /status`, `leader`)", "(metcd status)"),
-    ("(`GET /status`, `revision`)", "(metcd status)"),
-    ("(`POST /v1/auth/login`)", "(metcd login)"),
-    ("(`POST /v1/auth/tokens`)", "(metcd token new)"),
+    ("`GET /status`", "`metcd status`"),
+    ("`POST /v1/auth/tokens`", "`metcd token new`"),
 ];
+const UNSUPPORTED: &str = "the server does not support this command: check whether it runs an older release";
 
 fn as_typed_here(message: &str) -> String {
     ADVICE
@@ -271,9 +275,10 @@ mod tests {
 
     #[test]
     fn translated_remedies_occur_in_server_errors() {
-        let said = include_str!("../../http/detail.rs");
-        for (http, _) in ADVICE {
-            assert!(said.contains(http), "{http}");
+        // Join the continuation lines of string literals.
+        let source: String = include_str!("../../http/detail.rs").split("\\\n").map(str::trim_start).collect();
+        for (http, _) in &ADVICE[1..] {
+            assert!(source.contains(http), "{http}");
         }
         assert_eq!(
             as_typed_here("allow more time with `?timeout=`; if not"),

@@ -1,13 +1,19 @@
 //! `metcd login`, `metcd logout` and password input. Passwords are never arguments, because other users can see command lines.
 
-use std::io::{self, IsTerminal as _};
+use std::io::{self, BufRead as _, BufReader, IsTerminal as _, Stdin};
+use std::sync::LazyLock;
 
+use parking_lot::Mutex;
 use serde_json::json;
 
 use super::Session;
 use super::auth::{say, show_new};
 use crate::cli::CliError;
 use crate::client::{ClientError, User};
+use crate::text::{BOM, Utf8Reader};
+
+/// Shared between reads, because the encoding is detected once and a password change reads two lines.
+static INPUT: LazyLock<Mutex<BufReader<Utf8Reader<Stdin>>>> = LazyLock::new(|| Mutex::new(BufReader::new(Utf8Reader::new(io::stdin()))));
 
 pub(super) async fn login(session: &Session, user: &str) -> Result<(), CliError> {
     let password = read(&format!("Password of {user}: "))?;
@@ -51,10 +57,10 @@ pub(super) fn read(prompt: &str) -> Result<String, CliError> {
         rpassword::prompt_password(prompt)
     } else {
         let mut line = String::new();
-        io::stdin().read_line(&mut line).map(|_| line)
+        INPUT.lock().read_line(&mut line).map(|_| line)
     };
     let password = read.map_err(|error| CliError::Failed(format!("the password cannot be read: {error}")))?;
-    match password.trim_end_matches(['\r', '\n']) {
+    match password.trim_start_matches(BOM).trim_end_matches(['\r', '\n']) {
         "" => Err(CliError::Usage(
             "the password is empty: enter it at the terminal or as a line of standard input".to_owned(),
         )),

@@ -11,7 +11,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::json;
 
-use super::args::PrefixFlag;
+use super::args::{PrefixFlag, warn_of_unmatched_wildcard};
 use super::atomic_file::AtomicFile;
 use super::output::{Format, json as print_json, row};
 use super::process::unless_interrupted;
@@ -113,6 +113,7 @@ async fn write_all(session: &Session, args: &ExportArgs, out: &mut impl Write) -
         ..ListOptions::default()
     };
     let page = session.client.list(&range, &counted).await?;
+    warn_of_unmatched_wildcard(&range, page.count);
     let revision = args.revision.unwrap_or(page.revision);
     let options = ListOptions {
         revision: Some(revision),

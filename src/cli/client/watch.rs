@@ -8,7 +8,7 @@ use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
 use serde_json::{Value, json};
 
-use super::args::{Keys, PrefixFlag, key, prefix};
+use super::args::{Keys, PrefixFlag, bytes, key, prefix, warn_of_wildcard};
 use super::kv::shortened;
 use super::output::{self, Format, visible};
 use super::process::Command;
@@ -73,7 +73,10 @@ pub(super) async fn run(session: &Session, args: &WatchArgs, stop: impl Future<O
             std::future::pending().await
         }
     });
-    let mut options = match args.prefix.or_key(args.key.as_ref())? {
+    let keys = args.prefix.or_key(args.key.as_ref())?;
+    let (Keys::One(typed) | Keys::Prefix(typed)) = keys;
+    warn_of_wildcard(bytes(typed));
+    let mut options = match keys {
         Keys::One(single) => WatchOptions::key(key(single)?),
         Keys::Prefix(beginning) => WatchOptions::range(prefix(Some(beginning))),
     };

@@ -18,7 +18,7 @@ fn enable_and_disable(stage: &mut Stage) {
     assert_eq!(as_root(stage, &token, &["auth", "status"]), "authentication is enabled\n");
     // The other members are listed, but the token is sent only to the endpoint.
     let status = as_root(stage, &token, &["status"]);
-    assert!(status.lines().count() == 5 && status.contains("unauthenticated"), "{status}");
+    assert!(status.lines().count() == 5 && status.contains("only to --endpoints"), "{status}");
     let off = as_root(stage, &token, &["auth", "disable"]);
     assert_eq!(off, "authentication is disabled: all clients have full access\n");
 }
@@ -64,7 +64,7 @@ pub(super) const CASES: &[Case] = &[
         |stage| {
             stage.ok(&["role", "grant", "app", "read", "one"]);
             let granted = stage.ok(&["role", "grant", "app", "readwrite", "--prefix", "app/"]);
-            assert_eq!(granted, "app read one, readwrite app/*\n");
+            assert_eq!(granted, "app read key one, readwrite prefix app/\n");
         },
         |stage| stage.fails(3, &["role", "grant", "none", "read", "one"], "no role"),
     ),
@@ -80,18 +80,18 @@ pub(super) const CASES: &[Case] = &[
             stage.fails(
                 3,
                 &["auth", "check", "readwrite", "one", "--user", "checked"],
-                "no permission to write one",
+                "no permission to write key one",
             )
         },
     ),
     (
         "role revoke",
-        |stage| assert_eq!(stage.ok(&["role", "revoke", "app", "one"]), "app readwrite app/*\n"),
+        |stage| assert_eq!(stage.ok(&["role", "revoke", "app", "one"]), "app readwrite prefix app/\n"),
         |stage| stage.fails(3, &["role", "revoke", "app", "one"], "metcd role list"),
     ),
     (
         "role list",
-        |stage| assert!(stage.ok(&["role", "list"]).ends_with("app readwrite app/*\n")),
+        |stage| assert!(stage.ok(&["role", "list"]).ends_with("app readwrite prefix app/\n")),
         |stage| stage.fails_nowhere(&["role", "list"]),
     ),
     (

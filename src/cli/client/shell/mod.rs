@@ -295,7 +295,12 @@ fn parse(line: &str) -> Result<Parsed, CliError> {
     let command = command();
     let parsed = usage::read(&command, &words).and_then(|matches| ShellLine::from_arg_matches(&matches));
     match parsed {
-        Ok(line) => Ok(Parsed::Line(line)),
+        Ok(mut line) => {
+            if let ShellCommand::Set(put) = &mut line.command {
+                put.detect_literal(&words);
+            }
+            Ok(Parsed::Line(line))
+        }
         Err(error) if error.kind() == ErrorKind::DisplayHelp => Ok(Parsed::Help(error.to_string())),
         Err(_) if words.iter().any(|word| word.as_encoded_bytes().starts_with(b"--endpoints")) => Err(CliError::Usage(
             "endpoints cannot be changed in the shell: exit and start it with --endpoints URL".to_owned(),

@@ -226,7 +226,7 @@ fn compile_mutants(options: &[&str]) -> Option<String> {
 fn a_release_cannot_contain_the_known_bugs() {
     let with_bugs = r#"feature="mutants""#;
     let complaint = compile_mutants(&["-O", "--cfg", with_bugs]).expect("an optimised build without assertions refuses them");
-    assert!(complaint.contains("never for a release build"), "{complaint}");
+    assert!(complaint.contains("must not be used in a release build"), "{complaint}");
     // It is that which is refused, and not the file.
     assert_eq!(compile_mutants(&["-O"]), None);
     assert_eq!(compile_mutants(&["-O", "-C", "debug-assertions=on", "--cfg", with_bugs]), None);

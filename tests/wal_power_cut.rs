@@ -300,7 +300,7 @@ fn verify(task: &Task, dir: &Path, acknowledged: u64, tally: &mut Tally) -> Stri
     };
     let output = task.command(&[]).env("RUST_BACKTRACE", "0").output().unwrap();
     let out = String::from_utf8_lossy(&output.stdout).into_owned();
-    tally.restored += u64::from(out.contains("the journal brought"));
+    tally.restored += u64::from(out.contains("replayed log entries from the journal"));
     let verdict = out
         .lines()
         .find(|line| ["whole", "empty", "refused", "silent"].iter().any(|word| line.starts_with(word)));

@@ -322,7 +322,7 @@ fn corrupted_backup_is_rejected_before_anything_is_written() {
         );
         let restored = tool(&["snapshot", "restore", bad_name, "--data-dir", data_dir.to_str().unwrap()]);
         assert_eq!(
-            (restored.code, restored.stderr.contains("damaged")),
+            (restored.code, restored.stderr.contains("corrupted")),
             (1, true),
             "{}",
             restored.stderr

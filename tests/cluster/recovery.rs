@@ -63,7 +63,7 @@ fn logged_since(cluster: &mut Cluster, id: u64, length: usize) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_13_sled_store_is_rebuilt_only_after_a_crash() {
-    const REBUILT: &str = "rebuilt from the newest snapshot and the log";
+    const REBUILT: &str = "rebuilding it from the newest snapshot and the log";
     const LOADED: &str = "loading a snapshot";
     let setup = Setup::of(3)
         .engines("sled", "sled")

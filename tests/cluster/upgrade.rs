@@ -268,7 +268,7 @@ async fn feature_level_rises_with_the_last_member_and_excludes_older_binaries() 
     joiner.start();
     assert!(!joiner.ended(SOON).await.success());
     let log = joiner.log_text();
-    assert!(log.contains(&format!("it has feature level {}", first + 1)), "{log}");
+    assert!(log.contains(&format!("has feature level {}", first + 1)), "{log}");
     let acknowledged = load.end().await;
     for id in [1, 2, 3] {
         assert_eq!(cluster.all(id, "load/").await.len() as u64, acknowledged, "member {id}");

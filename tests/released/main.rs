@@ -145,7 +145,7 @@ async fn opens(release: &str, wal: &'static str, store: &'static str, end: &str)
     restart(&mut cluster).await;
     assert_eq!(content(&cluster).await.len(), expected.len() + 1);
     let log = cluster.node(1).log_text();
-    let is_rebuilt = log.contains("was not closed in order");
+    let is_rebuilt = log.contains("was not closed cleanly");
     assert_eq!(is_rebuilt, store == "sled" && end == "killed", "{name}: {log}");
 }
 

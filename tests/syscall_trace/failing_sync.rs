@@ -157,7 +157,7 @@ fn rule_5_a_failed_sync_of_the_fence_ends_the_member() {
         files: files(&["wal/fence"]),
         from: 4,
     };
-    a_failed_sync_behind_the_appends_ends_the_member("raft-engine", &fault, "v", "the fence cannot be written");
+    a_failed_sync_behind_the_appends_ends_the_member("raft-engine", &fault, "v", "the durability record cannot be written");
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn rule_5_a_failed_sync_of_what_sled_is_given_ends_the_member() {
         files: files(&["wal/sled/db"]),
         from: 3,
     };
-    a_failed_sync_behind_the_appends_ends_the_member("sled", &fault, &"x".repeat(60_000), "sled took no more entries");
+    a_failed_sync_behind_the_appends_ends_the_member("sled", &fault, &"x".repeat(60_000), "cannot write entries to sled");
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn rule_5_a_failed_sync_of_a_segment_ends_the_member() {
         files: files(&["wal/segments/0000000000000001"]),
         from: 1,
     };
-    a_failed_sync_behind_the_appends_ends_the_member("sled", &fault, &"x".repeat(60_000), "sled took no more entries");
+    a_failed_sync_behind_the_appends_ends_the_member("sled", &fault, &"x".repeat(60_000), "cannot write entries to sled");
 }
 
 fn fdatasyncs_of(place: &Place, name: &str) -> usize {
@@ -225,7 +225,14 @@ fn rule_5_a_stop_whose_last_sync_of_the_fence_failed_says_so() {
     // The fence follows within 50 ms, or at the end if that is sooner; or before the answer, if it was late for the put before.
     let last = traced.request(&format!("PUT /k{puts}?timeout=60s"), "v");
     let acknowledged = puts + usize::from(last.is_some_and(|answer| answer.starts_with("HTTP/1.1 2")));
-    a_stop_says_that_its_last_sync_failed(&place, &serve, &mut traced, acknowledged, "v", "the fence cannot be written");
+    a_stop_says_that_its_last_sync_failed(
+        &place,
+        &serve,
+        &mut traced,
+        acknowledged,
+        "v",
+        "the durability record cannot be written",
+    );
 }
 
 /// The checkpointer begins when 64 blocks of the journal wait, and puts those. Less than three times that makes two checkpoints; the rest waits for the end.
@@ -251,7 +258,7 @@ fn rule_5_a_stop_whose_last_sync_of_sleds_file_failed_says_so() {
         (fdatasyncs_of(&place, "wal/sled/db") >= 3).then_some(())
     });
     assert!(!has_failed(&place), "it fails at the end only");
-    a_stop_says_that_its_last_sync_failed(&place, &serve, &mut traced, puts, &value, "sled took no more entries");
+    a_stop_says_that_its_last_sync_failed(&place, &serve, &mut traced, puts, &value, "cannot write entries to sled");
 }
 
 #[cfg(feature = "rocksdb")]

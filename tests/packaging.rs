@@ -263,7 +263,7 @@ fn unit_has_all_sandbox_settings() {
         ("RestrictSUIDSGID", &["yes"]),
         ("StateDirectoryMode", &["0750"]),
         ("SystemCallArchitectures", &["native"]),
-        ("SystemCallFilter", &["@system-service", "~@privileged @resources"]),
+        ("SystemCallFilter", &["@system-service", "~@privileged @resources", "setpriority"]),
         ("UMask", &["0027"]),
         ("User", &["metcd"]),
     ] {
@@ -447,4 +447,37 @@ fn the_program_alone_serves_in_an_empty_directory() {
             .success()
     );
     assert_eq!(metcd(&["get", "a", "--timeout", "60s"]).output().expect("runs").stdout, b"1");
+}
+
+#[test]
+fn unit_does_not_restart_after_a_configuration_error() {
+    let unit = read("packaging/metcd.service");
+    let keys = keys_of_unit(&unit);
+    assert!(
+        !keys.contains_key("ExecStartPre"),
+        "RestartPreventExitStatus applies only to the main process"
+    );
+    let dir = tempfile::tempdir().expect("a directory");
+    for (config, cause) in [
+        ("[node]\ndata_dri = 'x'", "data_dri"),
+        ("[node", "c.toml"),
+        ("[raft]\nelection_ticks = 5\nheartbeat_ticks = 5", "election_ticks"),
+        ("[tls.client]\ncert = 'none.pem'\nkey = 'none.key'", "tls.client"),
+        ("[tls.peer]\nsecret_file = 'none'", "tls.peer"),
+        ("[auth]\nroot_token_file = 'none'", "root_token_file"),
+        ("[node]\ndata_dir = '.'", "identity.toml"),
+        ("[log]\ndirectory = 'c.toml/logs'", "c.toml/logs"),
+    ] {
+        std::fs::write(dir.path().join("c.toml"), config).expect("a file");
+        let [client, peer] = free_ports().map(|port| format!("127.0.0.1:{port}"));
+        let output = Command::new(env!("CARGO_BIN_EXE_metcd"))
+            .env_clear()
+            .current_dir(dir.path())
+            .args(["serve", "--config", "c.toml", "--listen-client", &client, "--listen-peer", &peer])
+            .output()
+            .expect("runs");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(cause), "{output:?}");
+        let code = output.status.code().expect("an exit code").to_string();
+        assert_eq!(keys["RestartPreventExitStatus"], [code], "{output:?}");
+    }
 }

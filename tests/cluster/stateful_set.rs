@@ -7,11 +7,10 @@ use serde_json::Value;
 
 use crate::harness::{Cluster, SOON, Setup, eventually, free_port};
 
-const PAGE: &str = include_str!("../../docs/proxies.md");
+const MANIFEST: &str = include_str!("../../packaging/kubernetes.yaml");
 
 fn manifest() -> Vec<Value> {
-    let text = PAGE.split("```yaml\n").nth(1).expect("a manifest").split("```").next().unwrap();
-    let documents = serde_norway::Deserializer::from_str(text);
+    let documents = serde_norway::Deserializer::from_str(MANIFEST);
     documents.map(|document| Value::deserialize(document).expect("YAML")).collect()
 }
 
@@ -51,6 +50,8 @@ struct Pods {
     peer_ports: Vec<u16>,
     running: Vec<Option<Child>>,
     cluster: Cluster,
+    /// The UID of pods started from now on.
+    uid: &'static str,
 }
 
 impl Drop for Pods {
@@ -74,6 +75,7 @@ impl Pods {
             peer_ports: (0..count).map(|_| free_port()).collect(),
             running: (0..count).map(|_| None).collect(),
             cluster,
+            uid: "uid-1",
         };
         for (ordinal, port) in pods.peer_ports.iter().enumerate() {
             let name = format!("http://metcd-{ordinal}.metcd:3380");
@@ -102,6 +104,7 @@ impl Pods {
             .env("PATH", path)
             .env("HOSTNAME", format!("metcd-{ordinal}"))
             .env("REJOIN", rejoin)
+            .env("POD_UID", self.uid)
             // Kubernetes sets this variable for the Service.
             .env("METCD_CLIENT_PORT", "tcp://10.0.0.1:3379")
             .stdin(Stdio::null())
@@ -109,6 +112,11 @@ impl Pods {
             .stderr(log)
             .spawn();
         self.running[ordinal] = Some(child.unwrap());
+    }
+
+    async fn exited(&mut self, ordinal: usize) {
+        let child = self.running[ordinal].as_mut().expect("a started pod");
+        eventually("the container to exit", SOON, async || child.try_wait().unwrap()).await;
     }
 
     fn kill(&mut self, ordinal: usize) {
@@ -165,4 +173,35 @@ async fn cluster_grows_restarts_and_replaces_a_lost_volume() {
         assert_eq!(pods.ready(1).await, 5);
         pods.kill(1);
     }
+}
+
+#[tokio::test]
+async fn pods_of_removed_members_rejoin_after_scaling_down_and_up() {
+    let mut pods = Pods::prepare(4).await;
+    for ordinal in 0..4 {
+        pods.start(ordinal, "");
+    }
+    for ordinal in 0..4 {
+        pods.ready(ordinal).await;
+    }
+    for ordinal in [3, 2] {
+        let url = format!("http://127.0.0.1:{}/members/{}?timeout=60s", pods.client_ports[0], ordinal + 1);
+        eventually("the removal", SOON, async || {
+            let response = pods.cluster.http.delete(&url).send().await.ok()?;
+            response.status().is_success().then_some(())
+        })
+        .await;
+        pods.exited(ordinal).await;
+        // The kubelet restarts the container until the pod is deleted.
+        pods.start(ordinal, "");
+        pods.exited(ordinal).await;
+    }
+    pods.uid = "uid-2";
+    for (ordinal, id) in [(2, 5), (3, 6)] {
+        pods.start(ordinal, "");
+        assert_eq!(pods.ready(ordinal).await, id);
+    }
+    pods.kill(2);
+    pods.start(2, "");
+    assert_eq!(pods.ready(2).await, 5);
 }

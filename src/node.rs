@@ -54,6 +54,8 @@ pub struct NodeStatus {
     pub not_ready_reason: Option<String>,
     /// Reason for a quarantine. A member whose state differs from the majority stops serving. If no majority agrees, writes are rejected.
     pub quarantined: Option<String>,
+    /// A conflict between the cluster of this member and its configuration or peers, with the remedy.
+    pub cluster_conflict: Option<String>,
     /// Replication progress of each member. Empty except on the leader.
     pub peers: Vec<PeerProgress>,
 }
@@ -306,7 +308,11 @@ impl Node {
         let view = &published.view;
         let stats = self.shared.figures.wal.stats();
         let applied_index = self.shared.applied_index();
-        let not_ready_reason = self.not_ready_reason(view, applied_index);
+        let cluster_conflict = self.shared.cluster_check.conflict();
+        let not_ready_reason = match (self.not_ready_reason(view, applied_index), &cluster_conflict) {
+            (Some(reason), Some(conflict)) => Some(format!("{reason}: {conflict}")),
+            (reason, _) => reason.or_else(|| self.shared.cluster_check.blocking_conflict()),
+        };
         NodeStatus {
             id: self.shared.id,
             role: view.role,
@@ -323,6 +329,7 @@ impl Node {
             ready: not_ready_reason.is_none(),
             not_ready_reason,
             quarantined: self.shared.quarantine(),
+            cluster_conflict,
             peers: published.peers.clone(),
         }
     }

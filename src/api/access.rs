@@ -71,6 +71,24 @@ pub enum Request<'a> {
     Accounts,
 }
 
+impl Request<'_> {
+    /// A cluster conflict blocks these requests. Operators need the other requests to resolve it.
+    fn uses_keys_or_leases(&self) -> bool {
+        if let Request::Command(body) = self {
+            return !matches!(body, Body::Auth(_) | Body::MemberUpdate(_));
+        }
+        matches!(
+            self,
+            Request::Key(_)
+                | Request::Range(_)
+                | Request::Txn(_)
+                | Request::Lease(_)
+                | Request::Leases
+                | Request::Leader(LeaderRequest::KeepAlive { .. } | LeaderRequest::TimeToLive { .. })
+        )
+    }
+}
+
 /// Size limit of all idempotency records. At the limit, new idempotency keys are rejected.
 const MAX_IDEMPOTENCY_BYTES: u64 = 256 << 20;
 
@@ -196,6 +214,11 @@ impl Access {
 
     /// Checks permissions against the local state. Returns the caller's IDs if authentication is enabled.
     fn authorize(&self, caller: &Caller, request: Request<'_>) -> Result<Option<CallerId>, Refused> {
+        if let Some(conflict) = self.node.shared().cluster_check.blocking_conflict()
+            && request.uses_keys_or_leases()
+        {
+            return Err(Refusal::NotReady(conflict).into());
+        }
         let reader = self.node.reader();
         if !reader.has_users() {
             return match &self.awaits_users {

@@ -96,7 +96,7 @@ impl Api {
         let node = self
             .0
             .access
-            .look(&Caller::Local, Request::Status)
+            .look(&Caller::Local, Request::Leases)
             .map_err(|refused| refused.refusal)?;
         let life = &node.shared().life;
         if !life.is_running() || life.is_draining() {
@@ -108,8 +108,8 @@ impl Api {
     /// Checks that this member serves linearizable reads. Requires no credentials.
     pub async fn healthy(&self, deadline: Instant) -> Result<(), Refused> {
         self.0.access.catch_up(deadline).await?;
-        // Reads fail until the users are loaded.
-        self.0.access.look(&Caller::Local, Request::Status).map(drop)
+        // Reads fail until the users are loaded, and during a cluster conflict.
+        self.0.access.look(&Caller::Local, Request::Leases).map(drop)
     }
 
     /// Returns the reason if writes are rejected because of low disk space or the store quota.

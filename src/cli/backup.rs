@@ -1,5 +1,7 @@
 //! `metcd snapshot status|restore` and `metcd recover`: offline commands that work on files.
 
+mod spool;
+
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -12,6 +14,8 @@ use crate::config::{self, Flag, FlagValue, Loaded, Sources};
 use crate::datadir::DataDir;
 use crate::recovery::{self, Restored};
 use crate::snapshot::{SnapshotError, verify_file};
+
+pub use spool::SnapshotInput;
 
 /// `metcd snapshot restore`
 #[derive(Debug, Args)]
@@ -53,25 +57,34 @@ pub struct RecoverArgs {
 
 /// Creates a data directory from a snapshot. Returns its path and the new cluster.
 pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
+    let input = SnapshotInput::open(&args.file)?;
     // An invalid snapshot is reported before any configuration error.
-    verify_file(&args.file).map_err(|error| unusable(&args.file, &error))?;
+    verify_file(&input.path).map_err(|error| unusable(&input, &error))?;
     let Loaded { config, .. } = args.config.load()?;
-    let restored = recovery::restore(&args.file, &config, args.drop_tokens).map_err(failed)?;
+    let restored = recovery::restore(&input.path, &config, args.drop_tokens).map_err(failed)?;
     if restored.has_users && !args.drop_tokens {
         warn(
             "warning: the backup contains credentials: passwords and tokens that were revoked after the backup are valid again. \
              Use --drop-tokens to omit all tokens",
         );
     }
+    if !restored.has_users && config.auth.root_token_file.is_some() {
+        warn(
+            "note: authentication is disabled in this backup. The cluster enables it before serving, with the user root and the token in auth.root_token_file",
+        );
+    }
+    if config.cluster.members.len() == 1 && restored.id != 1 {
+        warn("note: the restored cluster has one member. For several members, restore each of them with the complete --member list");
+    }
     Ok((config.node.data_dir, restored))
 }
 
 /// Describes an unusable snapshot file and the remedy.
-pub fn unusable(file: &Path, error: &SnapshotError) -> CliError {
+pub fn unusable(input: &SnapshotInput, error: &SnapshotError) -> CliError {
     if let SnapshotError::Corrupt(_) = error
-        && let Some(Foreign { what, way }) = foreign::recognise_file(file)
+        && let Some(Foreign { what, way }) = foreign::recognise_file(&input.path)
     {
-        return CliError::Failed(format!("{} is {what}, not a metcd snapshot: {way}", file.display()));
+        return CliError::Failed(format!("{} is {what}, not a metcd snapshot: {way}", input.name));
     }
     let advice = match error {
         SnapshotError::Corrupt(_) => "use another backup (create one with metcd snapshot save)",
@@ -79,7 +92,7 @@ pub fn unusable(file: &Path, error: &SnapshotError) -> CliError {
         SnapshotError::Io { .. } => "specify a file that metcd snapshot save wrote",
         SnapshotError::State(_) | SnapshotError::Store(_) => return failed(error),
     };
-    CliError::Failed(format!("{}: {error}: {advice}", file.display()))
+    CliError::Failed(format!("{}: {error}: {advice}", input.name))
 }
 
 /// Turns the surviving member into a new single-member cluster.

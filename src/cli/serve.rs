@@ -6,14 +6,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::signals::is_ignored;
+use super::signals::{has_terminal, is_ignored};
 
 use super::CliError;
 use crate::config::{self, Config, Flag, FlagValue, Loaded, Sources, StoreBackend, WalEngine};
 use crate::datadir::file_system;
-use crate::server::descriptors;
+use crate::server::{self, descriptors};
 use crate::telemetry::{self, LogHandle};
 
 const EXAMPLES: &str = "\
@@ -169,10 +169,11 @@ fn parse_set(set: &str) -> Result<Flag, CliError> {
 
 /// Runs a member until it receives a shutdown signal or fails.
 pub fn run(args: &ServeArgs) -> Result<(), CliError> {
-    let Loaded { config, mut warnings, .. } = args.config.load()?;
+    // Configuration errors exit with code 2, which supervisors do not retry.
+    let Loaded { config, mut warnings, .. } = args.config.load().map_err(|error| CliError::Usage(error.to_string()))?;
     let name = config.name().unwrap_or_else(|| "joining".to_owned());
     let has_log_file = config.log.directory.is_some();
-    let log = telemetry::init(&config.log, &name).map_err(|error| CliError::Failed(error.to_string()))?;
+    let log = telemetry::init(&config.log, &name).map_err(|error| CliError::Usage(error.to_string()))?;
     descriptors::raise_limit();
     let of_the_machine = [descriptors::warning(&config), file_system::warning(&config.node.data_dir)];
     warnings.extend(of_the_machine.into_iter().flatten());
@@ -206,25 +207,43 @@ fn run_to_the_end(config: Config, log: LogHandle) -> Result<(), CliError> {
         .thread_name("metcd-worker")
         .build()
         .map_err(|error| CliError::Failed(format!("cannot start the runtime's threads: {error}")))?;
-    let result = runtime.block_on(serve(config, log)).map_err(CliError::Failed);
+    let result = runtime.block_on(serve(config, log));
     // Do not wait for tasks that are blocked on a disk or a peer.
     runtime.shutdown_background();
     result
 }
 
-async fn serve(config: Config, log: LogHandle) -> Result<(), String> {
-    let stop = stop_signal().map_err(|error| format!("cannot listen for signals: {error}"))?;
-    crate::server::run(config, log, stop).await.map_err(|error| error.to_string())
+async fn serve(config: Config, log: LogHandle) -> Result<(), CliError> {
+    let stop = stop_signal().map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))?;
+    server::run(config, log, stop)
+        .await
+        .map_err(|error| match error.is_configuration() {
+            true => CliError::Usage(error.to_string()),
+            false => CliError::Failed(error.to_string()),
+        })
 }
 
-/// Resolves at the first SIGTERM, SIGINT or SIGHUP (its terminal was closed: no reason to leave without a word to the others, unless it was
-/// started by `nohup`). A second one ends the process at once.
+async fn reload_on(mut signal: Signal) {
+    while signal.recv().await.is_some() {
+        telemetry::reopen_files();
+        tracing::info!("received SIGHUP; reopening log files and reloading certificates and peer secrets");
+        server::reload::request();
+    }
+}
+
+/// Resolves at the first SIGTERM or SIGINT. A second signal exits immediately.
+///
+/// On a terminal, SIGHUP means that the terminal was closed and also stops the member. Otherwise, and under `nohup`, it triggers a reload.
 fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut hang_up = match is_ignored(SignalKind::hangup()) {
-        true => None,
-        false => Some(signal(SignalKind::hangup())?),
+    let is_interactive = has_terminal() && !is_ignored(SignalKind::hangup());
+    let hang_up = signal(SignalKind::hangup())?;
+    let mut hang_up = if is_interactive {
+        Some(hang_up)
+    } else {
+        tokio::spawn(reload_on(hang_up));
+        None
     };
     let (first, stopped) = tokio::sync::oneshot::channel();
     tokio::spawn(async move {

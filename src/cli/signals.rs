@@ -1,5 +1,7 @@
 //! Inherited signal dispositions and the terminal of the process.
 
+use std::io::{IsTerminal as _, stderr, stdin, stdout};
+
 use tokio::signal::unix::SignalKind;
 
 /// Returns whether the signal is ignored, as SIGHUP is under `nohup`. Installing a handler overrides that. Returns false if unknown.
@@ -13,6 +15,11 @@ fn holds(status: &str, kind: SignalKind) -> bool {
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
     let bit = u32::try_from(kind.as_raw_value() - 1).unwrap_or(u32::MAX);
     mask.checked_shr(bit).is_some_and(|rest| rest & 1 == 1)
+}
+
+/// Returns whether the process has a controlling terminal and a standard stream that is a terminal.
+pub fn has_terminal() -> bool {
+    (stdin().is_terminal() || stdout().is_terminal() || stderr().is_terminal()) && std::fs::File::open("/dev/tty").is_ok()
 }
 
 /// Returns whether this process is in the foreground process group of its terminal. Returns false if unknown.

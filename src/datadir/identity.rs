@@ -87,7 +87,7 @@ pub(super) fn write_boot(data_dir: &Path, boot: u64) -> Result<(), DataDirError>
     write_verified(&data_dir.join(BOOT_NAME), &format!("{boot}\n"))
 }
 
-fn read_text(path: &Path) -> Result<Option<String>, DataDirError> {
+pub(super) fn read_text(path: &Path) -> Result<Option<String>, DataDirError> {
     match std::fs::read(path) {
         Ok(bytes) => String::from_utf8(bytes)
             .map(Some)
@@ -146,7 +146,7 @@ mod hex_always {
 }
 
 /// An `Option<u64>` as 16 hexadecimal digits.
-mod hex {
+pub(super) mod hex {
     use serde::{Deserializer, Serializer};
 
     pub fn serialize<S: Serializer>(value: &Option<u64>, serializer: S) -> Result<S::Ok, S::Error> {

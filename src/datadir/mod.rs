@@ -27,6 +27,7 @@ pub mod advertised;
 mod boot;
 pub mod file_system;
 mod identity;
+pub mod origin;
 mod replace;
 pub mod reserve;
 

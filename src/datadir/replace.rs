@@ -122,6 +122,13 @@ fn swap(path: &Path, next: &Path, kept: &Path, new: &[&str]) -> io::Result<()> {
     disk::sync_dir(path)
 }
 
+/// Returns the content that the latest recovery replaced, unless it was deleted.
+pub(super) fn last_kept(path: &Path) -> Option<PathBuf> {
+    let names = names_in(path).ok()?;
+    let numbers = names.iter().filter_map(|name| name.strip_prefix(KEPT_PREFIX)?.parse::<u32>().ok());
+    Some(path.join(format!("{KEPT_PREFIX}{}", numbers.max()?)))
+}
+
 /// Returns whether the entry is excluded from a replacement.
 fn stays(name: &str) -> bool {
     [LOCK_NAME, NEXT_NAME, MARKER_NAME, "lost+found"].contains(&name) || name.starts_with(KEPT_PREFIX)

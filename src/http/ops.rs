@@ -70,6 +70,7 @@ pub(super) fn status(call: &mut Call<'_>) -> Reply {
         "ready": node.ready,
         "not_ready_reason": node.not_ready_reason,
         "quarantined": node.quarantined,
+        "cluster_conflict": node.cluster_conflict,
         "proposals_pending": node.proposals_pending,
         "leases": status.leases,
         "watchers": status.watchers,

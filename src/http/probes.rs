@@ -130,8 +130,13 @@ pub(super) async fn readyz(call: &mut Call<'_>) -> Reply {
     let writes = api
         .write_refusal()
         .map_or_else(|| "ok".to_owned(), |reason| format!("refused ({reason})"));
-    let text =
-        format!("leader: {result} ({leader})\ncaught up: {result} (applied {applied}, committed {committed})\nwrites: {writes}\nready\n");
+    let cluster = status
+        .cluster_conflict
+        .map(|conflict| format!("cluster: warning ({conflict})\n"))
+        .unwrap_or_default();
+    let text = format!(
+        "leader: {result} ({leader})\ncaught up: {result} (applied {applied}, committed {committed})\nwrites: {writes}\n{cluster}ready\n"
+    );
     Ok(respond::with_body(StatusCode::OK, respond::TEXT, text))
 }
 

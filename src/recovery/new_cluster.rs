@@ -18,6 +18,7 @@ use super::RecoveryError;
 use super::offline::latest_state;
 use crate::config::Config;
 use crate::datadir::DataDir;
+use crate::datadir::origin::{self, Origin};
 use crate::disk::create_dir_durably;
 use crate::snapshot::{self, RecordSource, SnapshotError, SnapshotMeta, SnapshotReader, files};
 use crate::state::command::MemberRecord;
@@ -58,6 +59,9 @@ pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Resto
     let (mut state, live) = read_small(file)?;
     if drops_tokens {
         state.forget_tokens();
+    }
+    if !state.reader().has_users() {
+        origin::mark_restored_open(data_dir.path())?;
     }
     let more = Kept {
         reader: snapshot::open_reader(file)?,
@@ -200,6 +204,10 @@ fn recover_into(config: &Config, data_dir: &DataDir, mut begun: Config, peer_url
     let new_dir = new_directory(&begun)?;
     // Use the target file system for the temporary copy.
     let state = latest_state(config, data_dir, &new_dir.path().join("scratch"))?;
+    Origin::after_recovery(data_dir.path()).write(new_dir.path())?;
+    if origin::is_restored_open(data_dir.path()) {
+        origin::mark_restored_open(new_dir.path())?;
+    }
     let members = state.reader().members();
     for founder in &mut begun.cluster.members {
         let known = members

@@ -14,6 +14,7 @@
 mod apply;
 mod checkpoints;
 mod clock;
+mod cluster_check;
 mod error;
 mod event;
 mod histogram;
@@ -50,6 +51,7 @@ use log::LogWork;
 use shared::Published;
 use watchdog::Watchdog;
 
+pub(crate) use cluster_check::{CheckReport, CheckState};
 pub use error::{BarrierError, ProposeError};
 pub use event::{Event, Queued, Reply};
 pub use histogram::{Histogram, HistogramView};

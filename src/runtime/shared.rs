@@ -12,6 +12,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::clock::Clock;
+use super::cluster_check::ClusterCheck;
 use super::lifecycle::{Lifecycle, Phase};
 use super::progress::ProgressCounter;
 use super::reach::Unreached;
@@ -47,6 +48,7 @@ pub struct Shared {
     pub(crate) life: Lifecycle,
     pub(crate) clock: Clock,
     pub(crate) unreached: Unreached,
+    pub(crate) cluster_check: ClusterCheck,
     pub(crate) waiting: Waiting,
     pub(crate) reads: ReadGate,
     /// Updated on each tick and on a change of leader or configuration.
@@ -160,6 +162,7 @@ impl Shared {
             life: Lifecycle::default(),
             clock: Clock::new(parts.tick),
             unreached: Unreached::default(),
+            cluster_check: ClusterCheck::default(),
             waiting: Waiting {
                 replies: Mutex::default(),
                 count: Arc::default(),

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::ServerError;
+use super::reload::Schedule;
 use crate::config::{PlainHttp, TlsClientConfig};
 use crate::serve::{Acceptor, ServeStats};
 use crate::tls::{CertFiles, Contents, Usable};
 
-/// The file contents are compared, because modification times are unreliable if a directory is replaced.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Interval between expiry warnings.
 const DAY: Duration = Duration::from_secs(86_400);
 /// Days before expiry at which the warnings start.
@@ -23,7 +22,7 @@ pub(super) fn read(config: &TlsClientConfig) -> Result<Option<(CertFiles, Conten
         return Ok(None);
     };
     let files = CertFiles { cert, key };
-    let refused = |error| ServerError::Refused(format!("tls.client: {error}"));
+    let refused = |error| ServerError::Config(format!("tls.client: {error}"));
     let contents = files.read().map_err(refused)?;
     let usable = files.load(&contents).map_err(refused)?;
     Ok(Some((files, contents, usable)))
@@ -46,13 +45,14 @@ pub(super) fn acceptor(config: &TlsClientConfig, stats: &Arc<ServeStats>) -> Res
 /// Replaces the certificate and the key together if they match. Otherwise the previous pair stays in use.
 async fn keep_current(files: CertFiles, mut seen: Option<Contents>, acceptor: Arc<Acceptor>, stats: Arc<ServeStats>) {
     let mut warned_at: Option<Instant> = None;
+    let mut schedule = Schedule::new();
     loop {
         let days_left = stats.view().certificate_seconds.unwrap_or(i64::MAX) / 86_400;
         if days_left < WARN_DAYS && warned_at.is_none_or(|at| at.elapsed() >= DAY) {
             warned_at = Some(Instant::now());
             tracing::warn!(days_left, cert = %files.cert.display(), "tls.client.cert expires soon or has expired");
         }
-        sleep(RELOAD_INTERVAL).await;
+        schedule.due().await;
         let found = files.read();
         if found.as_ref().ok() == seen.as_ref() {
             continue;

@@ -3,7 +3,7 @@
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,11 +12,12 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
 use crate::config::AuthConfig;
-use crate::datadir::ADMIN_TOKEN;
+use crate::datadir::{ADMIN_TOKEN, origin};
 use crate::disk::{NewFile, temporary_name};
 use crate::node::{Node, Stages};
 use crate::runtime::Phase;
-use crate::state::auth::command::{AuthChange, AuthCommand};
+use crate::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, PutUser, RoleNames};
+use crate::state::auth::needs::BuiltIn;
 use crate::state::auth::{hash_of, hash_of_first_token, local_token_text, new_secret};
 use crate::state::command::Body;
 use crate::state::level::SECOND;
@@ -56,11 +57,11 @@ pub fn read_root_token(config: &AuthConfig) -> Result<Option<[u8; 32]>, String> 
     hash_of_first_token(text.trim()).map(Some).map_err(|why| named(&why))
 }
 
-/// Enables authentication in a new cluster. `awaits_users` blocks requests until that succeeds or the cluster turns out to have data.
-pub async fn found_users(node: Node, hash: [u8; 32], awaits_users: Arc<AtomicBool>) {
+/// Enables authentication in a new or restored cluster. `awaits_users` blocks requests until that succeeds or turns out not to apply.
+pub async fn found_users(node: Node, hash: [u8; 32], is_restored: bool, awaits_users: Arc<AtomicBool>) {
     let mut phases = node.shared().phases();
     let (begun, mut has_told) = (Instant::now(), false);
-    while !try_to_found(&node, hash).await {
+    while !try_to_found(&node, hash, is_restored).await {
         if !has_told && begun.elapsed() > WARN_AFTER {
             has_told = true;
             tracing::warn!("requests are rejected until authentication is enabled: start all initial members");
@@ -86,13 +87,16 @@ pub async fn learn_users(node: Node, awaits_users: Arc<AtomicBool>) {
 }
 
 /// Returns false if the attempt must be repeated.
-async fn try_to_found(node: &Node, hash: [u8; 32]) -> bool {
+async fn try_to_found(node: &Node, hash: [u8; 32], is_restored: bool) -> bool {
     let reader = node.reader();
     if reader.has_users() {
         return true;
     }
     if reader.applied_index() == 0 || reader.feature_level() < SECOND {
         return false;
+    }
+    if is_restored {
+        return enable_after_restore(node, hash).await.is_some();
     }
     let found = Body::Auth(AuthCommand {
         change: Some(AuthChange::Found(Bytes::copy_from_slice(&hash))),
@@ -114,5 +118,76 @@ async fn try_to_found(node: &Node, hash: [u8; 32]) -> bool {
             true
         }
         Ok(Err(_)) | Err(_) => false,
+    }
+}
+
+/// Enables authentication with ordinary commands, because [`AuthChange::Found`] requires an empty store. Returns `None` if the attempt must be
+/// repeated. All members may run this concurrently. The commands have no caller, so they fail once authentication is enabled.
+async fn enable_after_restore(node: &Node, hash: [u8; 32]) -> Option<()> {
+    let root = BuiltIn::Root.name();
+    let deadline = Instant::now() + PROPOSE_WITHIN;
+    // The backup can contain the token of an earlier restore.
+    let label = format!("root_token_file of {:016x}", node.reader().cluster_id());
+    let tokens = || -> Vec<u64> {
+        let tokens = node.reader().tokens(Some(root)).into_iter();
+        tokens.filter(|token| token.label == label).map(|token| token.id).collect()
+    };
+    node.shared().read_barrier(deadline).await.ok()?;
+    if node.reader().has_users() {
+        return Some(());
+    }
+    let user = PutUser {
+        name: root.to_owned(),
+        roles: Some(RoleNames {
+            names: vec![root.to_owned()],
+        }),
+        ..PutUser::default()
+    };
+    change(node, None, AuthChange::PutUser(user)).await?;
+    if tokens().is_empty() {
+        let token = CreateToken {
+            user: root.to_owned(),
+            hash: Bytes::copy_from_slice(&hash),
+            label: label.clone(),
+            ..CreateToken::default()
+        };
+        change(node, None, AuthChange::CreateToken(token)).await?;
+    }
+    let enabled = change(node, None, AuthChange::Enable(true)).await;
+    // A duplicate would keep the secret valid after the token is revoked.
+    let local = CallerId {
+        is_local: true,
+        ..CallerId::default()
+    };
+    for id in tokens().into_iter().skip(1) {
+        // Fails if another member has deleted it.
+        let _ = change(node, Some(local), AuthChange::DeleteToken(id)).await;
+    }
+    enabled?;
+    match tokens().first()? {
+        1 => tracing::info!("enabled authentication after the restore: `root` authenticates with the token in auth.root_token_file"),
+        id => tracing::warn!(
+            "enabled authentication after the restore. The backup had used token ID 1, so the token in auth.root_token_file needs the prefix mct_{id}_ instead of mct_1_. `metcd --local token new root` creates another token"
+        ),
+    }
+    Some(())
+}
+
+async fn change(node: &Node, caller: Option<CallerId>, change: AuthChange) -> Option<()> {
+    let body = Body::Auth(AuthCommand { change: Some(change) });
+    let outcome = node
+        .propose_as(caller, 0, body, None, Instant::now() + PROPOSE_WITHIN, &Stages::default())
+        .await;
+    outcome.ok()?.result.ok().map(drop)
+}
+
+/// Deletes the restore marker once authentication is enabled, so that a later `auth disable` survives restarts.
+pub async fn finish_restore(node: Node, data_dir: PathBuf) {
+    tokio::select! {
+        () = node.reader().wait_users() => {}
+        () = node.shutting_down() => return,
+    }
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || origin::clear_restored_open(&data_dir)).await {
+        tracing::warn!(%error, "cannot delete restored-open from the data directory; the next start retries");
     }
 }

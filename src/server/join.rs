@@ -6,14 +6,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use raft::eraftpb::Message;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::runtime::Handle;
 
+use super::cluster_check::probe;
 use super::{ServerError, peer_tls};
 use crate::client::{Client, ClientError, NO_PROBLEM};
 use crate::config::Config;
+use crate::datadir::origin::Origin;
 use crate::datadir::{DataDir, founding_cluster_id};
 use crate::replica::admission::MemberTable;
 use crate::runtime::Event;
@@ -52,8 +55,14 @@ pub async fn settle(config: &Config, data_dir: &mut DataDir) -> Result<Settled, 
     let client = client(config)?;
     // Fail before registering a member that cannot start.
     peer_tls::security(config)?;
+    check_one_cluster(&config.cluster.join, &client).await?;
     let (id, cluster_id) = register(config, data_dir.node_id(), data_dir.identity().incarnation, &client).await?;
     data_dir.set_cluster(cluster_id, id)?;
+    let origin = Origin {
+        recovered_from: None,
+        join: Some(config.cluster.join.clone()),
+    };
+    origin.write(data_dir.path())?;
     Ok(Settled {
         id,
         cluster_id,
@@ -61,12 +70,29 @@ pub async fn settle(config: &Config, data_dir: &mut DataDir) -> Result<Settled, 
     })
 }
 
+/// Rejects URLs of different clusters, because their order would decide which cluster this member joins.
+async fn check_one_cluster(urls: &[String], client: &Client) -> Result<(), ServerError> {
+    if urls.len() < 2 {
+        return Ok(());
+    }
+    let ids = join_all(urls.iter().map(|url| probe::endpoint(client, url))).await;
+    let clusters: BTreeMap<u64, &String> = ids.into_iter().zip(urls).filter_map(|(id, url)| Some((id.ok()??, url))).collect();
+    if clusters.len() < 2 {
+        return Ok(());
+    }
+    let clusters: Vec<String> = clusters.iter().map(|(id, url)| format!("{id:016x} at {url}")).collect();
+    Err(ServerError::Config(format!(
+        "--join (cluster.join) lists different clusters ({}): keep only the URLs of one cluster",
+        clusters.join(", ")
+    )))
+}
+
 /// Creates a client for `cluster.join`.
 pub(super) fn client(config: &Config) -> Result<Client, ServerError> {
-    let wrong = |error: ClientError| ServerError::Refused(error.to_string());
+    let wrong = |error: ClientError| ServerError::Config(error.to_string());
     let read = |key: &str, file: &Path| {
         let read = text::read_file(file);
-        read.map_err(|error| ServerError::Refused(format!("{key}: {}: {error}", file.display())))
+        read.map_err(|error| ServerError::Config(format!("{key}: {}: {error}", file.display())))
     };
     let mut client = Client::new(&config.cluster.join).map_err(wrong)?.with_timeout(REQUEST_TIMEOUT);
     if let Some(file) = &config.cluster.join_ca {
@@ -125,11 +151,13 @@ async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerErr
             Err(FetchError::Unreachable(error)) => tracing::debug!(member = member.id, error, "initial member is not reachable yet"),
             // Empty members could otherwise form a second cluster with the same configuration.
             Err(FetchError::Refused { code, .. }) if code == "cluster_mismatch" => {
+                let remote = probe::peer(&transport, cluster_id, &member.peer_url).await;
                 return Err(ServerError::Refused(format!(
-                    "{} is empty, and member {} at {} belongs to a cluster that did not begin with this cluster.name and these cluster.members, or was restored or recovered since. If it is new, name the same on all members; else start this one with --join, under a new id if that cluster knows member {id}",
+                    "{} is empty, and member {} at {} {}",
                     data_dir.path().display(),
                     member.id,
                     member.peer_url,
+                    describe_mismatch(id, member.id, remote)
                 )));
             }
             Err(error) => tracing::warn!(
@@ -145,6 +173,30 @@ async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerErr
         cluster_id,
         founds: true,
     })
+}
+
+/// Describes an initial member that belongs to another cluster, and the remedy.
+fn describe_mismatch(id: u64, peer: u64, remote: Option<probe::Remote>) -> String {
+    match remote {
+        Some(remote) if remote.report.is_unused => {
+            let members: Vec<String> = remote
+                .members
+                .iter()
+                .map(|member| format!("{}={}", member.id, member.peer_url))
+                .collect();
+            format!(
+                "was first started with a different cluster.name or cluster.members ({}) and has never had a leader. If those settings were \
+                 wrong, stop member {peer}, delete the data directory of member {peer}, which contains no keys, and start all members again. \
+                 Otherwise use the same settings here",
+                members.join(",")
+            )
+        }
+        Some(_) | None => format!(
+            "belongs to a different cluster, which was created with another cluster.name or cluster.members, or was restored or recovered. To \
+             add this member, start it with --join CLIENT_URL instead of --member, and with a new ID if that cluster has used ID {id}. If it \
+             is an initial member of that cluster, use the same settings or the same `metcd snapshot restore` as on member {peer}"
+        ),
+    }
 }
 
 /// Checks that no other data directory has used `id`. The error continues a sentence about the peer.

@@ -1,9 +1,9 @@
-//! A member from start to stop. [`run`] reads as the diagram of the node: what is on disk, the protocol over it, the two listeners, the
-//! duties, and the way back in the opposite order.
+//! The lifecycle of a member. [`run`] opens the data, starts Raft, the listeners and the background tasks, and stops them in reverse order.
 
 mod addresses;
 mod certificate;
 mod clients;
+mod cluster_check;
 pub mod descriptors;
 pub mod files;
 mod first_admin;
@@ -14,6 +14,7 @@ mod open_ports;
 mod peer_thread;
 mod peer_tls;
 mod peers;
+pub mod reload;
 mod stop;
 
 use std::pin::pin;
@@ -34,8 +35,8 @@ use stop::Running;
 use crate::api::{Administration, Api};
 use crate::config::Config;
 use crate::consensus::{self, Consensus};
-use crate::datadir::DataDir;
 use crate::datadir::advertised::{Advertised, Told};
+use crate::datadir::{DataDir, DataDirError, origin};
 use crate::http::{self, AppState};
 use crate::node::Node;
 use crate::recovery::{self, RecoveryError};
@@ -47,61 +48,77 @@ use crate::telemetry::LogHandle;
 use crate::tls::Security;
 use crate::transport::{Identity, PeerServer, Transport, TransportLimits};
 
-/// The whole stop takes no longer than this.
+/// Time limit of a graceful shutdown.
 const STOP_WITHIN: Duration = Duration::from_secs(9);
-/// Far beyond what a slow disk, or an engine that tidies up, takes for one thing.
+/// Far longer than any single operation on a slow disk or during engine compaction.
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
-/// A removed member is accompanied, or goes on as a voter of the old configuration, so long at most.
+/// Maximum time for which a removed member still receives messages or votes in the old configuration.
 const LINGER: Duration = Duration::from_secs(10);
-/// How long an offered snapshot is kept for followers that may ask for it again.
+/// Time for which a snapshot is kept for further requests of followers.
 const OFFER_TICKS: u64 = 600;
-/// Entries that wait for the state machine in memory. The replay at a start may hold more: the log is bounded by other limits.
+/// Limit of unapplied entries in memory. The replay at startup has its own limits.
 const MAX_UNAPPLIED_BYTES: usize = 128 << 20;
 
-/// Why a member did not start, or could not go on. One sentence with the way out.
+/// The reason why a member failed to start or stopped. Each message includes the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The data directory.
+    /// The data directory cannot be used.
     #[error(transparent)]
-    DataDir(#[from] crate::datadir::DataDirError),
-    /// What is in it.
+    DataDir(#[from] DataDirError),
+    /// The stored data cannot be recovered.
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
-    /// Log and state do not belong together.
+    /// The log and the state are inconsistent.
     #[error(transparent)]
     Start(#[from] consensus::StartError),
-    /// A socket.
-    #[error("cannot listen on {address} for {what}: {source}. {} Choose another with {flag}", doubt(source))]
-    #[expect(missing_docs, reason = "the message says what each field is")]
+    /// A listener cannot be bound.
+    #[error(
+        "cannot listen on {address} for {what}: {source}. {} Choose another with {flag}",
+        bind_hint(source)
+    )]
+    #[expect(missing_docs, reason = "the message describes the fields")]
     Listen {
         what: &'static str,
         flag: &'static str,
         address: std::net::SocketAddr,
         source: std::io::Error,
     },
-    /// Threads and the like.
+    /// An operating system error.
     #[error("{0}")]
     Io(#[from] std::io::Error),
-    /// Joining, or a founder whose peers know better.
+    /// The member cannot create or join its cluster.
     #[error("{0}")]
     Refused(String),
-    /// The member could not go on.
+    /// The running member failed.
     #[error("{0}")]
     Failed(String),
+    /// A setting, or a file that it refers to, is invalid.
+    #[error("{0}")]
+    Config(String),
 }
 
-/// What is most likely wrong with an address.
-fn doubt(error: &std::io::Error) -> &'static str {
+impl ServerError {
+    /// Returns whether the start cannot succeed without a change of the configuration.
+    pub fn is_configuration(&self) -> bool {
+        matches!(
+            self,
+            ServerError::Config(_) | ServerError::DataDir(DataDirError::Mismatch { .. } | DataDirError::Foreign { .. })
+        )
+    }
+}
+
+/// Returns the likely cause of a bind error.
+fn bind_hint(error: &std::io::Error) -> &'static str {
     if error.kind() == std::io::ErrorKind::AddrNotAvailable {
         "Does this machine have that address?"
     } else if error.kind() == std::io::ErrorKind::PermissionDenied {
-        "Ports below 1024 are for the system's services."
+        "Ports below 1024 require privileges."
     } else {
         "Is another process using the port?"
     }
 }
 
-/// Runs a member until `stop` resolves (then in order, exit 0) or it cannot go on.
+/// Runs a member until `stop` resolves or the member fails.
 pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
     let drain = config.server.drain;
     let mut data_dir = DataDir::open(&config)?;
@@ -137,12 +154,12 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
         Some(Verdict::Startable) | None => Ok(()),
     };
     if let Err(error) = noted {
-        // Whoever starts it again has to ask the others.
-        tracing::warn!(%error, "could not note in the data directory that it must not be started again");
+        // The next start learns it from the peers again.
+        tracing::warn!(%error, "cannot mark the data directory as unusable");
     }
     let orderly = stop::shut_down(member, client_server);
     if tokio::time::timeout(STOP_WITHIN, orderly).await.is_err() {
-        tracing::warn!("the orderly stop took too long and was cut short; nothing acknowledged is lost");
+        tracing::warn!("graceful shutdown timed out; no acknowledged write is lost");
     }
     match failure.or_else(|| failed_in_stopping(&shared)) {
         None => Ok(()),
@@ -150,8 +167,7 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     }
 }
 
-/// The last appends, what is written behind them, and what the store keeps, are synced while a member stops: a sync that fails then is no orderly
-/// end (rule 5), although nothing acknowledged is lost.
+/// Returns a failure during shutdown. A failed final sync must produce an error exit (rule 5), although no acknowledged write is lost.
 fn failed_in_stopping(shared: &Shared) -> Option<Fatal> {
     match &*shared.phases().borrow() {
         Phase::Failed(fatal) if fatal.verdict == Verdict::Startable => Some(fatal.clone()),
@@ -159,7 +175,7 @@ fn failed_in_stopping(shared: &Shared) -> Option<Fatal> {
     }
 }
 
-/// Opens what is on disk, and sets the protocol, its peers and its duties going. What it returns is ready for clients.
+/// Opens the data and starts Raft, the peer listener and the background tasks.
 async fn start(
     config: Config,
     log: LogHandle,
@@ -171,10 +187,10 @@ async fn start(
     let id = settled.id;
     clients.set_member(id);
     let peer_listener = bind("peers", "--listen-peer", config.listen.peer).await?.into_std()?;
-    // Not before it may: whoever is refused reads one line, the reason.
+    // Logged after the checks above, so that a rejected start prints only its error.
     tracing::info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.node.data_dir.display(), "starting");
 
-    // The id is the data directory's, whatever the configuration's default says.
+    // The stored member ID overrides the default of the configuration.
     let name = config.node.name.clone().unwrap_or_else(|| crate::config::default_name(id));
     log.set_node(&name);
     data_dir.check_log()?;
@@ -192,7 +208,8 @@ async fn start(
         peer_url: config.advertise.peer_url.as_str().into(),
     };
     let applied_index = found.state.applied().index;
-    let first_token = first_admin::read_root_token(&config.auth).map_err(ServerError::Refused)?;
+    let committed_index = found.committed_index;
+    let first_token = first_admin::read_root_token(&config.auth).map_err(ServerError::Config)?;
 
     let (unknown_peers_tx, unknown_peers_rx) = channel(1);
     let security = peer_tls::security(&config)?;
@@ -231,6 +248,14 @@ async fn start(
         data_dir.path().to_owned(),
         level::advertised(&config.cluster),
     ));
+    cluster_check::start(
+        config.clone(),
+        settled.cluster_id,
+        committed_index,
+        shared.clone(),
+        transport.clone(),
+    )
+    .await;
     tracing::info!(id, client = %config.advertise.client_url, peer = %config.advertise.peer_url, "serving");
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = http::service(AppState::new(
@@ -250,23 +275,37 @@ async fn start(
     Ok((running, api))
 }
 
-/// Whoever can read the data directory may everything, and a new cluster may begin with users.
+/// Sets up the local administrator token and the initial root token.
 fn administration(config: &Config, data_dir: &std::path::Path, first_token: Option<[u8; 32]>, node: &Node) -> Administration {
     let local_token = first_admin::write_local_token(data_dir)
         .inspect_err(|error| tracing::warn!(%error, "cannot write admin-token into the data directory: `metcd --local` does not work"))
         .ok();
+    let is_restored = origin::is_restored_open(data_dir);
+    if is_restored {
+        tokio::spawn(first_admin::finish_restore(node.clone(), data_dir.to_owned()));
+    }
     let is_known = node.reader().has_users() || (first_token.is_none() && config.cluster.join_token_file.is_none());
     let awaits_users = (!is_known).then(|| Arc::new(AtomicBool::new(true)));
     if let Some(awaits_users) = awaits_users.clone() {
         match first_token {
-            Some(hash) => drop(tokio::spawn(first_admin::found_users(node.clone(), hash, awaits_users))),
+            Some(hash) => drop(tokio::spawn(first_admin::found_users(
+                node.clone(),
+                hash,
+                is_restored,
+                awaits_users,
+            ))),
             None => drop(tokio::spawn(first_admin::learn_users(node.clone(), awaits_users))),
         }
     }
+    tokio::spawn(open_ports::warn_without_authentication(
+        config.listen.client,
+        node.shared().clone(),
+        awaits_users.clone(),
+    ));
     Administration { local_token, awaits_users }
 }
 
-/// The protocol over what was found on disk, without anybody who asks it for something.
+/// The running Raft layer, without listeners.
 struct Protocol {
     shared: Arc<Shared>,
     transport: Transport,
@@ -275,9 +314,8 @@ struct Protocol {
     peer_thread: PeerThread,
 }
 
-/// Without a client for HTTP there is no talking to the others.
 fn no_transport(error: reqwest::Error) -> ServerError {
-    ServerError::Refused(format!("cannot make an HTTP client: {error}"))
+    ServerError::Refused(format!("cannot create an HTTP client: {error}"))
 }
 
 fn start_protocol(
@@ -289,7 +327,7 @@ fn start_protocol(
     unknown_peers: Sender<peers::UnknownPeer>,
     security: Security,
 ) -> Result<Protocol, ServerError> {
-    #[expect(clippy::disallowed_methods, reason = "its senders are bounded one by one: see `runtime`")]
+    #[expect(clippy::disallowed_methods, reason = "each sender is bounded: see `runtime`")]
     let (events_tx, events_rx) = unbounded_channel();
     let core = Consensus::start(
         protocol_options(config, identity),
@@ -351,7 +389,7 @@ fn start_protocol(
     })
 }
 
-/// Serves the peers, on the runtime that polls this.
+/// Serves peers on the current runtime.
 async fn serve_peers<S: serve::HttpService>(
     listener: std::net::TcpListener,
     tls: Option<Arc<Acceptor>>,
@@ -360,7 +398,7 @@ async fn serve_peers<S: serve::HttpService>(
     stats: Arc<ServeStats>,
     shared: Arc<Shared>,
 ) {
-    // Made anew, because a listener belongs to the runtime on which it was made.
+    // A listener is bound to the runtime that registers it.
     match TcpListener::from_std(listener) {
         Ok(listener) => serve::serve_with(listener, tls, app, limits, stats, closing(shared)).await,
         Err(error) => tracing::error!(%error, "cannot serve the peers"),
@@ -383,12 +421,12 @@ async fn failed(shared: &Shared) -> Fatal {
             return fatal.clone();
         }
         if phases.changed().await.is_err() {
-            return Fatal::new("the node is gone");
+            return Fatal::new("the member has stopped");
         }
     }
 }
 
-/// Resolves when the peers need not be heard any more.
+/// Resolves when the peer listener can close.
 async fn closing(shared: Arc<Shared>) {
     let _ = shared
         .phases()
@@ -438,7 +476,7 @@ fn serve_limits(config: &Config, member: Arc<AtomicU64>) -> ServeLimits {
     }
 }
 
-/// What this member says of itself.
+/// Returns the name and URLs that this member publishes.
 fn told(config: &Config, name: &str) -> Told {
     Told {
         name: name.to_owned(),
@@ -468,8 +506,8 @@ fn replica_options(config: &Config, identity: &Identity, name: &str, data_dir: &
     }
 }
 
-/// Lets the allocator give freed memory back. mimalloc does so a second after it was freed, but only when it is given back a block as
-/// large as one of its pages: an idle member would keep for ever what a burst, a start or a compaction took.
+/// Makes the allocator return freed memory. mimalloc purges after one second, but only when a page-sized block is freed. An idle member
+/// would otherwise keep its peak memory.
 async fn release_memory(shared: Arc<Shared>) {
     let mut phases = shared.phases();
     loop {
@@ -480,7 +518,7 @@ async fn release_memory(shared: Arc<Shared>) {
     }
 }
 
-/// raft-rs logs to slog: its lines go to tracing under the target `raft`, where the filter finds them.
+/// Forwards the slog records of raft-rs to tracing with the target `raft`.
 fn slog_bridge() -> slog::Logger {
     struct Bridge;
     impl slog::Drain for Bridge {

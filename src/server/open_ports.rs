@@ -1,10 +1,15 @@
-//! Warns of ports at which users do not protect the member, as soon as there are users: at a start, or when they are turned on.
+//! Warnings about listeners that authentication does not protect.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use crate::runtime::{Phase, Shared};
 
-/// Logs the warnings, if there are any, once users are on. Until the node stops.
+const INTERVAL: Duration = Duration::from_millis(500);
+
+/// Logs the warnings once authentication is enabled.
 pub async fn warn_of(warnings: Vec<String>, shared: Arc<Shared>) {
     if warnings.is_empty() {
         return;
@@ -16,5 +21,26 @@ pub async fn warn_of(warnings: Vec<String>, shared: Arc<Shared>) {
     }
     for warning in warnings {
         tracing::warn!("{warning}");
+    }
+}
+
+/// Warns about a non-loopback client listener without authentication: at startup, and after each `auth disable`.
+pub async fn warn_without_authentication(address: SocketAddr, shared: Arc<Shared>, awaits_users: Option<Arc<AtomicBool>>) {
+    if address.ip().to_canonical().is_loopback() {
+        return;
+    }
+    let mut was_open = false;
+    while shared.life.is_running() {
+        let is_awaiting = awaits_users.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed));
+        if !is_awaiting && shared.serving().is_ok() {
+            let is_open = !shared.reader.has_users();
+            if is_open && !was_open {
+                tracing::warn!(
+                    "authentication is disabled: any client that reaches listen.client = \"{address}\" can read and change all keys without credentials. Run `metcd auth enable`"
+                );
+            }
+            was_open = is_open;
+        }
+        tokio::time::sleep(INTERVAL).await;
     }
 }

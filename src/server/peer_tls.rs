@@ -3,19 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
-
 use super::ServerError;
+use super::reload::Schedule;
 use crate::config::{Config, PlainHttp};
 use crate::serve::Acceptor;
 use crate::tls::{Gauge, PeerKeyError, PeerKeys, Security};
 
-const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum interval between incoming handshakes, which share a thread with Raft.
 const PAUSE: Duration = Duration::from_millis(10);
 
 fn refused(error: PeerKeyError) -> ServerError {
-    ServerError::Refused(format!("tls.peer.secret_file: {error}"))
+    ServerError::Config(format!("tls.peer.secret_file: {error}"))
 }
 
 /// Returns the TLS settings for connections to peers.
@@ -45,8 +43,9 @@ pub(super) fn acceptor(security: &Security, client_url: &str) -> Result<Option<A
 /// Reloads changed secrets and closes existing connections, so that a removed secret loses access.
 async fn keep_current(keys: Arc<PeerKeys>, acceptor: Arc<Acceptor>) {
     let mut said = String::new();
+    let mut schedule = Schedule::new();
     loop {
-        sleep(RELOAD_INTERVAL).await;
+        schedule.due().await;
         match keys.refresh() {
             Ok(false) => said.clear(),
             Ok(true) => {

@@ -237,7 +237,9 @@ impl PeerService for Service {
         let stopping = *self.node.shared().phases().borrow() != Phase::Running;
         let shared = self.node.shared();
         let table = shared.admissions.lock().table(&shared.reader, || shared.view(), stopping);
-        serde_json::to_value(table).unwrap_or_default()
+        let mut table = serde_json::to_value(table).unwrap_or_default();
+        table["check"] = serde_json::json!(shared.cluster_check.report());
+        table
     }
 
     fn snapshot_dir(&self) -> PathBuf {

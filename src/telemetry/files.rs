@@ -7,9 +7,18 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use crate::config::{LogPeriod, LogRotation};
+
+/// Counts the calls of [`reopen_files`].
+static GENERATION: AtomicU64 = AtomicU64::new(0);
+
+/// Reopens each log file before its next line, for external log rotation.
+pub fn reopen_files() {
+    GENERATION.fetch_add(1, Ordering::Relaxed);
+}
 
 /// A log file and its rotation state.
 pub struct RotatingFile {
@@ -21,6 +30,7 @@ pub struct RotatingFile {
     file: File,
     bytes: u64,
     period: u64,
+    generation: u64,
 }
 
 impl RotatingFile {
@@ -51,7 +61,13 @@ impl RotatingFile {
             file,
             bytes: meta.len(),
             period,
+            generation: GENERATION.load(Ordering::Relaxed),
         })
+    }
+
+    fn reopen(&mut self) -> io::Result<()> {
+        *self = Self::open_with_clock(&self.directory, self.stem, self.rotation, self.keep_files, self.clock)?;
+        Ok(())
     }
 
     fn is_due(&self, now: SystemTime, next_bytes: u64) -> bool {
@@ -138,6 +154,12 @@ impl Closing {
 
 impl Write for RotatingFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let generation = GENERATION.load(Ordering::Relaxed);
+        if std::mem::replace(&mut self.generation, generation) != generation
+            && let Err(error) = self.reopen()
+        {
+            writeln!(self.file, "metcd: cannot reopen the log file: {error}")?;
+        }
         let now = (self.clock)();
         let length = u64::try_from(line.len()).unwrap_or(u64::MAX);
         if self.is_due(now, length)

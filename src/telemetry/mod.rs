@@ -23,6 +23,7 @@ use tracing_subscriber::{Registry, reload};
 
 use crate::config::{LogConfig, LogFormat, parse_filter};
 use files::RotatingFile;
+pub use files::reopen_files;
 use format::{JsonLines, NodeName, TextLines};
 
 /// Target of access log events.

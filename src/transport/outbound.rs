@@ -173,7 +173,7 @@ impl Transport {
 
     /// Whether `member` responds at `url`.
     pub async fn is_at(&self, member: u64, url: &str, timeout: Duration) -> bool {
-        self.fetch_table(member, url, timeout).await.is_ok()
+        self.fetch_table(&self.0.identity, member, url, timeout).await.is_ok()
     }
 
     /// Replaces the set of peers, ignoring the local ID. Peers with an unchanged URL keep their streams. All other queues are dropped.
@@ -356,16 +356,25 @@ impl Transport {
 
     /// Sends `GET /raft/members` to any member at `url`. Works before this member has joined.
     pub async fn fetch_members(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
-        self.fetch_table(0, url, timeout).await
+        self.fetch_table(&self.0.identity, 0, url, timeout).await
+    }
+
+    /// Fetches the member table of another cluster, to diagnose a `cluster_mismatch`.
+    pub async fn fetch_members_of(&self, cluster_id: u64, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+        let sender = Identity {
+            cluster_id,
+            ..self.0.identity.clone()
+        };
+        self.fetch_table(&sender, 0, url, timeout).await
     }
 
     /// Fetches the member table from `member` at `url`. ID 0 matches any member.
-    async fn fetch_table(&self, member: u64, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+    async fn fetch_table(&self, sender: &Identity, member: u64, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
         let unreachable = |err: http::Error| FetchError::Unreachable(with_sources(&err));
         let client = &self.0.side_client;
         let request = client
             .request(Method::GET, url_of(url, "raft/members")?)
-            .headers(wire::own_headers(&self.0.identity, member))
+            .headers(wire::own_headers(sender, member))
             .timeout(timeout)
             .build()
             .map_err(|err| unreachable(err.into()))?;

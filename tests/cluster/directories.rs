@@ -179,7 +179,7 @@ async fn rule_9_older_copy_is_detected_by_its_boot_id_after_a_leader_change() {
     assert_eq!(cluster.node(member).ended(SOON).await.code(), Some(1));
     let log = cluster.node(member).log_text();
     assert!(
-        log.contains("older copy of itself") && log.contains(&format!("metcd member remove {member}")),
+        log.contains("older copy") && log.contains(&format!("metcd member remove {member}")),
         "{log}"
     );
     // Restarts by a supervisor must not raise the boot count past the known one.

@@ -358,7 +358,6 @@ async fn simultaneous_shutdown_is_graceful_within_ten_seconds() {
         let begun = Instant::now();
         for node in &cluster.nodes {
             match round {
-                1 => node.hang_up(),
                 2 => node.interrupt(),
                 _ => node.terminate(),
             }

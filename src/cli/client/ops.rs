@@ -1,5 +1,6 @@
 //! `status`, `health`, `compact`, `hash`.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use clap::Args;
@@ -66,6 +67,7 @@ pub(super) async fn status(session: &Session) -> Result<(), CliError> {
             reasons.join("; ")
         )));
     }
+    warn_of_conflicts(&seen);
     if session.format != Format::Json {
         return table(&seen);
     }
@@ -80,6 +82,29 @@ pub(super) async fn status(session: &Session) -> Result<(), CliError> {
         })
         .collect();
     output::json(&json!({"members": members}))
+}
+
+/// Prints the cluster conflicts that members report, and compares the cluster IDs of all endpoints.
+fn warn_of_conflicts(seen: &[Seen]) {
+    let mut clusters = BTreeMap::<&str, Vec<&str>>::new();
+    for seen in seen {
+        let Ok(status) = &seen.status else { continue };
+        if let Some(conflict) = status["cluster_conflict"].as_str() {
+            output::warn(&format!("warning: {}: {conflict}", seen.url));
+        }
+        // A joining member reports ID 0 until it has received a snapshot.
+        if let Some(id) = status["cluster_id"].as_str().filter(|id| id.bytes().any(|digit| digit != b'0')) {
+            clusters.entry(id).or_default().push(&seen.url);
+        }
+    }
+    if clusters.len() > 1 {
+        let clusters: Vec<String> = clusters.iter().map(|(id, urls)| format!("{id} at {}", urls.join(", "))).collect();
+        output::warn(&format!(
+            "warning: the endpoints belong to {} different clusters ({}): correct --endpoints, or restart the wrong members with an empty data directory and --join",
+            clusters.len(),
+            clusters.join("; ")
+        ));
+    }
 }
 
 fn reason(status: &Result<Value, ClientError>) -> String {
@@ -205,6 +230,8 @@ fn note(status: &Value) -> String {
     let text = |name: &str| status.get(name).and_then(Value::as_str);
     match (text("quarantined"), text("not_ready_reason")) {
         (Some(reason), _) => format!("quarantined: {reason}"),
+        (None, Some(_)) if text("cluster_conflict").is_some() => "not ready: cluster mismatch".to_owned(),
+        (None, None) if text("cluster_conflict").is_some() => "cluster mismatch".to_owned(),
         (None, Some(reason)) => format!("not ready: {reason}"),
         (None, None) if status.get("leader").is_none_or(Value::is_null) => "no leader".to_owned(),
         (None, None) => String::new(),

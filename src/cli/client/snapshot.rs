@@ -11,6 +11,7 @@ use super::output::{self, Format};
 use super::process::unless_interrupted;
 use super::transfer::{Unit, progress};
 use super::{Session, print};
+use crate::cli::backup::SnapshotInput;
 use crate::cli::{CliError, backup};
 use crate::client::ByteStream;
 use crate::snapshot::{SnapshotMeta, tally_file, verify_file};
@@ -100,7 +101,8 @@ fn advance(bar: &ProgressBar, bytes: u64) {
 
 /// Verifies a backup and prints its metadata.
 pub(super) fn status(file: &Path, format: Format) -> Result<(), CliError> {
-    let (meta, content) = tally_file(file).map_err(|error| backup::unusable(file, &error))?;
+    let input = SnapshotInput::open(file)?;
+    let (meta, content) = tally_file(&input.path).map_err(|error| backup::unusable(&input, &error))?;
     let (keys, hash) = (content.keys(), format!("{:032x}", content.hash()));
     let digest: String = meta.digest.iter().map(|byte| format!("{byte:02x}")).collect();
     let cluster = format!("{:016x}", meta.cluster_id);

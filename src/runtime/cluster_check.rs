@@ -1,0 +1,61 @@
+//! The result of comparing the cluster of this member with its configuration. `server::cluster_check` computes it.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+
+/// Whether the check allows a member to serve keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum CheckState {
+    /// The member has not had a leader since it started.
+    #[default]
+    Starting,
+    /// The member rejects requests for keys and leases.
+    Blocked,
+    /// The member has had a leader and passed the check.
+    #[serde(other)]
+    Serving,
+}
+
+/// The part of the result that peers receive with the member table.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct CheckReport {
+    pub state: CheckState,
+    /// The cluster that `metcd recover` replaced on this member.
+    pub recovered_from: Option<u64>,
+    /// The log has never contained an entry.
+    pub is_unused: bool,
+}
+
+/// The latest result.
+#[derive(Debug, Default)]
+pub(crate) struct ClusterCheck {
+    /// Lets requests skip the lock.
+    is_blocked: AtomicBool,
+    latest: RwLock<(CheckReport, Option<String>)>,
+}
+
+impl ClusterCheck {
+    pub(crate) fn publish(&self, report: CheckReport, conflict: Option<String>) {
+        let mut latest = self.latest.write();
+        *latest = (report, conflict);
+        self.is_blocked.store(report.state == CheckState::Blocked, Ordering::Relaxed);
+    }
+
+    pub(crate) fn report(&self) -> CheckReport {
+        self.latest.read().0
+    }
+
+    /// Describes the conflict and its remedy.
+    pub(crate) fn conflict(&self) -> Option<String> {
+        self.latest.read().1.clone()
+    }
+
+    /// Returns the conflict if it blocks requests.
+    pub(crate) fn blocking_conflict(&self) -> Option<String> {
+        self.is_blocked.load(Ordering::Relaxed).then(|| self.conflict()).flatten()
+    }
+}

@@ -1,0 +1,204 @@
+//! Checks that this member belongs to the cluster that its configuration describes.
+//!
+//! The data directory determines the cluster, and `cluster.members` and `cluster.join` may be outdated. The member therefore probes the
+//! configured addresses, and `rules.rs` separates harmless differences from a split into two clusters.
+//!
+//! *Invariants*
+//! - Only responses from configured or registered addresses count. An incoming request never blocks a member.
+//! - An unrelated cluster at a reused address only causes a warning.
+//! - Once a member of a cluster of several members has served, it is not blocked until it restarts.
+//! - A blocked member runs Raft and accepts backups and membership changes, which can resolve the conflict.
+
+pub(super) mod probe;
+mod rules;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{election_timeout, join};
+use crate::client::Client;
+use crate::config::Config;
+use crate::datadir::origin::Origin;
+use crate::replica::Fatal;
+use crate::runtime::{CheckReport, CheckState, Phase, Shared};
+use crate::transport::Transport;
+use rules::{Action, Local, Observations};
+
+/// Probe interval until the member serves.
+const STARTING_INTERVAL: Duration = Duration::from_millis(500);
+const SERVING_INTERVAL: Duration = Duration::from_secs(3);
+/// Time limit for applying the committed log, which can contain membership changes, before the first check.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Election timeouts after which a new cluster is expected to have a leader.
+const FIRST_ELECTION_TIMEOUTS: u32 = 4;
+
+/// Starts the periodic check. If the configuration is suspect, completes the first check before any request can be served.
+pub async fn start(config: Arc<Config>, cluster_id: u64, committed_index: u64, shared: Arc<Shared>, transport: Transport) {
+    let mut checker = Checker {
+        origin: Origin::read(&config.node.data_dir),
+        // The credentials may have been deleted after the member joined.
+        client: (!config.cluster.join.is_empty()).then(|| join::client(&config).ok()).flatten(),
+        config,
+        cluster_id,
+        shared,
+        transport,
+        seen: Observations::default(),
+        denied_urls: BTreeSet::new(),
+        has_served: false,
+        started: Instant::now(),
+    };
+    checker.publish(CheckState::Starting, None);
+    if checker.local().is_suspect() {
+        // After a timeout, a later check corrects the result.
+        let _ = timeout(REPLAY_TIMEOUT, checker.shared.reader.wait_applied(committed_index)).await;
+        checker.check().await;
+    }
+    let mut phases = checker.shared.phases();
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            _ = phases.wait_for(|phase| *phase != Phase::Running) => {}
+            () = checker.run() => {}
+        }
+    });
+}
+
+struct Checker {
+    config: Arc<Config>,
+    origin: Origin,
+    cluster_id: u64,
+    shared: Arc<Shared>,
+    transport: Transport,
+    client: Option<Client>,
+    seen: Observations,
+    /// Join URLs that rejected the credentials. Further probes would only fill their audit log.
+    denied_urls: BTreeSet<String>,
+    has_served: bool,
+    started: Instant,
+}
+
+impl Checker {
+    async fn run(mut self) {
+        loop {
+            self.check().await;
+            sleep(if self.has_served { SERVING_INTERVAL } else { STARTING_INTERVAL }).await;
+        }
+    }
+
+    fn local(&self) -> Local<'_> {
+        Local {
+            config: &self.config,
+            origin: &self.origin,
+            id: self.shared.id,
+            cluster_id: self.cluster_id,
+            members: self.shared.reader.members(),
+            removed: self.shared.reader.removed(),
+            has_served: self.has_served,
+            is_stuck: self.is_unused() && self.started.elapsed() > FIRST_ELECTION_TIMEOUTS * election_timeout(&self.config),
+        }
+    }
+
+    /// Index 1 is the snapshot that each initial member writes for itself.
+    fn is_unused(&self) -> bool {
+        self.shared.applied_index() == 1 && self.shared.view().last_index <= 1
+    }
+
+    async fn check(&mut self) {
+        self.probe_peers().await;
+        self.probe_endpoints().await;
+        let (action, conflict) = self.local().conflict(&self.seen).unzip();
+        let is_blocked = matches!(action, Some(Action::Block | Action::Exit));
+        self.has_served |= !is_blocked && self.shared.leader().is_some();
+        let state = match (is_blocked, self.has_served) {
+            (true, _) => CheckState::Blocked,
+            (false, true) => CheckState::Serving,
+            (false, false) => CheckState::Starting,
+        };
+        if conflict != self.shared.cluster_check.conflict() {
+            self.announce(action.zip(conflict.as_deref()));
+        }
+        self.publish(state, conflict);
+        self.record_join().await;
+    }
+
+    fn publish(&self, state: CheckState, conflict: Option<String>) {
+        let report = CheckReport {
+            state,
+            recovered_from: self.origin.recovered_from,
+            is_unused: self.is_unused(),
+        };
+        self.shared.cluster_check.publish(report, conflict);
+    }
+
+    fn announce(&self, conflict: Option<(Action, &str)>) {
+        let data_dir = self.config.node.data_dir.display();
+        let peers = self.seen.peers.iter().map(|((_, url), remote)| (url, &remote.cluster_id));
+        let foreign = peers.chain(&self.seen.endpoints).filter(|(_, id)| **id != self.cluster_id);
+        let urls = foreign.map(|(url, _)| url.as_str()).collect::<Vec<_>>().join(",");
+        match conflict {
+            None => tracing::info!("the cluster conflict is no longer detected"),
+            Some((Action::Warn, text)) => tracing::warn!(%data_dir, urls, "{text}"),
+            Some((Action::Block, text)) => tracing::error!(%data_dir, urls, "rejecting requests: {text}"),
+            Some((Action::Exit, text)) => self
+                .shared
+                .fail(Fatal::new(format!("cannot join {urls} with data directory {data_dir}: {text}"))),
+        }
+    }
+
+    async fn probe_peers(&mut self) {
+        let targets = self.local().peer_urls();
+        let results = join_all(targets.iter().map(|(_, url)| probe::peer(&self.transport, self.cluster_id, url))).await;
+        // A restart of the other cluster, or a partition, must not unblock this member.
+        let is_blocked = self.shared.cluster_check.report().state == CheckState::Blocked;
+        let peers = &mut self.seen.peers;
+        peers.retain(|target, remote| is_blocked && remote.cluster_id != self.cluster_id && targets.contains(target));
+        for (target, remote) in targets.into_iter().zip(results) {
+            let Some(remote) = remote else { continue };
+            let was_seen = peers.get(&target).is_some_and(|before| before.cluster_id == remote.cluster_id);
+            if !was_seen || remote.report.state != CheckState::Starting {
+                peers.insert(target, remote);
+            }
+        }
+    }
+
+    async fn probe_endpoints(&mut self) {
+        let Some(client) = &self.client else { return };
+        let has_conflict = self.seen.endpoints.values().any(|id| *id != self.cluster_id);
+        if self.has_served && !has_conflict && self.origin.join.as_ref() == Some(&self.config.cluster.join) {
+            return;
+        }
+        let urls = self.config.cluster.join.iter().filter(|url| !self.denied_urls.contains(*url));
+        let urls: Vec<String> = urls.cloned().collect();
+        let results = join_all(urls.iter().map(|url| probe::endpoint(client, url))).await;
+        self.seen.endpoints.clear();
+        for (url, result) in urls.into_iter().zip(results) {
+            match result {
+                Ok(Some(cluster_id)) => {
+                    self.seen.endpoints.insert(url, cluster_id);
+                }
+                Err(error) if error.problem().is_some_and(|problem| matches!(problem.status, 401 | 403)) => {
+                    self.denied_urls.insert(url);
+                }
+                Ok(None) | Err(_) => {}
+            }
+        }
+    }
+
+    /// Records confirmed join URLs, so that their later reuse by another cluster does not stop this member.
+    async fn record_join(&mut self) {
+        let urls = &self.config.cluster.join;
+        let has_peers = self.shared.reader.members().len() > 1;
+        if self.origin.join.as_ref() == Some(urls) || !has_peers || !self.local().is_join_confirmed(&self.seen) {
+            return;
+        }
+        self.origin.join = Some(urls.clone());
+        let (origin, data_dir) = (self.origin.clone(), self.config.node.data_dir.clone());
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || origin.write(&data_dir)).await {
+            tracing::warn!(%error, "cannot record cluster.join in the data directory");
+        }
+    }
+}

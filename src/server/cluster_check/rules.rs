@@ -1,0 +1,255 @@
+//! Decides what a member does if its data directory, its configuration and its peers disagree.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::probe::Remote;
+use crate::config::{Config, FoundingMember};
+use crate::datadir::founding_cluster_id;
+use crate::datadir::origin::Origin;
+use crate::runtime::CheckState;
+use crate::state::command::MemberRecord;
+
+const REJOIN: &str = "stop this member, move its data directory away and start it with --join CLIENT_URL";
+
+/// The consequence of a conflict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    Warn,
+    Block,
+    Exit,
+}
+
+/// The probe results. Unreachable URLs have no entry.
+#[derive(Debug, Default)]
+pub struct Observations {
+    /// By the expected member ID and the peer URL.
+    pub peers: BTreeMap<(u64, String), Remote>,
+    /// The cluster ID by URL of `cluster.join`.
+    pub endpoints: BTreeMap<String, u64>,
+}
+
+/// The local facts.
+pub struct Local<'a> {
+    pub config: &'a Config,
+    pub origin: &'a Origin,
+    pub id: u64,
+    pub cluster_id: u64,
+    pub members: Vec<MemberRecord>,
+    pub removed: Vec<u64>,
+    /// This process has had a leader without a blocking conflict.
+    pub has_served: bool,
+    /// The log has never contained an entry, although there was time for an election.
+    pub is_stuck: bool,
+}
+
+impl Local<'_> {
+    /// Returns the most severe conflict. `/readyz` shows the message without credentials, so it contains no paths or URLs.
+    pub fn conflict(&self, seen: &Observations) -> Option<(Action, String)> {
+        let (action, remedy) = self.remedy(seen)?;
+        let peers = self
+            .foreign_peers(seen)
+            .map(|(id, remote)| format!("cluster {:016x} at the address of member {id}", remote.cluster_id));
+        let endpoints = self
+            .foreign_endpoints(seen)
+            .map(|(_, id)| format!("cluster {id:016x} at a --join URL"));
+        let found: BTreeSet<String> = peers.chain(endpoints).collect();
+        if found.is_empty() {
+            return Some((action, remedy));
+        }
+        let (own, found) = (self.cluster_id, Vec::from_iter(found).join(", "));
+        Some((
+            action,
+            format!("this member of cluster {own:016x} found a different cluster ({found}); {remedy}"),
+        ))
+    }
+
+    fn remedy(&self, seen: &Observations) -> Option<(Action, String)> {
+        if self.joins_other_cluster(seen) {
+            let text = "a data directory cannot change its cluster. To join, move the data directory away or use an empty --data-dir. To keep \
+                        the data, remove --join (cluster.join)";
+            return Some((Action::Exit, text.to_owned()));
+        }
+        if let Some(text) = self.blocking_remedy(seen) {
+            return Some((Action::Block, text));
+        }
+        let text = if self.has_changed_first_list() {
+            "this member was first started with a different cluster.members and has never had a leader. If that list was wrong, stop this \
+             member, delete its data directory, which contains no keys, and start it again"
+        } else if self.foreign_peers(seen).next().is_some() {
+            "the members were created from different member lists or backups, or an address was reused. Compare them with `metcd status`. Then \
+             restore all members from one backup with one --member list, or restart the wrong members with an empty data directory and \
+             --join, or correct the address"
+        } else if self.foreign_endpoints(seen).next().is_some() {
+            "correct or remove --join (cluster.join)"
+        } else {
+            return None;
+        };
+        Some((Action::Warn, text.to_owned()))
+    }
+
+    fn blocking_remedy(&self, seen: &Observations) -> Option<String> {
+        if self.is_standalone() && self.listed_peers().next().is_some() {
+            return Some(
+                "cluster.members lists other members, but the data directory contains a single-member cluster. To keep this data, start the \
+                 other members with empty data directories and --join instead of --member, or restart this member without --member. After a \
+                 restore, repeat `metcd snapshot restore` on each member with the complete --member list"
+                    .to_owned(),
+            );
+        }
+        if self.is_standalone() && self.new_join_urls().next().is_some() && !self.is_join_confirmed(seen) {
+            return Some(format!(
+                "cluster.join is set, but the data directory contains a single-member cluster. To keep the data, remove --join. To join, {REJOIN}"
+            ));
+        }
+        // A running cluster of several members never yields to another cluster.
+        if self.members.is_empty() || (self.has_served && self.members.len() > 1) {
+            return None;
+        }
+        let cause = if self.is_superseded(seen) {
+            "`metcd recover` has replaced the cluster of this member"
+        } else if self.yields_to_other_recovery(seen) {
+            "`metcd recover` was run on more than one member"
+        } else if self.is_outnumbered(seen) || self.is_fragment(seen) {
+            "the data directory does not belong to the cluster that cluster.members describes"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "{cause}. To use the other cluster, {REJOIN}. To keep this cluster, stop the other cluster and restart this member"
+        ))
+    }
+
+    /// Returns whether the configuration alone suggests a blocking conflict.
+    pub fn is_suspect(&self) -> bool {
+        !self.members.is_empty() && (self.lacks_listed_majority() || self.new_join_urls().next().is_some())
+    }
+
+    /// Returns the listed and the registered URLs of all peers.
+    pub fn peer_urls(&self) -> BTreeSet<(u64, String)> {
+        let listed = self.listed_peers().map(|member| (member.id, member.peer_url.clone()));
+        let registered = self.members.iter().filter(|member| member.id != self.id);
+        listed
+            .chain(registered.map(|member| (member.id, member.peer_url.clone())))
+            .collect()
+    }
+
+    /// Returns whether `cluster.join` leads to this cluster and to no other.
+    pub fn is_join_confirmed(&self, seen: &Observations) -> bool {
+        let own_url = &self.config.advertise.client_url;
+        let has_own_url = self.config.cluster.join.iter().any(|url| is_same_url(url, own_url));
+        (has_own_url || !seen.endpoints.is_empty()) && self.foreign_endpoints(seen).next().is_none()
+    }
+
+    /// Omits removed members, whose addresses may be reused. The default list has the URL of this member with ID 1.
+    fn listed_peers(&self) -> impl Iterator<Item = &FoundingMember> {
+        let listed = self.config.cluster.members.iter();
+        listed.filter(|member| {
+            member.id != self.id && member.peer_url != self.config.advertise.peer_url && !self.removed.contains(&member.id)
+        })
+    }
+
+    fn new_join_urls(&self) -> impl Iterator<Item = &String> {
+        let urls = self.config.cluster.join.iter();
+        urls.filter(|url| self.origin.join.as_ref().is_some_and(|known| !known.contains(url)))
+    }
+
+    fn foreign_peers<'s>(&self, seen: &'s Observations) -> impl Iterator<Item = (u64, &'s Remote)> {
+        let peers = seen.peers.iter().map(|((id, _), remote)| (*id, remote));
+        peers.filter(|(_, remote)| remote.cluster_id != self.cluster_id)
+    }
+
+    fn foreign_endpoints<'s>(&self, seen: &'s Observations) -> impl Iterator<Item = (&'s String, &'s u64)> {
+        seen.endpoints.iter().filter(|(_, id)| **id != self.cluster_id)
+    }
+
+    fn is_member(&self, id: u64) -> bool {
+        self.members.iter().any(|member| member.id == id)
+    }
+
+    /// This member has never had a peer, so a configuration with peers cannot be a leftover.
+    fn is_standalone(&self) -> bool {
+        self.members.len() == 1 && self.is_member(self.id) && self.removed.is_empty() && self.origin.recovered_from.is_none()
+    }
+
+    /// At least half of the listed IDs have never been members.
+    fn lacks_listed_majority(&self) -> bool {
+        let unknown = self.listed_peers().filter(|member| !self.is_member(member.id)).count();
+        unknown > 0 && 2 * unknown >= self.config.cluster.members.len()
+    }
+
+    /// The ID that empty members with this configuration would give their cluster.
+    fn configured_cluster(&self) -> u64 {
+        founding_cluster_id(&self.config.cluster.name, &self.config.cluster.members)
+    }
+
+    fn has_changed_first_list(&self) -> bool {
+        self.is_stuck && self.config.cluster.join.is_empty() && self.configured_cluster() != self.cluster_id
+    }
+
+    /// Only a newly configured URL counts: the URL that this member joined through may have been reused since.
+    fn joins_other_cluster(&self, seen: &Observations) -> bool {
+        let leads_here = self.members.len() > 1 && seen.endpoints.values().any(|id| *id == self.cluster_id);
+        let mut foreign = self.foreign_endpoints(seen);
+        !self.has_served && !leads_here && foreign.any(|(url, _)| self.new_join_urls().any(|new| new == url))
+    }
+
+    /// A peer was recovered from this cluster. If this cluster still serves, the recovery was the mistake.
+    fn is_superseded(&self, seen: &Observations) -> bool {
+        let still_serves = |remote: &Remote| remote.cluster_id == self.cluster_id && remote.report.state == CheckState::Serving;
+        let is_successor =
+            |remote: &Remote| remote.report.recovered_from == Some(self.cluster_id) && remote.report.state != CheckState::Blocked;
+        !self.has_served && seen.peers.values().any(is_successor) && !seen.peers.values().any(still_serves)
+    }
+
+    /// Of two recoveries of one cluster, the first to serve wins. The lower member ID breaks a tie.
+    fn yields_to_other_recovery(&self, seen: &Observations) -> bool {
+        self.foreign_peers(seen).any(|(id, remote)| {
+            let has_priority = match remote.report.state {
+                CheckState::Serving => !self.has_served || id < self.id || remote.members.len() > 1,
+                CheckState::Starting => !self.has_served && id < self.id,
+                CheckState::Blocked => false,
+            };
+            let is_sibling = self.origin.recovered_from.is_some() && remote.report.recovered_from == self.origin.recovered_from;
+            is_sibling && has_priority && remote.members.len() >= self.members.len()
+        })
+    }
+
+    /// A majority of the listed members serves one other cluster, which expects a member at the address of this one.
+    fn is_outnumbered(&self, seen: &Observations) -> bool {
+        let own_url = &self.config.advertise.peer_url;
+        let mut counts = BTreeMap::<u64, usize>::new();
+        for listed in self.listed_peers() {
+            if let Some(remote) = seen.peers.get(&(listed.id, listed.peer_url.clone()))
+                && remote.cluster_id != self.cluster_id
+                && remote.report.state == CheckState::Serving
+                && remote.members.iter().any(|member| is_same_url(&member.peer_url, own_url))
+            {
+                *counts.entry(remote.cluster_id).or_default() += 1;
+            }
+        }
+        counts.values().any(|count| 2 * count > self.config.cluster.members.len())
+    }
+
+    /// This cluster was created from a part of the list, and another part has formed a second cluster.
+    fn is_fragment(&self, seen: &Observations) -> bool {
+        let listed = &self.config.cluster.members;
+        let is_listed = |member: &MemberRecord| {
+            listed
+                .iter()
+                .any(|entry| entry.id == member.id && entry.peer_url == member.peer_url)
+        };
+        let is_initial_member = self.origin.recovered_from.is_none() && self.origin.join.as_ref().is_some_and(Vec::is_empty);
+        let has_rival = self.foreign_peers(seen).any(|(id, remote)| {
+            !self.is_member(id)
+                && remote.report.state != CheckState::Blocked
+                && remote.members.len() > 1
+                && remote.members.iter().all(is_listed)
+                && !remote.report.is_unused
+        });
+        !self.has_served && is_initial_member && self.lacks_listed_majority() && has_rival
+    }
+}
+
+fn is_same_url(a: &str, b: &str) -> bool {
+    a.trim_end_matches('/') == b.trim_end_matches('/')
+}

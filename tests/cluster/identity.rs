@@ -1,0 +1,326 @@
+//! Members whose data directory and configuration describe different clusters.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
+use crate::membership::voters_are;
+
+/// Runs a command that must succeed. Returns stdout followed by stderr.
+pub fn metcd(args: &[&str]) -> String {
+    let output = Command::new(env!("CARGO_BIN_EXE_metcd")).env_clear().args(args).output().unwrap();
+    assert!(output.status.success(), "{args:?}: {output:?}");
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+fn member_flags(cluster: &mut Cluster, ids: &[u64]) -> Vec<String> {
+    ids.iter()
+        .flat_map(|&id| ["--member".to_owned(), format!("{id}={}", cluster.node(id).peer_url)])
+        .collect()
+}
+
+/// Restarts a member with this member list.
+pub fn start_with(cluster: &mut Cluster, id: u64, list: &[u64]) {
+    let flags = member_flags(cluster, list);
+    let node = cluster.node(id);
+    node.kill();
+    node.drop_args("--member");
+    flags.iter().for_each(|flag| node.add_args(&[flag]));
+    node.start();
+}
+
+pub fn wipe(cluster: &mut Cluster, id: u64) {
+    cluster.node(id).kill();
+    std::fs::remove_dir_all(&cluster.node(id).data_dir).unwrap();
+}
+
+fn join(cluster: &mut Cluster, id: u64, through: u64) {
+    let url = cluster.url(through);
+    cluster.node(id).drop_args("--join");
+    cluster.node(id).add_args(&["--join", &url]);
+    start_with(cluster, id, &[]);
+}
+
+/// Starts a single-member cluster with the key `k`.
+pub async fn standalone(cluster: &mut Cluster, id: u64, value: &str) {
+    start_with(cluster, id, &[]);
+    cluster.ready(id).await;
+    assert!(cluster.put(id, "k", value).await.unwrap().is_success());
+}
+
+/// Saves a backup of member 1 and deletes that member.
+pub fn back_up(cluster: &mut Cluster, name: &str) -> PathBuf {
+    let file = cluster.dir().join(name);
+    metcd(&[
+        "snapshot",
+        "save",
+        file.to_str().unwrap(),
+        "--endpoints",
+        &cluster.url(1),
+        "--timeout",
+        "60s",
+    ]);
+    wipe(cluster, 1);
+    file
+}
+
+pub fn restore(cluster: &mut Cluster, id: u64, file: &Path, list: &[u64]) {
+    let flags = member_flags(cluster, list);
+    let (node, id) = (cluster.node(id), id.to_string());
+    let mut args = vec!["snapshot", "restore", file.to_str().unwrap(), "--id", &id];
+    args.extend([
+        "--data-dir",
+        node.data_dir.to_str().unwrap(),
+        "--advertise-peer-url",
+        &node.peer_url,
+    ]);
+    args.extend(flags.iter().map(String::as_str));
+    metcd(&args);
+}
+
+fn recover(cluster: &mut Cluster, id: u64) {
+    let node = cluster.node(id);
+    node.kill();
+    metcd(&["recover", "--force-new-cluster", "--data-dir", node.data_dir.to_str().unwrap()]);
+}
+
+pub async fn logs(cluster: &mut Cluster, id: u64, text: &str) {
+    eventually(text, SOON, async || cluster.node(id).log_text().contains(text).then_some(())).await;
+}
+
+/// Waits until `/readyz?verbose` has this status and text, then checks the log and `metcd status`.
+async fn reports(cluster: &mut Cluster, id: u64, status: u16, text: &str) {
+    eventually(&format!("member {id} to report {status} {text}"), SOON, async || {
+        let (found, body) = cluster.get(id, "readyz?verbose").await;
+        (found == status && body.contains(text)).then_some(())
+    })
+    .await;
+    logs(cluster, id, text).await;
+    eventually("the conflict in `metcd status`", SOON, async || {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_metcd"));
+        let output = command
+            .env_clear()
+            .args(["status", "--endpoints", &cluster.url(id)])
+            .output()
+            .unwrap();
+        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
+            .contains(text)
+            .then_some(())
+    })
+    .await;
+}
+
+async fn is_blocked(cluster: &mut Cluster, id: u64, text: &str) {
+    reports(cluster, id, 503, text).await;
+    assert_eq!(cluster.put(id, "k", "split").await.unwrap(), 503);
+    for path in ["k", "k?consistency=serializable", "health"] {
+        assert_eq!(cluster.get(id, path).await.0, 503, "{path}");
+    }
+    assert_eq!(cluster.get(id, "livez").await.0, 200);
+}
+
+async fn serves_with_a_warning(cluster: &mut Cluster, id: u64) {
+    reports(cluster, id, 200, "different cluster").await;
+    assert!(cluster.put(id, "other", "v").await.unwrap().is_success());
+}
+
+#[tokio::test]
+async fn members_restored_without_a_member_list_accept_no_write() {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    standalone(&mut cluster, 1, "v").await;
+    let file = back_up(&mut cluster, "backup");
+    for id in 1..=3 {
+        restore(&mut cluster, id, &file, &[]);
+        start_with(&mut cluster, id, &[1, 2, 3]);
+        let first = eventually("the first response", SOON, async || cluster.put(id, "k", "split").await.ok()).await;
+        assert_eq!(first, 503);
+        is_blocked(&mut cluster, id, "complete --member list").await;
+    }
+    let status = metcd(&["status", "--timeout", "60s", "--endpoints", &cluster.urls().join(",")]);
+    assert!(status.contains("3 different clusters"), "{status}");
+}
+
+#[tokio::test]
+async fn single_member_with_a_longer_list_is_blocked_until_a_member_joins() {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    standalone(&mut cluster, 1, "v").await;
+    cluster.node(1).kill();
+    cluster.node(2).start();
+    cluster.node(3).start();
+    cluster.all_ready().await;
+    start_with(&mut cluster, 1, &[1, 2, 3]);
+    is_blocked(&mut cluster, 1, "--join instead of --member").await;
+    serves_with_a_warning(&mut cluster, 2).await;
+    assert_eq!(cluster.get(1, "v1/snapshot").await.0, 200);
+
+    // In the opposite start order, the empty member exits.
+    wipe(&mut cluster, 2);
+    wipe(&mut cluster, 3);
+    cluster.node(2).start();
+    assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
+    logs(&mut cluster, 2, "--join CLIENT_URL").await;
+
+    for id in [2, 3] {
+        join(&mut cluster, id, 1);
+        cluster.ready(id).await;
+    }
+    voters_are(&cluster, 1, &[1, 2, 3]).await;
+    cluster.ready(1).await;
+    start_with(&mut cluster, 1, &[1, 2, 3]);
+    cluster.ready(1).await;
+    for id in 1..=3 {
+        assert_eq!(cluster.get(id, "k").await, (200, "v".to_owned()));
+    }
+}
+
+#[tokio::test]
+async fn join_with_the_directory_of_another_cluster_fails_in_both_start_orders() {
+    let mut cluster = Cluster::prepare(Setup::of(2)).await;
+    standalone(&mut cluster, 2, "trial").await;
+    join(&mut cluster, 2, 1);
+    is_blocked(&mut cluster, 2, "remove --join").await;
+    standalone(&mut cluster, 1, "v").await;
+    assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
+    cluster.node(2).start();
+    assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
+    let directory = format!("with data directory {}", cluster.node(2).data_dir.display());
+    logs(&mut cluster, 2, &directory).await;
+
+    // A member may list its own URL, and the rejected starts kept its data.
+    join(&mut cluster, 2, 2);
+    cluster.ready(2).await;
+    assert_eq!(cluster.get(2, "k").await, (200, "trial".to_owned()));
+
+    let both = cluster.joiner(Some(3));
+    both.start();
+    assert_eq!(both.ended(SOON).await.code(), Some(2));
+    logs(&mut cluster, 3, "lists different clusters").await;
+}
+
+#[tokio::test]
+async fn reused_join_url_is_a_warning_and_a_new_foreign_url_is_an_error() {
+    let mut cluster = Cluster::prepare(Setup::of(4)).await;
+    standalone(&mut cluster, 1, "v").await;
+    for id in [2, 3] {
+        join(&mut cluster, id, 1);
+        cluster.ready(id).await;
+    }
+    voters_are(&cluster, 2, &[1, 2, 3]).await;
+    voters_are(&cluster, 3, &[1, 2, 3]).await;
+    wipe(&mut cluster, 1);
+    cluster.node(1).add_args(&["--set", "cluster.name=other"]);
+    standalone(&mut cluster, 1, "other").await;
+    start_with(&mut cluster, 2, &[]);
+    reports(&mut cluster, 2, 200, "at a --join URL").await;
+    assert_eq!(cluster.get(2, "k").await, (200, "v".to_owned()));
+
+    standalone(&mut cluster, 4, "other").await;
+    join(&mut cluster, 3, 4);
+    assert_eq!(cluster.node(3).ended(SOON).await.code(), Some(1));
+    logs(&mut cluster, 3, "cannot change its cluster").await;
+}
+
+#[tokio::test]
+async fn typo_in_the_first_member_list_reports_the_directory_to_delete() {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    let correct = std::mem::replace(&mut cluster.node(2).peer_url, nowhere());
+    start_with(&mut cluster, 1, &[1, 2, 3]);
+    logs(&mut cluster, 1, "serving").await;
+    cluster.node(2).peer_url = correct;
+    start_with(&mut cluster, 1, &[1, 2, 3]);
+    reports(&mut cluster, 1, 503, "delete its data directory").await;
+    cluster.node(2).start();
+    assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
+    logs(&mut cluster, 2, "delete the data directory of member 1").await;
+    wipe(&mut cluster, 1);
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.all_ready().await;
+}
+
+#[tokio::test]
+async fn members_restored_from_different_backups_report_the_cause() {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    standalone(&mut cluster, 1, "old").await;
+    let old = back_up(&mut cluster, "old");
+    standalone(&mut cluster, 1, "new").await;
+    let new = back_up(&mut cluster, "new");
+    for (id, file) in [(1, &old), (2, &new)] {
+        restore(&mut cluster, id, file, &[1, 2, 3]);
+        start_with(&mut cluster, id, &[1, 2, 3]);
+    }
+    for id in [1, 2] {
+        reports(&mut cluster, id, 503, "restore all members from one backup").await;
+    }
+    restore(&mut cluster, 3, &new, &[1, 2, 3]);
+    cluster.node(3).start();
+    serves_with_a_warning(&mut cluster, 3).await;
+    reports(&mut cluster, 1, 503, "does not belong to the cluster").await;
+    assert_eq!(cluster.get(1, "k?consistency=serializable&timeout=200ms").await.0, 503);
+}
+
+#[tokio::test]
+async fn two_clusters_cannot_be_merged_by_a_common_member_list() {
+    let mut cluster = Cluster::prepare(Setup::of(4)).await;
+    for pair in [[1, 2], [3, 4]] {
+        pair.iter().for_each(|&id| start_with(&mut cluster, id, &pair));
+    }
+    cluster.all_ready().await;
+    start_with(&mut cluster, 3, &[1, 2, 3, 4]);
+    is_blocked(&mut cluster, 3, "does not belong to the cluster").await;
+    assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
+}
+
+async fn recovered_member_1() -> Cluster {
+    let mut cluster = Cluster::start(Setup::of(3)).await;
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    recover(&mut cluster, 1);
+    cluster
+}
+
+#[tokio::test]
+async fn old_members_do_not_serve_next_to_a_recovered_cluster() {
+    let mut cluster = recovered_member_1().await;
+    std::fs::remove_dir_all(cluster.node(1).data_dir.join("before-recovery-1")).unwrap();
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    cluster.node(2).start();
+    cluster.node(3).start();
+    for id in [2, 3] {
+        is_blocked(&mut cluster, id, "has replaced the cluster").await;
+    }
+    start_with(&mut cluster, 1, &[1, 2, 3]);
+    serves_with_a_warning(&mut cluster, 1).await;
+    is_blocked(&mut cluster, 2, "has replaced the cluster").await;
+
+    recover(&mut cluster, 2);
+    cluster.node(2).start();
+    is_blocked(&mut cluster, 2, "more than one member").await;
+    serves_with_a_warning(&mut cluster, 1).await;
+}
+
+#[tokio::test]
+async fn recovery_of_one_member_does_not_stop_a_healthy_majority() {
+    let mut cluster = Cluster::start(Setup::of(3)).await;
+    recover(&mut cluster, 1);
+    cluster.node(1).start();
+    is_blocked(&mut cluster, 1, "does not belong to the cluster").await;
+    for id in [2, 3] {
+        start_with(&mut cluster, id, &[1, 2, 3]);
+        serves_with_a_warning(&mut cluster, id).await;
+    }
+}
+
+#[tokio::test]
+async fn unrelated_cluster_at_outdated_addresses_is_only_a_warning() {
+    let mut cluster = recovered_member_1().await;
+    // Release 0.1.0 did not write this file.
+    std::fs::remove_file(cluster.node(1).data_dir.join("origin.toml")).unwrap();
+    for id in [2, 3] {
+        wipe(&mut cluster, id);
+        start_with(&mut cluster, id, &[2, 3]);
+    }
+    cluster.all_ready().await;
+    cluster.node(1).start();
+    serves_with_a_warning(&mut cluster, 1).await;
+    assert!(cluster.put(2, "k", "v").await.unwrap().is_success());
+}

@@ -1,0 +1,121 @@
+//! Restores from pipes, and restores into a configuration that requires authentication.
+
+use std::process::Command;
+
+use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::identity::{back_up, logs, metcd, restore, standalone, start_with, wipe};
+
+#[tokio::test]
+async fn backup_is_read_from_a_pipe() {
+    let mut cluster = Cluster::prepare(Setup::of(1)).await;
+    standalone(&mut cluster, 1, "v").await;
+    back_up(&mut cluster, "backup");
+    let (dir, data) = (cluster.dir().to_owned(), cluster.node(1).data_dir.clone());
+    let run = |script: &str| {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", script])
+            .current_dir(&dir)
+            .env("M", env!("CARGO_BIN_EXE_metcd"))
+            .env("METCD__NODE__DATA_DIR", &data)
+            .output()
+            .unwrap()
+    };
+    for (script, message) in [
+        ("head -c -9 backup | \"$M\" snapshot restore -", "standard input"),
+        ("yes | \"$M\" snapshot restore -", "standard input"),
+        ("gzip <backup | \"$M\" snapshot status -", "gzip"),
+        ("cat backup | TMPDIR=missing \"$M\" snapshot restore -", "TMPDIR"),
+    ] {
+        let output = run(script);
+        assert_eq!(output.status.code(), Some(1), "{script}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(message), "{output:?}");
+        assert!(!data.exists(), "{script}");
+    }
+    for source in ["-", "/dev/stdin", "<(cat backup)"] {
+        for command in ["status", "restore"] {
+            let output = run(&format!("cat backup | \"$M\" snapshot {command} {source}"));
+            assert!(output.status.success(), "{source}: {output:?}");
+        }
+        cluster.node(1).start();
+        cluster.ready(1).await;
+        assert_eq!(cluster.get(1, "k").await, (200, "v".to_owned()));
+        wipe(&mut cluster, 1);
+    }
+}
+
+/// Restores member 1 to all members and starts them with a root token file. Returns the secret of the token.
+async fn restore_with_root_token(cluster: &mut Cluster) -> String {
+    let file = back_up(cluster, "backup");
+    let (secret, token_file) = ("5a".repeat(32), cluster.dir().join("root.token"));
+    std::fs::write(&token_file, format!("mct_1_{secret}")).unwrap();
+    let ids = cluster.ids();
+    for &id in &ids {
+        restore(cluster, id, &file, &ids);
+        cluster
+            .node(id)
+            .add_args(&["--set", &format!("auth.root_token_file={}", token_file.display())]);
+        start_with(cluster, id, &ids);
+    }
+    eventually("all members to require credentials", SOON, async || {
+        let mut statuses = Vec::new();
+        for &id in &ids {
+            statuses.push(cluster.get(id, "k?consistency=serializable").await.0);
+        }
+        assert!(!statuses.contains(&200), "{statuses:?}");
+        statuses.iter().all(|status| *status == 401).then_some(())
+    })
+    .await;
+    secret
+}
+
+#[tokio::test]
+async fn backup_without_users_is_never_open_with_a_root_token_file() {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    standalone(&mut cluster, 1, "v").await;
+    let token = format!("mct_1_{}", restore_with_root_token(&mut cluster).await);
+    let (http, url) = (cluster.http.clone(), cluster.url(1));
+    let get = async |path: &str| {
+        http.get(format!("{url}/{path}"))
+            .bearer_auth(&token)
+            .send()
+            .await
+            .unwrap()
+            .text()
+            .await
+            .unwrap()
+    };
+    assert_eq!(get("k").await, "v");
+    eventually("exactly one token", SOON, async || {
+        (get("v1/auth/tokens").await.matches("root_token_file").count() == 1).then_some(())
+    })
+    .await;
+
+    // An administrator's decision to disable authentication survives a restart.
+    let marker = cluster.node(1).data_dir.join("restored-open");
+    eventually("the end of the restore", SOON, async || (!marker.exists()).then_some(())).await;
+    let disable = http
+        .put(format!("{url}/v1/auth"))
+        .bearer_auth(&token)
+        .json(&serde_json::json!({"enabled": false}));
+    assert_eq!(disable.send().await.unwrap().status(), 200);
+    start_with(&mut cluster, 1, &[1, 2, 3]);
+    eventually("anonymous access", SOON, async || {
+        (cluster.get(1, "k").await.0 == 200).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn backup_with_disabled_authentication_is_never_open_with_a_root_token_file() {
+    let mut cluster = Cluster::prepare(Setup::of(1)).await;
+    standalone(&mut cluster, 1, "v").await;
+    let url = cluster.url(1);
+    metcd(&["user", "add", "alice", "--endpoints", &url, "--timeout", "60s"]);
+    metcd(&["token", "new", "alice", "--endpoints", &url, "--timeout", "60s"]);
+    let secret = restore_with_root_token(&mut cluster).await;
+    logs(&mut cluster, 1, "needs the prefix").await;
+    let log = cluster.node(1).log_text();
+    let prefix = log.split_whitespace().find(|word| word.starts_with("mct_")).unwrap();
+    let request = cluster.http.get(format!("{url}/k")).bearer_auth(format!("{prefix}{secret}"));
+    assert_eq!(request.send().await.unwrap().text().await.unwrap(), "v");
+}

@@ -47,12 +47,13 @@ fn check(file: PathBuf) -> Result<(), CliError> {
         file: Some(file),
         ..Sources::default()
     };
-    let loaded = config::load(&sources).map_err(|error| report(&name, &error.problems))?;
+    let mut loaded = config::load(&sources).map_err(|error| report(&name, &error.problems))?;
     let problems = files::problems(&loaded.config);
     if !problems.is_empty() {
         return Err(report(&name, &problems));
     }
     let certificates = certificate_warnings(&loaded.config);
+loaded.warnings.extend(authentication_warning(&loaded.config));
     let warnings = loaded
         .warnings
         .iter()
@@ -90,6 +91,15 @@ fn certificate_warnings(config: &Config) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Only a running member knows whether authentication is enabled, so this warning is conditional.
+fn authentication_warning(config: &config::Config) -> Option<String> {
+let address = config.listen.client;
+let has_credentials = config.auth.root_token_file.is_some() || config.cluster.join_token_file.is_some();
+(!has_credentials && !address.ip().to_canonical().is_loopback()).then(|| format!(
+"listen.client = \"{address}\" accepts other machines, and auth.root_token_file is not set: clients need no credentials unless `metcd auth enable` was run"
+))
 }
 
 /// Returns a single problem as the error. Prints several problems one per line and returns a summary.

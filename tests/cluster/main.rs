@@ -10,6 +10,7 @@
 mod common;
 mod gateway;
 mod harness;
+mod identity;
 mod load;
 #[path = "../common/ports.rs"]
 mod ports;
@@ -17,6 +18,7 @@ mod ports;
 mod program;
 mod proxy;
 mod secrets;
+mod service;
 mod small_disk;
 mod wrong_clock;
 
@@ -37,6 +39,7 @@ mod proposal_shares;
 mod quarantine;
 mod recovery;
 mod replacing;
+mod restoring;
 mod resuming;
 mod returning;
 mod secured;

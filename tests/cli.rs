@@ -112,18 +112,18 @@ fn wrong_usage_is_exit_code_2() {
     assert!(fails_with(2, &["get", "a", "--endpoints", "http://a:99999"]).contains("a number from 1 to 65535"));
     assert!(fails_with(2, &["zzzzz"]).ends_with(": see --help\n"));
     assert!(fails_with(2, &["serve", "--member", "http://a:1"]).contains("write it like 2=http://10.0.0.2:3380"));
-    assert!(fails_with(1, &["serve", "--set", "raft.tik=1s"]).contains("did you mean \"raft.tick\"?"));
+    assert!(fails_with(2, &["serve", "--set", "raft.tik=1s"]).contains("did you mean \"raft.tick\"?"));
     assert_eq!(metcd(&[]).status.code(), Some(2));
 }
 
 #[test]
-fn invalid_configuration_is_exit_code_1() {
-    assert!(fails_with(1, &["serve", "--config", "/nonexistent/metcd.toml"]).contains("/nonexistent/metcd.toml: cannot be read"));
+fn invalid_configuration_is_exit_code_2_for_serve_and_1_for_check() {
+    assert!(fails_with(2, &["serve", "--config", "/nonexistent/metcd.toml"]).contains("/nonexistent/metcd.toml: cannot be read"));
     let directory = tempfile::tempdir().expect("tempdir");
     let file = directory.path().join("bad.toml");
     std::fs::write(&file, "[raft]\ntik = \"50ms\"\ntick = \"5ms\"\n").expect("write");
     let file = file.to_str().expect("UTF-8");
-    let line = fails_with(1, &["serve", "--config", file]);
+    let line = fails_with(2, &["serve", "--config", file]);
     assert!(
         line.contains("bad.toml:2: unknown key") && line.contains("(and 1 more: see `metcd config check`)"),
         "{line}"
@@ -231,7 +231,7 @@ fn completions_are_a_script() {
 }
 
 #[test]
-fn invalid_setting_is_exit_code_1_and_unparsable_flag_is_exit_code_2() {
+fn invalid_setting_or_flag_of_serve_is_exit_code_2() {
     for refused in [
         &["serve", "--member", "1=ftp://127.0.0.1:1"][..],
         &["serve", "--join", "ftp://127.0.0.1:1"],
@@ -240,7 +240,7 @@ fn invalid_setting_is_exit_code_1_and_unparsable_flag_is_exit_code_2() {
         &["serve", "--set", "raft.tikc=50ms"],
         &["serve", "--set", "tls.client.cert=x"],
     ] {
-        fails_with(1, refused);
+        fails_with(2, refused);
     }
     for unreadable in [
         &["serve", "--id", "zero"][..],
@@ -250,7 +250,7 @@ fn invalid_setting_is_exit_code_1_and_unparsable_flag_is_exit_code_2() {
         fails_with(2, unreadable);
     }
     if !cfg!(feature = "rocksdb") {
-        let line = fails_with(1, &["serve", "--store", "rocksdb"]);
+        let line = fails_with(2, &["serve", "--store", "rocksdb"]);
         assert!(line.contains("cargo build --release --features rocksdb"), "{line}");
     }
 }

@@ -156,7 +156,7 @@ fn restore_keeps_users_and_can_drop_tokens() {
         let restore = ["snapshot", "restore", &file, &data_dir, &format!("--listen-peer=127.0.0.1:{peer}")];
         let restored = tool(&[&restore[..], more].concat());
         assert_eq!(restored.code, 0, "{}", restored.stderr);
-        assert_eq!(restored.stderr.contains("what was revoked since is valid again"), more.is_empty());
+        assert_eq!(restored.stderr.contains("are valid again"), more.is_empty());
         let new = Server::with(client, peer, &[&data_dir]);
         new.ready();
         assert!(
@@ -346,7 +346,7 @@ fn recover_creates_a_new_cluster_and_keeps_the_old_files() {
         let last_name = last.to_str().unwrap();
         let unasked = tool(&["recover", "--data-dir", last_name]);
         assert_eq!((unasked.code, unasked.stderr.lines().count()), (2, 1), "the flag is required");
-        for part in ["gives up the old cluster", "--force-new-cluster", "start them again"] {
+        for part in ["abandons the old cluster", "--force-new-cluster", "restart the other members"] {
             assert!(unasked.stderr.contains(part), "{part}: {}", unasked.stderr);
         }
         for url in ["http://127.0.0.1:0", "http://0.0.0.0:5", "ftp://127.0.0.1:1", "x", ""] {
@@ -358,12 +358,7 @@ fn recover_creates_a_new_cluster_and_keeps_the_old_files() {
         assert!(!kept.exists(), "nothing was touched");
         let recovered = tool(&["recover", "--data-dir", last_name, "--force-new-cluster"]);
         assert_eq!(recovered.code, 0, "{}", recovered.stderr);
-        for part in [
-            "warning: ",
-            "are gone",
-            "must stay stopped",
-            "new members, with their old ids or with others",
-        ] {
+        for part in ["warning: ", "are lost", "must stay stopped", "their old IDs are allowed"] {
             assert!(recovered.stderr.contains(part), "{part}: {}", recovered.stderr);
         }
         assert!(recovered.text().contains(kept.to_str().unwrap()), "{}", recovered.text());

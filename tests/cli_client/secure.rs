@@ -52,7 +52,12 @@ fn config_check_reports_missing_files_like_serve() {
         std::fs::write(&file, format!("{node}\n{listen}\n[log]\nlevel = \"error\"\n{more}\n")).unwrap();
         let said = |command: &[&str]| {
             let done = run(metcd().args(command).arg(&file).current_dir(dir.path()), b"");
-            assert_eq!(done.code, 1, "{command:?} {named}: {}", done.stderr);
+            assert_eq!(
+                done.code,
+                if command[0] == "serve" { 2 } else { 1 },
+                "{command:?} {named}: {}",
+                done.stderr
+            );
             done.stderr
         };
         let (checked, started) = (said(&["config", "check"]), said(&["serve", "--config"]));

@@ -53,7 +53,7 @@ async fn joining_member_is_promoted_only_once_it_reaches_the_leader() {
     cluster.joiner(Some(2)).start();
     eventually("a warning with the remedy", SOON, async || {
         let log = cluster.node(1).log_text();
-        (log.contains("do not reach this one") && log.contains("--advertise-peer-url")).then_some(())
+        (log.contains("cannot reach this member") && log.contains("--advertise-peer-url")).then_some(())
     })
     .await;
     // At first, the error can be that the member lags or has not responded yet.
@@ -160,7 +160,7 @@ async fn two_voters_of_whom_one_does_not_reach_the_other() -> (Cluster, Vec<Stri
     }
     eventually("a warning with the remedy", SOON, async || {
         let log = cluster.node(1).log_text();
-        (log.contains("do not reach this one") && log.contains("--advertise-peer-url")).then_some(())
+        (log.contains("cannot reach this member") && log.contains("--advertise-peer-url")).then_some(())
     })
     .await;
     (cluster, members)

@@ -44,7 +44,7 @@ async fn stops_in_time(cluster: &mut Cluster, id: u64) {
     let status = cluster.node(id).ended(SOON).await;
     assert_eq!(status.code(), Some(0), "member {id}");
     let log = cluster.node(id).log_text();
-    assert!(!log.contains("took too long"), "{log}");
+    assert!(!log.contains("shutdown timed out"), "{log}");
 }
 
 fn others(cluster: &Cluster, id: u64) -> (Vec<u64>, Vec<String>) {
@@ -490,7 +490,7 @@ async fn second_sigterm_aborts_a_blocked_shutdown() {
     cluster.node(1).terminate();
     // Two simultaneous signals can be coalesced.
     eventually("the first signal to be handled", SOON, async || {
-        cluster.node(1).log_text().contains("stopping in order").then_some(())
+        cluster.node(1).log_text().contains("shutting down gracefully").then_some(())
     })
     .await;
     assert!(cluster.node(1).is_running(), "shutdown waits for the request");
@@ -499,7 +499,7 @@ async fn second_sigterm_aborts_a_blocked_shutdown() {
     assert_eq!(status.code(), Some(1), "the second signal forces an exit");
     held.await.unwrap();
     let log = cluster.node(1).log_text();
-    assert!(!log.contains("took too long"), "{log}");
+    assert!(!log.contains("shutdown timed out"), "{log}");
     cluster.node(1).start();
     cluster.ready(1).await;
     assert_eq!(cluster.get(1, "k").await.0, 404);

@@ -242,7 +242,7 @@ async fn small_disk_accepts_writes_unless_min_free_disk_is_too_high() {
         (status_of_put(&cluster, "k").await? == 507).then_some(())
     })
     .await;
-    let why = "set limits.min_free_disk to less";
+    let why = "lower or unset limits.min_free_disk";
     let refused = cluster.http.put(format!("{}/k", cluster.url(1))).body("v").send().await.unwrap();
     assert!(refused.text().await.unwrap().contains(why));
     assert!(cluster.node(1).log_text().contains(why));

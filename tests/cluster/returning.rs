@@ -69,7 +69,7 @@ async fn removed_member_records_its_removal_on_disk() {
     cluster.node(gone).start();
     assert_eq!(cluster.node(gone).ended(SOON).await.code(), Some(1));
     let log = cluster.node(gone).log_text().split_off(first_run);
-    assert!(log.contains("was removed from the cluster: to come back"), "{log}");
+    assert!(log.contains("was removed from the cluster: to rejoin"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

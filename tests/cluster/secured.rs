@@ -47,7 +47,7 @@ async fn none_is_plain(cluster: &Cluster) {
 
 /// Returns the number of times that a member has reloaded its secrets.
 fn times_read(node: &Node) -> usize {
-    node.log_text().matches("new secrets for TLS between the members").count()
+    node.log_text().matches("reloaded the peer TLS secrets").count()
 }
 
 fn write_secrets(path: &Path, secrets: &[&PeerSecret]) {

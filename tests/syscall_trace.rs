@@ -63,7 +63,7 @@ fn synced_between(trace: &str, wal: &Path, request: &str, answer: &str) -> Resul
     Err(format!("{answer:?} was never written"))
 }
 
-fn a_put_is_answered_after_its_sync(engine: &str) {
+fn check_sync_before_response(engine: &str) {
     let place = Place::new();
     let traced = place.start(&["--wal", engine], &["-e".to_owned(), CALLS.to_owned()]);
     let wal = place.data().join("wal");
@@ -82,7 +82,7 @@ fn a_put_is_answered_after_its_sync(engine: &str) {
 
 #[test]
 fn sled_syncs_between_request_and_response() {
-    a_put_is_answered_after_its_sync("sled");
+    check_sync_before_response("sled");
 }
 
 #[test]
@@ -111,13 +111,13 @@ fn sled_journal_uses_direct_io_if_supported() {
 
 #[test]
 fn raft_engine_syncs_between_request_and_response() {
-    a_put_is_answered_after_its_sync("raft-engine");
+    check_sync_before_response("raft-engine");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
 fn rocksdb_syncs_between_request_and_response() {
-    a_put_is_answered_after_its_sync("rocksdb");
+    check_sync_before_response("rocksdb");
 }
 
 #[test]

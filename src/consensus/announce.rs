@@ -14,7 +14,7 @@ use super::Consensus;
 #[derive(Debug, Default)]
 pub(super) struct Announcements {
     /// Highest commit index in an append or heartbeat to a peer.
-    told: BTreeMap<u64, u64>,
+    sent_commit: BTreeMap<u64, u64>,
     /// For each peer, the index of the last pending entry that it forwarded.
     waits_for: BTreeMap<u64, u64>,
 }
@@ -27,18 +27,18 @@ impl Announcements {
     pub(super) fn note(&mut self, messages: &[Message]) {
         for message in messages {
             if matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgHeartbeat) {
-                let told = self.told.entry(message.to).or_default();
-                *told = message.commit.max(*told);
+                let sent_commit = self.sent_commit.entry(message.to).or_default();
+                *sent_commit = message.commit.max(*sent_commit);
             }
         }
     }
 
     fn knows(&self, peer: u64, commit: u64) -> bool {
-        self.told.get(&peer).is_some_and(|&told| told >= commit)
+        self.sent_commit.get(&peer).is_some_and(|&sent_commit| sent_commit >= commit)
     }
 
     pub(super) fn clear(&mut self) {
-        self.told.clear();
+        self.sent_commit.clear();
         self.waits_for.clear();
     }
 }
@@ -61,9 +61,9 @@ impl Consensus {
             !is_committed
         });
         for peer in waiting {
-            self.tell(peer, commit);
+            self.send_commit(peer, commit);
         }
-        let is_incomplete = self.unaware(commit).next().is_some();
+        let is_incomplete = self.lacking_commit(commit).next().is_some();
         self.effects.commit_unannounced = is_incomplete;
     }
 
@@ -71,24 +71,24 @@ impl Consensus {
     pub(super) fn announce_to_all(&mut self) {
         if self.is_leader() {
             let commit = self.node.raft.raft_log.committed;
-            let unaware: Vec<u64> = self.unaware(commit).collect();
-            for peer in unaware {
-                self.tell(peer, commit);
+            let lacking_commit: Vec<u64> = self.lacking_commit(commit).collect();
+            for peer in lacking_commit {
+                self.send_commit(peer, commit);
             }
         }
     }
 
-    fn unaware(&self, commit: u64) -> impl Iterator<Item = u64> {
+    fn lacking_commit(&self, commit: u64) -> impl Iterator<Item = u64> {
         let own = self.options.id;
         let peers = self.node.raft.prs().iter().map(|(&id, _)| id);
         peers.filter(move |&id| id != own && !self.announcements.knows(id, commit))
     }
 
-    fn tell(&mut self, peer: u64, commit: u64) {
+    fn send_commit(&mut self, peer: u64, commit: u64) {
         if !self.announcements.knows(peer, commit) && self.node.raft.prs().get(peer).is_some() {
             self.node.raft.send_append(peer);
             // Recorded even if Raft holds the message back: a paused peer gets the index when it responds again.
-            self.announcements.told.insert(peer, commit);
+            self.announcements.sent_commit.insert(peer, commit);
         }
     }
 }

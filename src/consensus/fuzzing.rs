@@ -17,7 +17,7 @@ pub(crate) const PEERS: [u64; 2] = [1, 3];
 
 /// Makes the member a follower, candidate or leader according to `role`, then steps all messages.
 pub(crate) fn step_all(role: u8, messages: Vec<Message>) {
-    let Some(mut member) = founder() else { return };
+    let Some(mut member) = initial_member() else { return };
     let mut next = 2;
     let role = role % 3;
     if role >= 1 {
@@ -53,7 +53,7 @@ fn message(kind: MessageType, term: u64) -> Message {
 }
 
 /// Creates an initial member of a three-member cluster, with the bootstrap snapshot and an empty log.
-fn founder() -> Option<Consensus> {
+fn initial_member() -> Option<Consensus> {
     let start = LogStart { index: 1, term: 1 };
     let mut conf_state = ConfState::default();
     conf_state.set_voters(vec![PEERS[0], OWN, PEERS[1]]);

@@ -44,7 +44,7 @@ pub(super) struct Leaving {
     /// The local configuration no longer contains this member.
     is_out: bool,
     /// Tick of the first removal notice from a peer.
-    told_at: Option<u64>,
+    notified_at: Option<u64>,
     ticks: usize,
 }
 
@@ -61,16 +61,18 @@ impl Consensus {
 
     /// Whether this member was removed and can safely stop permanently.
     pub fn has_left(&self) -> bool {
-        let Some(told_at) = self.leaving.told_at else { return false };
-        let waited = self.tick.saturating_sub(told_at);
+        let Some(notified_at) = self.leaving.notified_at else {
+            return false;
+        };
+        let waited = self.tick.saturating_sub(notified_at);
         let is_alone = waited >= self.options.election_ticks as u64 && !self.is_led();
         self.leaving.is_out || is_alone || waited >= self.options.linger_ticks
     }
 
     /// Records a removal notice from a peer.
     pub(super) fn handle_told_removed(&mut self) {
-        if self.leaving.told_at.is_none() {
-            self.leaving.told_at = Some(self.tick);
+        if self.leaving.notified_at.is_none() {
+            self.leaving.notified_at = Some(self.tick);
         }
     }
 
@@ -134,29 +136,29 @@ impl Consensus {
     }
 
     /// Replicates to removed members once per heartbeat, and stops tracking completed removals.
-    pub(super) fn accompany_the_departing(&mut self) {
+    pub(super) fn replicate_to_departing(&mut self) {
         if self.leaving.departing.is_empty() {
             return;
         }
         let (term, is_leader, now, timeout) = (self.node.raft.term, self.is_leader(), self.tick, self.options.linger_ticks);
         let mut departing = std::mem::take(&mut self.leaving.departing);
         departing.retain(|_, member| {
-            let is_accompanied = member.acknowledged || now.saturating_sub(member.since_tick) >= timeout;
-            let is_done = is_accompanied && self.is_commit_known_to_most(member.target);
+            let is_notified = member.acknowledged || now.saturating_sub(member.since_tick) >= timeout;
+            let is_done = is_notified && self.is_commit_durable_on_quorum(member.target);
             is_leader && member.term == term && !is_done
         });
         self.leaving.ticks += 1;
         if self.leaving.ticks >= self.options.heartbeat_ticks {
             self.leaving.ticks = 0;
             for (&id, member) in &departing {
-                self.accompany(id, member);
+                self.replicate_to(id, member);
             }
         }
         self.leaving.departing = departing;
     }
 
     /// Whether a quorum has durably committed `target`. The leader counts because it has applied the change.
-    fn is_commit_known_to_most(&self, target: u64) -> bool {
+    fn is_commit_durable_on_quorum(&self, target: u64) -> bool {
         let prs = self.node.raft.prs();
         let conf = prs.conf().to_conf_state();
         let knows = |id: &&u64| **id == self.options.id || prs.get(**id).is_some_and(|progress| progress.committed_index >= target);
@@ -166,7 +168,7 @@ impl Consensus {
 
     /// Sends a heartbeat with the commit index capped at the member's match index, and the missing entries if they are cached. A member
     /// that lags further gets the removal notice after the leader's timeout.
-    fn accompany(&mut self, id: u64, member: &Departing) {
+    fn replicate_to(&mut self, id: u64, member: &Departing) {
         let log = &self.node.raft.raft_log;
         let message = |kind: MessageType, commit: u64| {
             let mut message = Message {
@@ -181,9 +183,9 @@ impl Consensus {
         };
         let mut messages = vec![message(MessageType::MsgHeartbeat, member.matched.min(member.target))];
         // Do not request evicted entries: raft-rs treats unavailable entries as log corruption and panics.
-        let is_at_hand = member.matched + 1 >= log.store.first_cached().max(log.store.start().index + 1);
+        let is_cached = member.matched + 1 >= log.store.first_cached().max(log.store.start().index + 1);
         if member.matched < member.target
-            && is_at_hand
+            && is_cached
             && let Ok(log_term) = log.term(member.matched)
             && let Ok(entries) = log.slice(
                 member.matched + 1,

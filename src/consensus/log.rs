@@ -30,7 +30,7 @@ pub struct LogCache {
     term_runs: Vec<(u64, u64)>,
     entries: VecDeque<Entry>,
     cached_bytes: usize,
-    fetch_wishes: RefCell<Vec<FetchWish>>,
+    fetch_requests: RefCell<Vec<FetchWish>>,
     /// First indexes of in-flight fetches. Avoids duplicates: raft-rs requests a follower's missing entries again on every proposal.
     fetching: RefCell<BTreeSet<u64>>,
     fetched: RefCell<BTreeMap<u64, Vec<Entry>>>,
@@ -47,7 +47,7 @@ impl LogCache {
             term_runs: vec![(start.index, start.term)],
             entries: VecDeque::new(),
             cached_bytes: 0,
-            fetch_wishes: RefCell::default(),
+            fetch_requests: RefCell::default(),
             fetching: RefCell::default(),
             fetched: RefCell::default(),
             snapshot: RefCell::default(),
@@ -139,8 +139,8 @@ impl LogCache {
     }
 
     /// Takes the fetch requests recorded since the last call.
-    pub fn take_fetch_wishes(&mut self) -> Vec<FetchWish> {
-        self.fetch_wishes.take()
+    pub fn take_fetch_requests(&mut self) -> Vec<FetchWish> {
+        self.fetch_requests.take()
     }
 
     /// Stores the entries fetched from `low` for a single read by raft-rs.
@@ -152,7 +152,7 @@ impl LogCache {
     }
 
     /// Whether raft-rs requested a snapshot since the last call.
-    pub fn take_snapshot_wish(&mut self) -> bool {
+    pub fn take_snapshot_request(&mut self) -> bool {
         self.snapshot_wanted.take()
     }
 
@@ -222,7 +222,7 @@ impl Storage for LogCache {
             return Err(Error::Store(StorageError::Unavailable));
         }
         if self.fetching.borrow_mut().insert(low) {
-            self.fetch_wishes.borrow_mut().push(FetchWish {
+            self.fetch_requests.borrow_mut().push(FetchWish {
                 low,
                 high,
                 max_bytes,
@@ -346,15 +346,15 @@ mod tests {
         let mut log = log();
         let wanted = log.entries(4, 6, None, GetEntriesContext::empty(true));
         assert_eq!(wanted, Err(Error::Store(StorageError::LogTemporarilyUnavailable)));
-        let wish = log.take_fetch_wishes().remove(0);
+        let wish = log.take_fetch_requests().remove(0);
         assert_eq!((wish.low, wish.high), (4, 6));
         let again = log.entries(4, 6, None, GetEntriesContext::empty(true));
         assert_eq!(again, Err(Error::Store(StorageError::LogTemporarilyUnavailable)));
-        assert_eq!(log.take_fetch_wishes().len(), 0, "the fetch is already in flight");
+        assert_eq!(log.take_fetch_requests().len(), 0, "the fetch is already in flight");
         log.fetched(4, vec![entry(4, 1), entry(5, 2)]);
         assert_eq!(log.entries(4, 6, None, GetEntriesContext::empty(true)).unwrap().len(), 2);
         assert!(log.entries(4, 6, None, GetEntriesContext::empty(true)).is_err());
-        assert_eq!(log.take_fetch_wishes().len(), 1, "another follower can need the same entries");
+        assert_eq!(log.take_fetch_requests().len(), 1, "another follower can need the same entries");
     }
 
     #[test]
@@ -378,9 +378,9 @@ mod tests {
         snapshot.mut_metadata().mut_conf_state().set_voters(vec![1, 2]);
         log.offer_snapshot(Some(snapshot));
         assert!(log.snapshot(0, 2).is_ok());
-        assert!(!log.take_snapshot_wish());
+        assert!(!log.take_snapshot_request());
         assert_eq!(log.snapshot(0, 3), Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable)));
-        assert!(log.take_snapshot_wish());
+        assert!(log.take_snapshot_request());
         assert_eq!(log.snapshot(10, 2), Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable)));
     }
 

@@ -50,7 +50,7 @@ const MAX_UNCOMMITTED_BYTES: u64 = 128 << 20;
 const MAX_COMMITTED_BYTES: u64 = 8 << 20;
 
 /// Number of rejected messages that are logged as warnings per process. Later rejections are logged at debug level.
-const MAX_REFUSALS_NOTED: usize = 100;
+const MAX_LOGGED_REJECTIONS: usize = 100;
 
 /// Whether the message is a response, which proves that this member can reach the sender.
 pub fn is_answer(message: &Message) -> bool {
@@ -72,7 +72,7 @@ pub struct Consensus {
     tick: u64,
     now_ms: u64,
     /// Offset from `now_ms` to the informational wall-clock time in entries. `None` until all members can decode that field.
-    day_begins_ms: Option<u64>,
+    wall_clock_offset_ms: Option<u64>,
     /// Tick of the last message from each peer.
     heard: BTreeMap<u64, u64>,
     /// Tick of the last response from each peer. Only a response proves reachability: a peer with a wrong address or behind a firewall can
@@ -86,9 +86,9 @@ pub struct Consensus {
     /// Numbers of Readies that await durability: (number, needs the WAL).
     unpersisted: VecDeque<(u64, bool)>,
     /// Term and vote of the latest hard state.
-    promised: (u64, u64),
+    term_and_vote: (u64, u64),
     /// Number of the Ready that last changed the term or vote, until it is durable.
-    moving: Option<u64>,
+    unsynced_vote_ready: Option<u64>,
     /// A hard state in which only the commit index changed. It is written with the next batch, and gets a separate sync only if it commits
     /// a configuration change.
     lazy_hard_state: Option<HardState>,
@@ -142,7 +142,7 @@ impl Consensus {
         if mutant!(ForgetVote) {
             hard_state.vote = 0;
         }
-        let promised = (hard_state.term, hard_state.vote);
+        let term_and_vote = (hard_state.term, hard_state.vote);
         let noted_commit = hard_state.commit;
         let mut conf_state = applied.conf_state.clone();
         if mutant!(LearnerVotes) {
@@ -165,14 +165,14 @@ impl Consensus {
             node,
             tick: 0,
             now_ms: 0,
-            day_begins_ms: None,
+            wall_clock_offset_ms: None,
             heard: BTreeMap::new(),
             answered: BTreeMap::new(),
             attempt: 0,
             held: VecDeque::new(),
             unpersisted: VecDeque::new(),
-            promised,
-            moving: None,
+            term_and_vote,
+            unsynced_vote_ready: None,
             lazy_hard_state: None,
             noted_commit,
             conf_gate: None,
@@ -241,7 +241,7 @@ impl Consensus {
 
     /// Sets the wall-clock time for new entries. Must not be called until all members can decode it.
     pub fn set_time_of_day(&mut self, day_ms: u64) {
-        self.day_begins_ms = Some(day_ms.saturating_sub(self.now_ms));
+        self.wall_clock_offset_ms = Some(day_ms.saturating_sub(self.now_ms));
     }
 
     /// Queues a proposal and returns its sequence number.
@@ -311,15 +311,15 @@ impl Consensus {
     /// Returns the effects of all inputs since the last call.
     pub fn drain(&mut self) -> Effects {
         self.run_leader_clock();
-        self.hand_over_proposals();
+        self.propose_queued();
         self.begin_read_round();
         self.handle_readies();
         self.announce_to_waiting();
         self.handle_readies();
         self.draw_election_timeout();
         let store = self.node.mut_store();
-        self.effects.fetch = store.take_fetch_wishes();
-        self.effects.snapshot_wanted |= store.take_snapshot_wish();
+        self.effects.fetch = store.take_fetch_requests();
+        self.effects.snapshot_wanted |= store.take_snapshot_request();
         std::mem::take(&mut self.effects)
     }
 
@@ -357,7 +357,7 @@ impl Consensus {
             self.attempt += 1;
         }
         self.announce_to_all();
-        self.accompany_the_departing();
+        self.replicate_to_departing();
         let settled = self.applied_index.min(self.node.raft.raft_log.persisted);
         self.node.mut_store().trim(settled, MAX_CACHED_BYTES);
     }
@@ -385,7 +385,7 @@ impl Consensus {
             self.has_lost_log |= reason == validate::LOST_LOG;
             let kind = message.get_msg_type();
             // Warn once per sender and reason, because some rejections recur with every heartbeat.
-            if self.refused.len() < MAX_REFUSALS_NOTED && self.refused.insert((message.from, reason)) {
+            if self.refused.len() < MAX_LOGGED_REJECTIONS && self.refused.insert((message.from, reason)) {
                 tracing::warn!(from = message.from, ?kind, %reason, "rejected a Raft message");
             } else {
                 tracing::debug!(from = message.from, ?kind, %reason, "rejected a Raft message");
@@ -426,7 +426,7 @@ impl Consensus {
             self.unpersisted.pop_front();
         }
         self.node.on_persist_ready(upto);
-        self.moving.take_if(|moving| *moving <= upto);
+        self.unsynced_vote_ready.take_if(|unsynced_vote_ready| *unsynced_vote_ready <= upto);
         if self.conf_gate.take_if(|gate| *gate <= upto).is_some() {
             self.effects.apply.append(&mut self.gated);
         }
@@ -479,7 +479,7 @@ impl Consensus {
     /// Encodes the timestamp for the context of a new entry.
     fn context(&self) -> Bytes {
         self.stamp()
-            .encode_with(self.day_begins_ms.map(|begins_ms| begins_ms.saturating_add(self.now_ms)))
+            .encode_with(self.wall_clock_offset_ms.map(|begins_ms| begins_ms.saturating_add(self.now_ms)))
     }
 
     fn stamp_entries(&self, message: &mut Message) {
@@ -495,7 +495,7 @@ impl Consensus {
         self.node.store().cached_bytes() > MAX_CACHED_BYTES + self.options.max_unapplied_bytes
     }
 
-    fn hand_over_proposals(&mut self) {
+    fn propose_queued(&mut self) {
         if self.is_leader() && self.is_apply_behind() {
             return;
         }
@@ -504,7 +504,7 @@ impl Consensus {
         }
         let term = self.node.raft.term;
         // Only the leader delays proposals for batching. A follower's entries are separate messages and already have a higher latency.
-        if self.is_leader() && self.proposals.is_gathering(self.tick) {
+        if self.is_leader() && self.proposals.is_batching(self.tick) {
             return;
         }
         while let Some((data, seqs)) = self.proposals.pack(MAX_ENTRY_BYTES, term, self.tick) {

@@ -17,9 +17,9 @@ use crate::state::command::Command;
 use crate::state::level::{self, NotYet};
 
 /// Ticks after which an in-flight entry no longer delays the next batch.
-const MAX_GATHERING_TICKS: u64 = 3;
+const MAX_BATCHING_TICKS: u64 = 3;
 /// Batch size that is proposed immediately, even if an entry is in flight.
-const MIN_GATHERED_BYTES: usize = 256 << 10;
+const MIN_BATCH_BYTES: usize = 256 << 10;
 
 const QUEUED: u8 = 0;
 const HANDED: u8 = 1;
@@ -72,7 +72,7 @@ impl Gate {
     }
 
     /// Marks the command as proposed. Returns `false` if it was cancelled.
-    fn hand_over(&self, now_ms: u64) -> bool {
+    fn mark_proposed(&self, now_ms: u64) -> bool {
         match self.state.compare_exchange(QUEUED, HANDED, Ordering::AcqRel, Ordering::Acquire) {
             Ok(_) => {
                 self.handed_ms.store(now_ms.saturating_add(1), Ordering::Relaxed);
@@ -199,9 +199,9 @@ impl Proposals {
 
     /// Whether to delay the queued commands for a larger batch. While an entry is in flight, another small entry would cost each member an
     /// extra append, sync and response. An old in-flight entry may be lost and causes no delay.
-    pub fn is_gathering(&self, tick: u64) -> bool {
-        let is_fresh = |(_, since): &(u64, u64)| tick.saturating_sub(*since) < MAX_GATHERING_TICKS;
-        self.queued_bytes < MIN_GATHERED_BYTES && self.entries.iter().any(is_fresh)
+    pub fn is_batching(&self, tick: u64) -> bool {
+        let is_fresh = |(_, since): &(u64, u64)| tick.saturating_sub(*since) < MAX_BATCHING_TICKS;
+        self.queued_bytes < MIN_BATCH_BYTES && self.entries.iter().any(is_fresh)
     }
 
     /// Returns the number of pending proposals.
@@ -291,7 +291,7 @@ impl Proposals {
             }
             self.dequeue(seq);
             let Some(pending) = self.pending.get_mut(&seq) else { continue };
-            if !pending.gate.hand_over(self.now_ms) {
+            if !pending.gate.mark_proposed(self.now_ms) {
                 self.pending.remove(&seq);
                 continue;
             }
@@ -462,13 +462,13 @@ mod tests {
     fn small_commands_are_batched_briefly_while_an_entry_is_in_flight() {
         let mut proposals = Proposals::new(7, 3);
         proposals.add(proposal("a", 100).0, 0);
-        assert!(!proposals.is_gathering(0));
+        assert!(!proposals.is_batching(0));
         proposals.pack(1 << 20, 1, 0);
         proposals.add(proposal("b", 100).0, 0);
-        assert!(proposals.is_gathering(0));
-        assert!(!proposals.is_gathering(MAX_GATHERING_TICKS));
+        assert!(proposals.is_batching(0));
+        assert!(!proposals.is_batching(MAX_BATCHING_TICKS));
         proposals.settle(1);
-        assert!(!proposals.is_gathering(0));
+        assert!(!proposals.is_batching(0));
     }
 
     #[test]
@@ -477,9 +477,9 @@ mod tests {
         proposals.add(proposal("a", 100).0, 0);
         proposals.pack(1 << 20, 1, 0);
         let mut large = proposal("b", 100).0;
-        large.body = vec![0; MIN_GATHERED_BYTES].into();
+        large.body = vec![0; MIN_BATCH_BYTES].into();
         proposals.add(large, 0);
-        assert!(!proposals.is_gathering(0));
+        assert!(!proposals.is_batching(0));
     }
 
     #[test]

@@ -17,10 +17,10 @@ impl Consensus {
         }
 
         let hard_state = ready.hs().cloned();
-        let moved = hard_state.as_ref().is_some_and(|now| (now.term, now.vote) != self.promised);
+        let moved = hard_state.as_ref().is_some_and(|now| (now.term, now.vote) != self.term_and_vote);
         let mut commits_conf = false;
         if let Some(now) = hard_state {
-            self.promised = (now.term, now.vote);
+            self.term_and_vote = (now.term, now.vote);
             commits_conf = self.node.store().changes_conf_within(self.noted_commit, now.commit) && !mutant!(LazyConfCommit);
             self.noted_commit = self.noted_commit.max(now.commit);
             self.lazy_hard_state = Some(now);
@@ -41,9 +41,9 @@ impl Consensus {
         let messages = ready.take_messages();
         let mut held = ready.take_persisted_messages();
         if moved {
-            self.moving = Some(number);
+            self.unsynced_vote_ready = Some(number);
         }
-        if self.moving.is_some() {
+        if self.unsynced_vote_ready.is_some() {
             // Rule 3: after a change of term or vote, all messages are held until the sync completes. This includes a leader's messages and
             // the messages of later Readies.
             held.extend(messages);

@@ -157,7 +157,7 @@ impl Consensus {
     /// Whether the term and vote are durable. Until then, no message of this term is sent (rule 3). raft-rs makes a sole voter leader as
     /// soon as it votes for itself, but a crash before the sync undoes that election.
     pub fn is_bound(&self) -> bool {
-        self.moving.is_none()
+        self.unsynced_vote_ready.is_none()
     }
 
     fn is_recent(&self, tick: Option<&u64>) -> bool {

@@ -250,7 +250,7 @@ impl Admissions {
 
     /// Validates the member table fetched from an unknown peer's advertised URL.
     pub fn introduce(&mut self, reader: &StateReader, unknown: (u64, u64), table: MemberTable) -> Introduction {
-        match self.judge(reader, unknown, &table) {
+        match self.validate_table(reader, unknown, &table) {
             Err(why) => Introduction::Refused(why),
             Ok(()) if table.departed.contains(&self.id) => Introduction::Removed,
             Ok(()) => {
@@ -265,7 +265,7 @@ impl Admissions {
         }
     }
 
-    fn judge(&self, reader: &StateReader, (member, incarnation): (u64, u64), table: &MemberTable) -> Result<(), &'static str> {
+    fn validate_table(&self, reader: &StateReader, (member, incarnation): (u64, u64), table: &MemberTable) -> Result<(), &'static str> {
         let holds = |holds: bool, otherwise: &'static str| if holds { Ok(()) } else { Err(otherwise) };
         holds(
             u64::from_str_radix(&table.cluster_id, 16) == Ok(self.cluster_id),
@@ -377,13 +377,13 @@ mod tests {
     }
 
     /// Bootstraps member 1 of a cluster with the given initial members, at index 1.
-    fn member(founders: &[MemberRecord]) -> (State, Admissions) {
+    fn member(initial_members: &[MemberRecord]) -> (State, Admissions) {
         let mut state = State::open(Arc::new(MemoryStore::new())).expect("opens");
-        state.bootstrap(CLUSTER, founders).expect("founds");
+        state.bootstrap(CLUSTER, initial_members).expect("founds");
         (state, Admissions::new(OWN, CLUSTER, 100 + OWN))
     }
 
-    fn founders() -> [MemberRecord; 3] {
+    fn initial_members() -> [MemberRecord; 3] {
         [record(1), record(2), record(3)]
     }
 
@@ -444,7 +444,7 @@ mod tests {
 
     #[test]
     fn rule_28_unknown_peer_with_a_successor_table_is_admitted() {
-        let (state, mut admissions) = member(&founders());
+        let (state, mut admissions) = member(&initial_members());
         let reader = state.reader();
         let four = url(4);
         let unknown = sender(4, Some(&four));
@@ -471,7 +471,7 @@ mod tests {
 
     #[test]
     fn rule_27_table_that_is_not_a_successor_is_rejected() {
-        let (state, mut admissions) = member(&founders());
+        let (state, mut admissions) = member(&initial_members());
         let reader = state.reader();
         let tables = [
             MemberTable {
@@ -546,7 +546,7 @@ mod tests {
 
     #[test]
     fn rule_27_member_with_a_leader_requests_no_introduction() {
-        let (state, mut admissions) = member(&founders());
+        let (state, mut admissions) = member(&initial_members());
         let four = url(4);
         assert!(!admissions.wants_introduction(&state.reader(), &sender(4, Some(&four)), true));
         assert!(
@@ -566,7 +566,7 @@ mod tests {
 
     #[test]
     fn member_learns_of_its_removal_from_a_newer_table() {
-        let (state, mut admissions) = member(&founders());
+        let (state, mut admissions) = member(&initial_members());
         let table = MemberTable {
             members: vec![record(4), record(5)],
             removed: vec![1, 2, 3],
@@ -609,11 +609,11 @@ mod tests {
 
     #[test]
     fn initial_member_is_bound_at_first_contact_from_any_url() {
-        let founder = MemberRecord {
+        let initial_member = MemberRecord {
             incarnation: 0,
             ..record(2)
         };
-        let (state, mut admissions) = member(&[record(1), founder]);
+        let (state, mut admissions) = member(&[record(1), initial_member]);
         let proxy = url(9);
         assert_eq!(
             code(admissions.admit(&state.reader(), &sender(2, Some(&proxy)), follower)),
@@ -655,7 +655,7 @@ mod tests {
     /// Regression test for simulation seed 2746, in which a learner stopped a removed member whose vote was still needed.
     #[test]
     fn follower_sends_member_removed_only_after_leader_confirmation() {
-        let (_, mut admissions) = member(&founders());
+        let (_, mut admissions) = member(&initial_members());
         let gone = sender(2, None);
         assert_eq!(code(admissions.admit_removed(&gone, &follower())), LEAVING);
         assert!(admissions.take_wish_for_departed(), "the leader's table is requested");
@@ -684,7 +684,7 @@ mod tests {
 
     #[test]
     fn leader_sends_member_removed_once_the_member_has_departed() {
-        let (state, mut admissions) = member(&founders());
+        let (state, mut admissions) = member(&initial_members());
         let gone = sender(2, None);
         admissions.peers(&state.reader(), &[]);
         assert_eq!(code(admissions.admit_removed(&gone, &leader(&[2]))), "admitted");

@@ -3,7 +3,7 @@
 //! If the leader fails during a request, the request is retried on the next leader. All requests are safe to retry, and a change that an
 //! earlier attempt completed counts as success.
 
-use super::request::found_done;
+use super::request::map_retry_result;
 use super::{Job, LeaderError, LeaderReply, LeaderRequest, Replica};
 
 /// Delay before a retry.
@@ -97,7 +97,7 @@ impl<F> Replica<F> {
         self.tasks.forget(ticket);
         call.asked = None;
         let result = if call.has_begun {
-            found_done(&call.request, result)
+            map_retry_result(&call.request, result)
         } else {
             result
         };

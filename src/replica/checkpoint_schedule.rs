@@ -5,9 +5,9 @@
 const MIN_BYTES_BETWEEN: u64 = 128 << 20;
 /// Minimum interval between optional checkpoints, for example on a nearly full disk. Ten times the duration of the last checkpoint is used
 /// if it is longer.
-const MIN_REST_MS: u64 = 10_000;
-/// Maximum of the exponential retry backoff, which starts at [`MIN_REST_MS`]. A snapshot that does not fit fills the disk on each attempt.
-const MAX_REST_MS: u64 = 160_000;
+const MIN_INTERVAL_MS: u64 = 10_000;
+/// Maximum of the exponential retry backoff, which starts at [`MIN_INTERVAL_MS`]. A snapshot that does not fit fills the disk on each attempt.
+const MAX_BACKOFF_MS: u64 = 160_000;
 /// Minimum snapshot size at which deleting a third of the data triggers a checkpoint, after the minimum interval. This keeps the snapshot
 /// within 1.5 times the size of the state.
 const MIN_SHRUNK_BYTES: u64 = 16 << 20;
@@ -118,9 +118,9 @@ impl CheckpointSchedule {
         let took_ms = self.begun_ms.take().map_or(0, |begun_ms| now_ms.saturating_sub(begun_ms));
         self.ended_ms = Some(now_ms);
         self.rest_ms = match (bytes, self.failed) {
-            (None, true) => (self.rest_ms * 2).min(MAX_REST_MS),
-            (None, false) => MIN_REST_MS,
-            (Some(_), _) => MIN_REST_MS.max(took_ms * 10),
+            (None, true) => (self.rest_ms * 2).min(MAX_BACKOFF_MS),
+            (None, false) => MIN_INTERVAL_MS,
+            (Some(_), _) => MIN_INTERVAL_MS.max(took_ms * 10),
         };
         self.failed = bytes.is_none();
         match bytes {
@@ -252,10 +252,10 @@ mod tests {
         schedule.begin(0, now);
         schedule.end(None, now);
         assert!(
-            !schedule.is_due(much, false, now + MIN_REST_MS),
+            !schedule.is_due(much, false, now + MIN_INTERVAL_MS),
             "the backoff still applies after removing the partial file has freed space"
         );
-        assert!(schedule.is_due(much, false, now + MAX_REST_MS));
+        assert!(schedule.is_due(much, false, now + MAX_BACKOFF_MS));
         schedule.installed(0);
         assert!(schedule.is_due(much, false, now));
     }

@@ -16,10 +16,10 @@ use crate::state::command::{Body, Command, Compact, Evict, HashReport, MemberUpd
 /// Interval between checks of history, idempotency records, state hashes and the local member record.
 const SLOW_INTERVAL_MS: u64 = 1_000;
 /// Initial backoff between leadership transfers by an unreachable leader, which can be re-elected if no peer is able to lead. The backoff
-/// doubles up to [`MAX_HAND_OVER_INTERVAL_MS`].
-const HAND_OVER_INTERVAL_MS: u64 = 60_000;
+/// doubles up to [`MAX_TRANSFER_BACKOFF_MS`].
+const TRANSFER_BACKOFF_MS: u64 = 60_000;
 /// Maximum backoff between these transfers.
-const MAX_HAND_OVER_INTERVAL_MS: u64 = 3_600_000;
+const MAX_TRANSFER_BACKOFF_MS: u64 = 3_600_000;
 /// Timeout after which an automatic membership change is retried.
 const CHANGE_WITHIN_MS: u64 = 5_000;
 /// Timeout in ticks for a maintenance proposal. The next check proposes it again if necessary.
@@ -29,7 +29,7 @@ const PROPOSAL_TICKS: u64 = 200;
 #[derive(Debug, Default)]
 pub(super) struct Duties {
     reconciler: Reconciler,
-    looked_ms: u64,
+    checked_ms: u64,
     heartbeat: usize,
     /// The pending automatic membership change and its deadline.
     changing: Option<(Change, u64)>,
@@ -39,18 +39,18 @@ pub(super) struct Duties {
     pub(super) hash_report: Option<HashReport>,
     /// Last logged quarantine reason.
     quarantine: Option<String>,
-    hand_overs: HandOvers,
+    transfer_backoff: TransferBackoff,
 }
 
 /// Backoff for leadership transfers by an unreachable leader.
 #[derive(Debug, Default)]
-struct HandOvers {
+struct TransferBackoff {
     /// Term and time of the last transfer.
     last: Option<(u64, u64)>,
     interval_ms: u64,
 }
 
-impl HandOvers {
+impl TransferBackoff {
     /// Whether the backoff has passed. A failed transfer is retried in the same term after `retry_ms`.
     fn may_try(&self, term: u64, retry_ms: u64, now_ms: u64) -> bool {
         self.last.is_none_or(|(last_term, at_ms)| {
@@ -61,7 +61,7 @@ impl HandOvers {
 
     fn note(&mut self, term: u64, now_ms: u64) {
         if self.last.is_none_or(|(last_term, _)| last_term != term) {
-            self.interval_ms = (self.interval_ms * 2).clamp(HAND_OVER_INTERVAL_MS, MAX_HAND_OVER_INTERVAL_MS);
+            self.interval_ms = (self.interval_ms * 2).clamp(TRANSFER_BACKOFF_MS, MAX_TRANSFER_BACKOFF_MS);
         }
         self.last = Some((term, now_ms));
     }
@@ -73,9 +73,9 @@ impl<F> Replica<F> {
         let view = self.core.view();
         let leads = view.role == Role::Leader && view.applied_current_term;
         self.run_lease_clock(leads, &view);
-        let is_slow = self.now_ms >= self.duties.looked_ms + SLOW_INTERVAL_MS;
+        let is_slow = self.now_ms >= self.duties.checked_ms + SLOW_INTERVAL_MS;
         if is_slow {
-            self.duties.looked_ms = self.now_ms;
+            self.duties.checked_ms = self.now_ms;
             self.report_hash();
             self.compare_states(leads, &view);
             self.ask_whether_member(&view);
@@ -93,10 +93,10 @@ impl<F> Replica<F> {
             self.check_own_reach(&view);
         }
         if is_slow {
-            self.forget_history();
+            self.compact_history();
             self.stamp_idle(&view);
             self.evict_idempotency(&view);
-            self.end_tokens();
+            self.expire_tokens();
         }
     }
 
@@ -139,7 +139,7 @@ impl<F> Replica<F> {
         match self.duties.reconciler.next_step(self.options.id, view, &progress, &members) {
             None => {}
             Some(Step::LeaveJoint) => self.leave_joint(),
-            Some(Step::HandOver(to)) => self.core.step(Input::TransferLeader(to)),
+            Some(Step::TransferLeader(to)) => self.core.step(Input::TransferLeader(to)),
             Some(Step::Change(change)) => self.change_members(change),
         }
     }
@@ -199,13 +199,13 @@ impl<F> Replica<F> {
             feature_level: (record.feature_level != feature_level).then_some(feature_level),
             wanted_role: None,
         };
-        let is_news = update.name.is_some() || update.client_url.is_some() || update.peer_url.is_some();
-        if !is_news && self.options.advertised.note(&self.options.own) {
+        let has_changes = update.name.is_some() || update.client_url.is_some() || update.peer_url.is_some();
+        if !has_changes && self.options.advertised.note(&self.options.own) {
             self.jobs.push(Job::NoteAdvertised(self.options.own.clone()));
         }
         // Advertise every boot, even without changes. This detects a later start from an older copy of the data directory.
         let is_told = known_boot == Some(self.options.boot);
-        if !is_told || is_news || update.incarnation.is_some() || update.feature_level.is_some() {
+        if !is_told || has_changes || update.incarnation.is_some() || update.feature_level.is_some() {
             self.propose_duty(Body::MemberUpdate(update));
         }
     }
@@ -248,7 +248,7 @@ impl<F> Replica<F> {
     /// requests.
     fn check_own_reach(&mut self, view: &View) {
         let retry_ms = 2 * self.election_timeout_ms();
-        if view.transferring || !self.duties.hand_overs.may_try(view.term, retry_ms, self.now_ms) {
+        if view.transferring || !self.duties.transfer_backoff.may_try(view.term, retry_ms, self.now_ms) {
             return;
         }
         let mut unreached_by = self.observed.unreached_by.clone();
@@ -259,7 +259,7 @@ impl<F> Replica<F> {
                 to,
                 "a majority of voters cannot reach this leader, transferring leadership. Check its peer port and peer URL"
             );
-            self.duties.hand_overs.note(view.term, self.now_ms);
+            self.duties.transfer_backoff.note(view.term, self.now_ms);
             self.core.step(Input::TransferLeader(to));
         }
     }
@@ -268,7 +268,7 @@ impl<F> Replica<F> {
 // ---- history
 
 impl<F> Replica<F> {
-    fn forget_history(&mut self) {
+    fn compact_history(&mut self) {
         let by_count = self.reader.revision().saturating_sub(self.options.retain_revisions);
         let before = self.core.stamp().0.checked_sub(self.options.retain_history_ms);
         let by_age = before.and_then(|stamp_ms| self.reader.revision_before(stamp_ms)).unwrap_or(0);
@@ -308,7 +308,7 @@ impl<F> Replica<F> {
 
 impl<F> Replica<F> {
     /// Proposes the expiry of tokens, because cluster time does not advance on the followers of an idle cluster.
-    fn end_tokens(&mut self) {
+    fn expire_tokens(&mut self) {
         let now_ms = self.core.stamp().0;
         if self.reader.next_token_end().is_some_and(|ends_ms| ends_ms <= now_ms) {
             let change = Some(AuthChange::EndTokens(now_ms));
@@ -330,12 +330,15 @@ mod tests {
 
     #[test]
     fn unreachable_leader_transfers_leadership_with_backoff() {
-        let (mut hand_overs, mut now_ms, retry_ms) = (HandOvers::default(), 5_000, 2_000);
-        assert!(hand_overs.may_try(3, retry_ms, now_ms));
-        hand_overs.note(3, now_ms);
-        assert!(!hand_overs.may_try(3, retry_ms, now_ms));
-        assert!(hand_overs.may_try(3, retry_ms, now_ms + retry_ms), "a failed transfer is retried");
-        hand_overs.note(3, now_ms);
+        let (mut transfer_backoff, mut now_ms, retry_ms) = (TransferBackoff::default(), 5_000, 2_000);
+        assert!(transfer_backoff.may_try(3, retry_ms, now_ms));
+        transfer_backoff.note(3, now_ms);
+        assert!(!transfer_backoff.may_try(3, retry_ms, now_ms));
+        assert!(
+            transfer_backoff.may_try(3, retry_ms, now_ms + retry_ms),
+            "a failed transfer is retried"
+        );
+        transfer_backoff.note(3, now_ms);
         for (term, seconds) in [
             (5, 60),
             (7, 120),
@@ -347,10 +350,10 @@ mod tests {
             (19, 3600),
         ] {
             now_ms += seconds * 1_000 - 1;
-            assert!(!hand_overs.may_try(term, retry_ms, now_ms), "{term}");
+            assert!(!transfer_backoff.may_try(term, retry_ms, now_ms), "{term}");
             now_ms += 1;
-            assert!(hand_overs.may_try(term, retry_ms, now_ms), "{term}");
-            hand_overs.note(term, now_ms);
+            assert!(transfer_backoff.may_try(term, retry_ms, now_ms), "{term}");
+            transfer_backoff.note(term, now_ms);
         }
     }
 

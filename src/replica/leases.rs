@@ -13,7 +13,7 @@ use crate::state::lease::LeaseChange;
 use crate::state::reader::LeaseInfo;
 
 /// Maximum number of expiries proposed per tick, so that a mass expiry does not flood the queue.
-const MAX_ENDS_PER_TICK: usize = 1_000;
+const MAX_EXPIRIES_PER_TICK: usize = 1_000;
 /// Maximum number of leases that a new leader loads per tick, so that heartbeats are not delayed.
 const LOADED_PER_TICK: usize = 20_000;
 /// Distinguishes renewal tokens from the runtime's read tokens.
@@ -90,7 +90,7 @@ impl<F> Replica<F> {
             return;
         }
         let retry_ms = 2 * self.election_timeout_ms();
-        for id in self.leases.clock.take_expired(self.now_ms, MAX_ENDS_PER_TICK, retry_ms) {
+        for id in self.leases.clock.take_expired(self.now_ms, MAX_EXPIRIES_PER_TICK, retry_ms) {
             self.propose_duty(Body::LeaseExpire(LeaseExpire { id, term: view.term }));
         }
     }

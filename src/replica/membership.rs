@@ -89,7 +89,7 @@ struct Removal {
 enum RemovalStep {
     Removed(Change),
     /// The leader is being removed. It transfers leadership, and its successor executes the request.
-    HandsOver(Transfer),
+    Transferring(Transfer),
 }
 
 /// Adds a learner, then swaps it in with one joint change. The reconciler of any leader can complete the swap.
@@ -185,7 +185,7 @@ impl<F> Replica<F> {
     fn advance_addition(&mut self, addition: &mut Addition, deadline_ms: u64) -> Step {
         loop {
             if addition.change.is_none() {
-                let (id, existed) = self.place_for(&addition.member)?;
+                let (id, existed) = self.id_for(&addition.member)?;
                 if existed {
                     return Poll::Ready(Ok(LeaderReply::Member { id, existed }));
                 }
@@ -217,7 +217,7 @@ impl<F> Replica<F> {
     }
 
     /// Returns the ID for a new member and whether the member already exists.
-    fn place_for(&self, member: &NewMember) -> Result<(u64, bool), LeaderError> {
+    fn id_for(&self, member: &NewMember) -> Result<(u64, bool), LeaderError> {
         let members = self.reader.members();
         let is_it = |there: &&MemberRecord| Some(there.id) == member.id || there.peer_url == member.peer_url;
         if let Some(there) = members.iter().find(is_it) {
@@ -380,7 +380,7 @@ impl<F> Replica<F> {
         }
         match &mut removal.how {
             None => Poll::Pending,
-            Some(RemovalStep::HandsOver(transfer)) => {
+            Some(RemovalStep::Transferring(transfer)) => {
                 ready!(self.advance_transfer(transfer, deadline_ms))?;
                 Poll::Ready(Err(LeaderError::NoLeader))
             }
@@ -412,7 +412,7 @@ impl<F> Replica<F> {
                 "no other voter is reachable to take over leadership".into(),
             ));
         };
-        Ok(RemovalStep::HandsOver(self.begin_transfer(successor)?))
+        Ok(RemovalStep::Transferring(self.begin_transfer(successor)?))
     }
 
     /// Returns the remaining voters if a majority of them is reachable (rule 24). Only responses received after the request count: a member
@@ -591,7 +591,7 @@ impl<F> Replica<F> {
         let members = self.reader.members();
         let is_pair_unknown = members.iter().any(|member| member.id == id && member.replaces != remove);
         if is_pair_unknown && members.iter().any(|member| member.id == remove) && self.tasks.hold_voters(ticket) {
-            ready!(self.carry_on_pair(entered, remove, deadline_ms))?;
+            ready!(self.advance_pair(entered, remove, deadline_ms))?;
             entered.pair = None;
             self.tasks.changing_voters = None;
         }
@@ -599,7 +599,7 @@ impl<F> Replica<F> {
     }
 
     /// Advances a replacement whose new member existed before the request.
-    fn carry_on_pair(&mut self, entered: &mut Entered, remove: u64, deadline_ms: u64) -> Poll<Result<(), LeaderError>> {
+    fn advance_pair(&mut self, entered: &mut Entered, remove: u64, deadline_ms: u64) -> Poll<Result<(), LeaderError>> {
         if entered.pair.is_none() {
             entered.pair = self.next_of_pair(entered, remove)?;
         }

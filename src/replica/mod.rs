@@ -308,7 +308,7 @@ impl<F> Replica<F> {
         self.withdraw_old_offer();
         self.maybe_make_checkpoint();
         if self.observed.is_disk_full {
-            self.cut_log();
+            self.compact_log();
         }
         self.check_own_membership();
         self.run_duties();
@@ -345,12 +345,12 @@ impl<F> Replica<F> {
         }
         self.jobs.extend(fetch.into_iter().map(|wish| Job::Log(LogJob::Fetch(wish))));
         if snapshot_wanted {
-            self.ask_for_view();
+            self.request_view();
         }
         if !expired.is_empty() {
             self.jobs.push(Job::Expire(expired));
         }
-        self.drop_refused_snapshot();
+        self.drop_ignored_snapshot();
         self.follow_leadership();
         jobs.append(&mut self.jobs);
     }

@@ -9,7 +9,7 @@ use crate::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, View};
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 
 /// Number of consecutive checks in which a learner must be caught up before promotion.
-const LOOKS_BEFORE_PROMOTION: u32 = 5;
+const CHECKS_BEFORE_PROMOTION: u32 = 5;
 
 /// The leader's next membership action.
 #[derive(Debug, Clone, PartialEq)]
@@ -17,7 +17,7 @@ pub enum Step {
     /// Leave a joint configuration that an earlier leader entered (rule 23).
     LeaveJoint,
     /// Transfer leadership to the given member, which then replaces the current leader.
-    HandOver(u64),
+    TransferLeader(u64),
     /// Promote a learner and remove the member that it replaces.
     Change(MembershipChange),
 }
@@ -49,32 +49,32 @@ impl Reconciler {
             .collect();
         self.caught_up.retain(|id, _| learners.iter().any(|learner| learner.id == *id));
         for learner in learners {
-            let looks = self.caught_up.entry(learner.id).or_insert(0);
-            *looks = if check_fitness(view, peers, learner.id).is_ok() {
-                *looks + 1
+            let checks = self.caught_up.entry(learner.id).or_insert(0);
+            *checks = if check_fitness(view, peers, learner.id).is_ok() {
+                *checks + 1
             } else {
                 0
             };
-            if *looks >= LOOKS_BEFORE_PROMOTION {
+            if *checks >= CHECKS_BEFORE_PROMOTION {
                 self.caught_up.remove(&learner.id);
                 return Some(advance(own_id, view, peers, learner));
             }
         }
         let replacing = members
             .iter()
-            .find(|member| view.voters.contains(&member.id) && is_there(view, member.replaces));
+            .find(|member| view.voters.contains(&member.id) && is_configured(view, member.replaces));
         replacing.map(|member| complete(own_id, view, peers, member))
     }
 }
 
-fn is_there(view: &View, id: u64) -> bool {
+fn is_configured(view: &View, id: u64) -> bool {
     view.voters.contains(&id) || view.learners.contains(&id)
 }
 
 /// Removes a member whose replacement is already a voter.
 fn complete(own_id: u64, view: &View, peers: &[PeerProgress], member: &MemberRecord) -> Step {
     if member.replaces == own_id {
-        return Step::HandOver(best_successor(own_id, view, peers).unwrap_or(member.id));
+        return Step::TransferLeader(best_successor(own_id, view, peers).unwrap_or(member.id));
     }
     Step::Change(MembershipChange {
         remove: vec![member.replaces],
@@ -111,11 +111,11 @@ fn best_successor(own_id: u64, view: &View, peers: &[PeerProgress]) -> Option<u6
 }
 
 fn advance(own_id: u64, view: &View, peers: &[PeerProgress], learner: &MemberRecord) -> Step {
-    let replaced = Some(learner.replaces).filter(|&id| is_there(view, id));
+    let replaced = Some(learner.replaces).filter(|&id| is_configured(view, id));
     if replaced == Some(own_id) {
         // A leader never removes itself. It would stop before its peers learn of the commit, while they can still need its vote.
         return match best_successor(own_id, view, peers) {
-            Some(best) => Step::HandOver(best),
+            Some(best) => Step::TransferLeader(best),
             None => Step::Change(MembershipChange {
                 promote: vec![learner.id],
                 ..Default::default()
@@ -267,12 +267,12 @@ mod tests {
         let (view, members) = replacing();
         let mut reconciler = Reconciler::default();
         let mut look = |match_index| reconciler.next_step(1, &view, &learner_at(match_index), &members);
-        for _ in 1..LOOKS_BEFORE_PROMOTION {
+        for _ in 1..CHECKS_BEFORE_PROMOTION {
             assert_eq!(look(2000), None);
         }
         // One failed check resets the count.
         assert_eq!(look(2000 - CAUGHT_UP_ENTRIES - 1), None);
-        for _ in 1..LOOKS_BEFORE_PROMOTION {
+        for _ in 1..CHECKS_BEFORE_PROMOTION {
             assert_eq!(look(2000 - CAUGHT_UP_ENTRIES), None);
         }
         let Some(Step::Change(change)) = look(2000) else {
@@ -292,12 +292,12 @@ mod tests {
         let mut reconciler = Reconciler::default();
         let mut peers = learner_at(2000);
         peers[0].reaches_leader = false;
-        for _ in 0..3 * LOOKS_BEFORE_PROMOTION {
+        for _ in 0..3 * CHECKS_BEFORE_PROMOTION {
             assert_eq!(reconciler.next_step(1, &view, &peers, &members), None);
         }
         assert_eq!(check_fitness(&view, &peers, 4), Err(Unfit::CutOff));
         peers[0].reaches_leader = true;
-        let done = (0..LOOKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &peers, &members));
+        let done = (0..CHECKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &peers, &members));
         assert!(matches!(done, Some(Step::Change(_))), "{done:?}");
     }
 
@@ -312,7 +312,7 @@ mod tests {
         });
         members[3].replaces = 5;
         let mut reconciler = Reconciler::default();
-        let done = (0..LOOKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &learner_at(2000), &members));
+        let done = (0..CHECKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &learner_at(2000), &members));
         let Some(Step::Change(change)) = done else { panic!("{done:?}") };
         assert_eq!((&change.promote[..], &change.remove[..]), (&[4][..], &[5][..]));
         // The new member was promoted automatically before the replacement.
@@ -335,8 +335,8 @@ mod tests {
             reaches_leader: true,
         }));
         let mut reconciler = Reconciler::default();
-        let done = (0..LOOKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &peers, &members));
-        assert_eq!(done, Some(Step::HandOver(3)), "the most up-to-date peer");
+        let done = (0..CHECKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &peers, &members));
+        assert_eq!(done, Some(Step::TransferLeader(3)), "the most up-to-date peer");
     }
 
     #[test]

@@ -98,7 +98,7 @@ pub enum LeaderError {
 }
 
 /// Maps the error of a retry to success if it shows that an earlier attempt completed the request.
-pub(super) fn found_done(request: &LeaderRequest, result: Result<LeaderReply, LeaderError>) -> Result<LeaderReply, LeaderError> {
+pub(super) fn map_retry_result(request: &LeaderRequest, result: Result<LeaderReply, LeaderError>) -> Result<LeaderReply, LeaderError> {
     match (request, result) {
         (LeaderRequest::Remove { .. }, Err(LeaderError::MemberNotFound { .. })) => Ok(LeaderReply::Done),
         (
@@ -120,14 +120,17 @@ mod tests {
     fn retry_of_a_completed_request_succeeds_and_other_errors_remain() {
         let gone = Err(LeaderError::MemberNotFound { id: 2 });
         assert_eq!(
-            found_done(&LeaderRequest::Remove { id: 2, force: false }, gone.clone()),
+            map_retry_result(&LeaderRequest::Remove { id: 2, force: false }, gone.clone()),
             Ok(LeaderReply::Done)
         );
-        assert_eq!(found_done(&LeaderRequest::Promote { id: 2 }, gone.clone()), gone);
+        assert_eq!(map_retry_result(&LeaderRequest::Promote { id: 2 }, gone.clone()), gone);
         let unsafe_change = Err(LeaderError::Conflict {
             code: ConflictCode::UnsafeChange,
             detail: String::new(),
         });
-        assert_eq!(found_done(&LeaderRequest::Promote { id: 2 }, unsafe_change.clone()), unsafe_change);
+        assert_eq!(
+            map_retry_result(&LeaderRequest::Promote { id: 2 }, unsafe_change.clone()),
+            unsafe_change
+        );
     }
 }

@@ -98,7 +98,7 @@ impl<F> Replica<F> {
     }
 
     /// Requests a view for a follower that needs compacted entries.
-    pub(super) fn ask_for_view(&mut self) {
+    pub(super) fn request_view(&mut self) {
         if !std::mem::replace(&mut self.snapshots.is_view_requested, true) {
             self.jobs.push(Job::Apply(ApplyJob::View { for_checkpoint: false }));
         }
@@ -166,7 +166,7 @@ impl<F> Replica<F> {
     }
 
     /// Removes the file of a snapshot that Raft ignored because it is older than the local state.
-    pub(super) fn drop_refused_snapshot(&mut self) {
+    pub(super) fn drop_ignored_snapshot(&mut self) {
         if let Some((_, file)) = self.snapshots.received.take() {
             self.jobs.push(Job::Checkpoint(CheckpointJob::Remove(file)));
         }
@@ -270,7 +270,7 @@ impl<F> Replica<F> {
         self.snapshots.schedule.end(bytes, self.now_ms);
         if let Some(Checkpoint { index, .. }) = checkpoint {
             self.snapshots.durable_index = self.snapshots.durable_index.max(index);
-            self.cut_log();
+            self.compact_log();
         }
     }
 
@@ -278,7 +278,7 @@ impl<F> Replica<F> {
     ///
     /// On a nearly full disk, no entries are retained and lagging followers get a snapshot. Writes may be waiting for that space, and
     /// without writes no later compaction would be triggered.
-    pub(super) fn cut_log(&mut self) {
+    pub(super) fn compact_log(&mut self) {
         let snapshots = &mut self.snapshots;
         let index = snapshots.durable_index;
         let offered = snapshots.offer.as_ref().map(|offer| offer.index);

@@ -10,7 +10,7 @@ use crate::state::outcome::ConflictCode;
 /// Time to wait for a response from the target. It covers the first heartbeats of a new leader.
 pub(super) const ANSWERS_WITHIN_MS: u64 = 500;
 /// Retry interval, because Raft aborts a transfer after an election timeout.
-const AGAIN_MS: u64 = 500;
+const RETRY_INTERVAL_MS: u64 = 500;
 
 /// A transfer in progress. It completes when the target is the leader.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl<F> Replica<F> {
         if now_ms >= deadline_ms {
             return Poll::Ready(Err(LeaderError::Timeout));
         }
-        if self.leads() && transfer.asked_ms.is_none_or(|asked_ms| now_ms >= asked_ms + AGAIN_MS) {
+        if self.leads() && transfer.asked_ms.is_none_or(|asked_ms| now_ms >= asked_ms + RETRY_INTERVAL_MS) {
             transfer.asked_ms = Some(now_ms);
             self.core.step(Input::TransferLeader(to));
         }

@@ -23,9 +23,9 @@ use crate::state::{SnapshotView, StateError, run_length};
 const GARBAGE_STEP: usize = 512;
 const MIN_GARBAGE_STEP: usize = 16;
 /// Target duration of a step, which blocks incoming commands. The step size adapts to the speed of the engine.
-const GARBAGE_TURN: Duration = Duration::from_millis(1);
+const GARBAGE_STEP_TIME: Duration = Duration::from_millis(1);
 /// Free disk space needed for a store sync, which flushes buffered writes and deletions before it reclaims space.
-const MIN_ROOM_TO_SYNC: u64 = 32 << 20;
+const MIN_SPACE_TO_SYNC: u64 = 32 << 20;
 
 /// Work items, executed in order.
 pub(super) enum ApplyWork {
@@ -82,9 +82,9 @@ struct ApplyThread {
 
 /// Returns the size of the next step, given the size and duration of the last step.
 fn next_garbage_step(step: usize, took: Duration) -> usize {
-    if took > 2 * GARBAGE_TURN {
+    if took > 2 * GARBAGE_STEP_TIME {
         (step / 2).max(MIN_GARBAGE_STEP)
-    } else if took < GARBAGE_TURN {
+    } else if took < GARBAGE_STEP_TIME {
         (step * 2).min(GARBAGE_STEP)
     } else {
         step
@@ -145,7 +145,7 @@ impl ApplyThread {
                     self.garbage = self.applier.state.collect_garbage(self.garbage_step)?;
                     self.garbage_step = next_garbage_step(self.garbage_step, begun.elapsed());
                     if !self.garbage {
-                        self.give_back()?;
+                        self.reclaim_space()?;
                     }
                 }
                 Err(TryRecvError::Disconnected) => return Ok(false),
@@ -164,11 +164,11 @@ impl ApplyThread {
 
     /// Syncs the store if the disk is nearly full. With writes rejected, RocksDB might otherwise never flush deletions and free their
     /// space.
-    fn give_back(&self) -> Result<(), ApplyError> {
+    fn reclaim_space(&self) -> Result<(), ApplyError> {
         let store = &self.shared.store;
         if store.survives_crashes()
             && self.shared.quota.is_refused()
-            && disk::space(&self.snapshot_dir).is_ok_and(|space| space.free >= MIN_ROOM_TO_SYNC)
+            && disk::space(&self.snapshot_dir).is_ok_and(|space| space.free >= MIN_SPACE_TO_SYNC)
         {
             store.sync()?;
         }
@@ -286,6 +286,6 @@ mod tests {
         assert_eq!(after(MIN_GARBAGE_STEP, 100, fast), GARBAGE_STEP);
         assert_eq!(after(GARBAGE_STEP, 1, slow), GARBAGE_STEP / 2);
         assert_eq!(after(GARBAGE_STEP, 100, slow), MIN_GARBAGE_STEP);
-        assert_eq!(after(100, 100, GARBAGE_TURN), 100);
+        assert_eq!(after(100, 100, GARBAGE_STEP_TIME), 100);
     }
 }

@@ -14,7 +14,7 @@ pub(crate) struct Clock {
     /// The underlying clock is read while this lock is held.
     steady: Mutex<SteadyClock>,
     /// Total duration of the ignored jumps.
-    leapt_ms: AtomicU64,
+    skipped_ms: AtomicU64,
 }
 
 impl Clock {
@@ -22,7 +22,7 @@ impl Clock {
         Clock {
             started: Instant::now(),
             steady: Mutex::new(SteadyClock::new(0, tick.as_millis() as u64)),
-            leapt_ms: AtomicU64::new(0),
+            skipped_ms: AtomicU64::new(0),
         }
     }
 
@@ -31,12 +31,12 @@ impl Clock {
         let mut steady = self.steady.lock();
         let shown_ms = self.started.elapsed().as_millis() as u64;
         let passed_ms = steady.at(shown_ms);
-        let leapt_ms = shown_ms.saturating_sub(passed_ms);
-        let before_ms = self.leapt_ms.swap(leapt_ms, Ordering::Relaxed);
+        let skipped_ms = shown_ms.saturating_sub(passed_ms);
+        let before_ms = self.skipped_ms.swap(skipped_ms, Ordering::Relaxed);
         drop(steady);
-        if leapt_ms > before_ms {
+        if skipped_ms > before_ms {
             tracing::warn!(
-                ms = leapt_ms - before_ms,
+                ms = skipped_ms - before_ms,
                 "process was paused or its clock jumped, leases and idempotency records expire later if this member is the leader"
             );
         }
@@ -45,6 +45,6 @@ impl Clock {
 
     /// Converts a value of [`Self::now_ms`] to an `Instant`, for metrics.
     pub(crate) fn moment_of(&self, now_ms: u64) -> Instant {
-        self.started + Duration::from_millis(now_ms.saturating_add(self.leapt_ms.load(Ordering::Relaxed)))
+        self.started + Duration::from_millis(now_ms.saturating_add(self.skipped_ms.load(Ordering::Relaxed)))
     }
 }

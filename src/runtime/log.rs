@@ -36,7 +36,7 @@ pub(super) fn spawn(wal: Box<dyn Wal>, work: Receiver<LogWork>, shared: Arc<Shar
         batch: WalBatch::default(),
         bytes: 0,
         number: None,
-        wishes: VecDeque::new(),
+        fetches: VecDeque::new(),
     };
     std::thread::Builder::new().name("log".into()).spawn(move || thread.run(&work))
 }
@@ -48,7 +48,7 @@ struct WalThread {
     bytes: usize,
     number: Option<u64>,
     /// Pending fetch requests.
-    wishes: VecDeque<FetchWish>,
+    fetches: VecDeque<FetchWish>,
 }
 
 impl WalThread {
@@ -66,9 +66,9 @@ impl WalThread {
                 checked = Instant::now();
                 self.wal.check_background()?;
             }
-            let mut next = match work.recv_timeout(if self.wishes.is_empty() { CHECK_INTERVAL } else { Duration::ZERO }) {
+            let mut next = match work.recv_timeout(if self.fetches.is_empty() { CHECK_INTERVAL } else { Duration::ZERO }) {
                 Ok(job) => Some(job),
-                Err(RecvTimeoutError::Timeout) if self.wishes.is_empty() => continue,
+                Err(RecvTimeoutError::Timeout) if self.fetches.is_empty() => continue,
                 Err(RecvTimeoutError::Timeout) => None,
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             };
@@ -85,7 +85,7 @@ impl WalThread {
                         self.wal.compact(to)?;
                         self.shared.figures.wal.set_stats(self.wal.stats());
                     }
-                    LogWork::Job(LogJob::Fetch(wish)) => self.wishes.push_back(wish),
+                    LogWork::Job(LogJob::Fetch(wish)) => self.fetches.push_back(wish),
                     LogWork::Close => {
                         self.flush()?;
                         return self.wal.close();
@@ -96,7 +96,7 @@ impl WalThread {
                 }
             }
             self.flush()?;
-            if let Some(wish) = self.wishes.pop_front() {
+            if let Some(wish) = self.fetches.pop_front() {
                 self.shared.figures.wal.turns.begin();
                 self.fetch(wish)?;
             }

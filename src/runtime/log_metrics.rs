@@ -14,7 +14,7 @@ const SLOW_APPEND: Duration = Duration::from_millis(100);
 /// Duration above which an append is retained to explain slow requests.
 const NOTABLE_APPEND: Duration = Duration::from_millis(10);
 /// Maximum number of retained appends.
-const REMEMBERED_APPENDS: usize = 64;
+const RETAINED_APPENDS: usize = 64;
 
 /// Metrics of the WAL thread.
 #[derive(Debug, Default)]
@@ -82,7 +82,7 @@ impl WalMetrics {
 
     fn remember(&self, append: Append) {
         let mut notable = self.notable.lock();
-        if notable.len() >= REMEMBERED_APPENDS {
+        if notable.len() >= RETAINED_APPENDS {
             notable.pop_front();
         }
         notable.push_back(append);
@@ -140,11 +140,11 @@ mod tests {
     fn retained_appends_are_bounded() {
         let metrics = WalMetrics::default();
         let before = Instant::now();
-        for _ in 0..REMEMBERED_APPENDS + 9 {
+        for _ in 0..RETAINED_APPENDS + 9 {
             metrics.record(Duration::from_millis(11), 1, 1, stats(0));
         }
         let all = metrics.share_of(before, Instant::now());
-        assert_eq!(all.write, Duration::from_millis(11 * REMEMBERED_APPENDS as u64));
+        assert_eq!(all.write, Duration::from_millis(11 * RETAINED_APPENDS as u64));
     }
 
     /// Captured log output, as JSON lines.

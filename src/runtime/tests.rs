@@ -35,9 +35,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Watchdog timeout for the hang tests. Long enough for any in-memory operation on a busy machine.
 const HANG_TIMEOUT: Duration = Duration::from_secs(10);
 
-struct Nobody;
+struct NoEvents;
 
-impl PeerEvents for Nobody {
+impl PeerEvents for NoEvents {
     fn unreachable(&self, _peer: u64) {}
     fn snapshot_sent(&self, _peer: u64, _ok: bool) {}
     fn answered(&self, _sender: &SenderIdentity<'_>, _messages: Vec<Message>) {}
@@ -157,18 +157,18 @@ struct Member {
 }
 
 fn begin() -> Member {
-    begin_among(&[1], TIMEOUT)
+    start_among(&[1], TIMEOUT)
 }
 
 /// Bootstraps a state with the given initial members.
-fn founded(store: Arc<dyn KvStore>, founders: &[u64]) -> State {
+fn bootstrapped(store: Arc<dyn KvStore>, initial_members: &[u64]) -> State {
     let mut state = State::open(store).expect("opens");
-    let founder = |&id: &u64| MemberRecord {
+    let initial_member = |&id: &u64| MemberRecord {
         id,
         ..MemberRecord::default()
     };
     state
-        .bootstrap(1, &founders.iter().map(founder).collect::<Vec<_>>())
+        .bootstrap(1, &initial_members.iter().map(initial_member).collect::<Vec<_>>())
         .expect("founds");
     state
 }
@@ -199,7 +199,7 @@ fn replica_options(tick: Duration) -> replica::Options {
 }
 
 /// Starts member 1 of a cluster with the given initial members.
-fn begin_among(founders: &[u64], hang_timeout: Duration) -> Member {
+fn start_among(initial_members: &[u64], hang_timeout: Duration) -> Member {
     let disk = Disk::new();
     let snapshots = tempfile::tempdir().expect("a directory");
     let (log_gate, store_gate) = (Arc::<Mutex<()>>::default(), Arc::<Mutex<()>>::default());
@@ -207,7 +207,7 @@ fn begin_among(founders: &[u64], hang_timeout: Duration) -> Member {
         store: MemoryStore::new(),
         gate: store_gate.clone(),
     });
-    let state = founded(store.clone(), founders);
+    let state = bootstrapped(store.clone(), initial_members);
     let mut wal = memory::open(&disk).expect("opens");
     let applied = state.applied();
     let image = recovery::reconcile(&mut wal, &applied, Some(1), u64::MAX, &mut |_| Ok::<_, crate::wal::WalError>(())).expect("reconciles");
@@ -251,7 +251,7 @@ fn begin_among(founders: &[u64], hang_timeout: Duration) -> Member {
     let transport = Transport::start(
         identity,
         TransportLimits::default(),
-        Arc::new(Nobody),
+        Arc::new(NoEvents),
         Handle::current(),
         Security::None,
     )
@@ -421,10 +421,10 @@ async fn rule_11_log_is_compacted_only_up_to_a_complete_snapshot() {
 
 #[tokio::test]
 async fn installed_snapshot_replaces_the_older_file() {
-    let founders = [1, 2];
-    let member = begin_among(&founders, TIMEOUT);
+    let initial_members = [1, 2];
+    let member = start_among(&initial_members, TIMEOUT);
     let dir = member.snapshots.path();
-    let mut leaders = founded(Arc::new(MemoryStore::new()), &founders);
+    let mut leaders = bootstrapped(Arc::new(MemoryStore::new()), &initial_members);
     let older = snapshot_files::path_of(dir, 1);
     snapshot::write_file(leaders.snapshot_view(), &older).expect("written");
     let entry = Entry {
@@ -513,7 +513,7 @@ async fn rule_5_failed_background_sync_is_fatal_on_an_idle_member() {
 
 /// Checks that the error names the hung component and that the command is not reported as `not_applied`.
 async fn ends_when_hung(gate: impl Fn(&Member) -> Arc<Mutex<()>>, named: &str) {
-    let member = begin_among(&[1], HANG_TIMEOUT);
+    let member = start_among(&[1], HANG_TIMEOUT);
     member.settled().await;
     let held = hold(gate(&member));
     assert_eq!(

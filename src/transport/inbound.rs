@@ -184,7 +184,7 @@ impl Inner {
             }
             // The cluster ID is sufficient: an initial member with an empty data directory uses this route to check whether its ID is
             // taken.
-            return Ok(self.signed(json_answer(StatusCode::OK, &self.service.members())));
+            return Ok(self.signed(json_response(StatusCode::OK, &self.service.members())));
         }
         self.check_sender(&addressing)?;
         self.check_own_boot(&addressing, &head.headers)?;
@@ -197,7 +197,7 @@ impl Inner {
                 self.snapshots
                     .receive(&self.service, ends, body, self.limits.snapshot_idle_timeout)
                     .await?;
-                Ok(empty_answer())
+                Ok(empty_response())
             }
         }
     }
@@ -287,18 +287,18 @@ impl Inner {
         for message in &messages {
             validate::check(message, from, self.identity.member).map_err(Problem::invalid)?;
         }
-        let asks = ride::asks(&messages);
+        let expects_response = ride::expects_response(&messages);
         let step = |messages| self.service.step(from, messages);
         let Some(position) = position else {
             step(messages)?;
-            return Ok(self.answer_messages(from, StreamKind::Control, asks).await);
+            return Ok(self.answer_messages(from, StreamKind::Control, expects_response).await);
         };
         let limits = WindowLimits {
             gap_timeout: self.limits.gap_timeout,
             max_held_bytes: self.limits.max_body_bytes,
         };
         match self.streams.of(from).deliver(position, messages, body.len(), limits, step).await? {
-            Delivered::Stepped => Ok(self.answer_messages(from, StreamKind::Append, asks).await),
+            Delivered::Stepped => Ok(self.answer_messages(from, StreamKind::Append, expects_response).await),
             Delivered::Stale => Err(Problem::new(
                 StatusCode::CONFLICT,
                 "stale_stream",
@@ -308,8 +308,8 @@ impl Inner {
     }
 
     /// Builds the `200` response to a batch, with piggybacked messages if they are ready in time.
-    async fn answer_messages(&self, from: u64, kind: StreamKind, asks: bool) -> Answer {
-        let mut answer = self.answer_with_ride(from, kind, asks).await;
+    async fn answer_messages(&self, from: u64, kind: StreamKind, expects_response: bool) -> Answer {
+        let mut answer = self.answer_with_ride(from, kind, expects_response).await;
         let fails_for = self.transport.as_ref().and_then(|transport| transport.fails_for(from));
         if let Some(age) = fails_for.filter(|age| *age >= UNREACHED_AFTER) {
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
@@ -318,12 +318,16 @@ impl Inner {
         answer
     }
 
-    async fn answer_with_ride(&self, from: u64, kind: StreamKind, asks: bool) -> Answer {
-        let link = self.transport.as_ref().filter(|_| asks).and_then(|transport| transport.link(from));
-        let Some(link) = link else { return empty_answer() };
+    async fn answer_with_ride(&self, from: u64, kind: StreamKind, expects_response: bool) -> Answer {
+        let link = self
+            .transport
+            .as_ref()
+            .filter(|_| expects_response)
+            .and_then(|transport| transport.link(from));
+        let Some(link) = link else { return empty_response() };
         let body = link.rides.wait(kind).await;
         if body.is_empty() {
-            return empty_answer();
+            return empty_response();
         }
         let mut answer = Response::new(Full::new(body));
         *answer.headers_mut() = wire::own_headers(&self.identity, from);
@@ -343,7 +347,7 @@ impl Inner {
         let body = read_body(body, MAX_CALL_BYTES).await.map_err(body_problem)?;
         let request: LeaderRequest = serde_json::from_slice(&body).map_err(Problem::invalid)?;
         let outcome = self.service.call(request, deadline.min(MAX_CALL_DEADLINE)).await;
-        Ok(json_answer(StatusCode::OK, &outcome))
+        Ok(json_response(StatusCode::OK, &outcome))
     }
 
     fn refuse(&self, problem: &Problem) -> Answer {
@@ -360,7 +364,7 @@ impl Inner {
             // Signal to a client at the wrong port that its request had no effect.
             document["outcome"] = "not_applied".into();
         }
-        let mut answer = json_answer(*status, &document);
+        let mut answer = json_response(*status, &document);
         answer
             .headers_mut()
             .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
@@ -390,13 +394,13 @@ fn body_problem<E: Display>(err: ReadBodyError<E>) -> Problem {
     }
 }
 
-fn empty_answer() -> Answer {
+fn empty_response() -> Answer {
     Response::new(Full::new(Bytes::new()))
 }
 
-fn json_answer(status: StatusCode, value: &impl serde::Serialize) -> Answer {
+fn json_response(status: StatusCode, value: &impl serde::Serialize) -> Answer {
     let Ok(body) = serde_json::to_vec(value) else {
-        let mut failed = empty_answer();
+        let mut failed = empty_response();
         *failed.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
         return failed;
     };

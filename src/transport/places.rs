@@ -6,7 +6,7 @@ use reqwest::Url;
 use super::outbound::url_of;
 
 /// Error codes that indicate a different server at the peer's address.
-pub(super) const SOMEBODY_ELSE: [&str; 2] = ["wrong_receiver", "cluster_mismatch"];
+pub(super) const WRONG_SERVER_CODES: [&str; 2] = ["wrong_receiver", "cluster_mismatch"];
 
 /// The addresses of one peer. The current address is used until it fails.
 pub(super) struct Places(Mutex<Inner>);

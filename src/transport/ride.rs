@@ -72,7 +72,7 @@ impl Rides {
 }
 
 /// Whether Raft responds promptly to any of these messages, so that delaying the HTTP response is worthwhile.
-pub(super) fn asks(messages: &[Message]) -> bool {
+pub(super) fn expects_response(messages: &[Message]) -> bool {
     messages.iter().any(|message| {
         matches!(
             message.get_msg_type(),
@@ -87,7 +87,7 @@ pub(super) fn asks(messages: &[Message]) -> bool {
 
 /// Whether the message probes reachability and must be sent in a request. If it were piggybacked, the peer's response would make an
 /// unreachable peer appear healthy (rule 24).
-pub(super) fn tries_the_way(message: &Message) -> bool {
+pub(super) fn probes_reachability(message: &Message) -> bool {
     matches!(
         message.get_msg_type(),
         MessageType::MsgHeartbeat | MessageType::MsgRequestVote | MessageType::MsgRequestPreVote | MessageType::MsgTimeoutNow

@@ -29,7 +29,7 @@ use super::{
 const MAX_HEAD_BYTES: usize = 64 << 10;
 
 /// Time for which snapshots are rejected after the disk was full. The leader retries immediately and would fill the disk each time.
-const FULL_DISK_REST: Duration = Duration::from_secs(10);
+const FULL_DISK_BACKOFF: Duration = Duration::from_secs(10);
 
 static NEXT_FILE: AtomicU64 = AtomicU64::new(0);
 
@@ -82,16 +82,16 @@ impl Receiver {
         B::Error: std::fmt::Display,
     {
         let place = self.place.clone().try_acquire_owned().map_err(|_| ReceiveError::Occupied)?;
-        let mut pieces = Pieces { body, idle_timeout };
-        let (message, rest) = read_head(&mut pieces).await?;
+        let mut chunks = Chunks { body, idle_timeout };
+        let (message, rest) = read_head(&mut chunks).await?;
         validate::check_snapshot(&message, from, to).map_err(ReceiveError::Invalid)?;
         let directory = service.snapshot_dir();
         let mut incoming = Incoming::new(&directory, from, message.get_snapshot().get_metadata().index);
-        if self.full.lock().is_some_and(|at| at.elapsed() < FULL_DISK_REST) {
-            let what = format!("the disk was full less than {FULL_DISK_REST:?} ago");
+        if self.full.lock().is_some_and(|at| at.elapsed() < FULL_DISK_BACKOFF) {
+            let what = format!("the disk was full less than {FULL_DISK_BACKOFF:?} ago");
             return Err(io::Error::new(ErrorKind::StorageFull, what).into());
         }
-        let written = write_durably(incoming.path(), rest, &mut pieces).await;
+        let written = write_durably(incoming.path(), rest, &mut chunks).await;
         if let Err(ReceiveError::Io(error)) = &written
             && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         {
@@ -118,12 +118,12 @@ impl Receiver {
 }
 
 /// Reads the body in chunks, with an idle timeout.
-struct Pieces<B> {
+struct Chunks<B> {
     body: B,
     idle_timeout: Duration,
 }
 
-impl<B> Pieces<B>
+impl<B> Chunks<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
@@ -144,14 +144,14 @@ async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> Result<T
 }
 
 /// Reads the leading Raft message and returns it with the snapshot data that followed in the same chunk.
-async fn read_head<B>(pieces: &mut Pieces<B>) -> Result<(Message, Bytes), ReceiveError>
+async fn read_head<B>(chunks: &mut Chunks<B>) -> Result<(Message, Bytes), ReceiveError>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
 {
     let mut begin = BytesMut::new();
-    while let Some(piece) = pieces.next().await? {
-        begin.extend_from_slice(&piece);
+    while let Some(chunk) = chunks.next().await? {
+        begin.extend_from_slice(&chunk);
         let so_far = begin.freeze();
         if let Some((message, end)) = wire::decode_first(&so_far, MAX_HEAD_BYTES)? {
             return Ok((message, so_far.slice(end..)));
@@ -162,7 +162,7 @@ where
     Err(ReceiveError::Malformed(WireError("the body ends within the message".into())))
 }
 
-async fn write_durably<B>(path: &Path, first: Bytes, pieces: &mut Pieces<B>) -> Result<(), ReceiveError>
+async fn write_durably<B>(path: &Path, first: Bytes, chunks: &mut Chunks<B>) -> Result<(), ReceiveError>
 where
     B: HttpBody<Data = Bytes> + Unpin,
     B::Error: std::fmt::Display,
@@ -171,9 +171,9 @@ where
     let mut headroom = Headroom::new(path);
     headroom.check(first.len())?;
     file.write_all(&first).await?;
-    while let Some(piece) = pieces.next().await? {
-        headroom.check(piece.len())?;
-        file.write_all(&piece).await?;
+    while let Some(chunk) = chunks.next().await? {
+        headroom.check(chunk.len())?;
+        file.write_all(&chunk).await?;
     }
     file.flush().await?;
     file.sync_all().await?;

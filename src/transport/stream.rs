@@ -21,9 +21,9 @@ use tokio::time::{Instant, sleep};
 use super::{
     Identity, MEMBER_REMOVED, Peer, PeerEvents, TransportLimits,
     http::Client,
-    places::{Places, SOMEBODY_ELSE, Turn},
+    places::{Places, Turn, WRONG_SERVER_CODES},
     queue::{Queue, StreamKind, Taken},
-    ride::{Rides, tries_the_way},
+    ride::{Rides, probes_reachability},
     validate,
     wire::{self, Addressing, Epoch, RECEIVER_BOOT, StreamPosition, decode_batch, encode_into, own_headers},
 };
@@ -255,7 +255,7 @@ impl PeerStream {
 
     /// Piggybacks a batch on a pending response. Returns the batch if it must be sent in a request.
     fn ride(&self, body: Bytes, messages: &VecDeque<(Message, usize)>) -> Option<Bytes> {
-        if self.queue.kind != StreamKind::Control || messages.iter().any(|(message, _)| tries_the_way(message)) {
+        if self.queue.kind != StreamKind::Control || messages.iter().any(|(message, _)| probes_reachability(message)) {
             return Some(body);
         }
         let returned = self.link.rides.give(body).err();
@@ -376,7 +376,7 @@ impl PeerStream {
             Outcome::Queued { .. } => {}
             // A busy peer is reachable.
             Outcome::Busy => self.come_up(),
-            Outcome::Refused { code, detail } if SOMEBODY_ELSE.contains(&&*code) && !self.destination.places.is_single() => {
+            Outcome::Refused { code, detail } if WRONG_SERVER_CODES.contains(&&*code) && !self.destination.places.is_single() => {
                 self.fail(turn, &format!("{code}: {detail}"));
             }
             Outcome::Refused { code, detail } => {

@@ -109,7 +109,7 @@ impl Stream {
         if timeout(gap_timeout, turn).await.is_ok() {
             return Ok(Delivered::Stepped);
         }
-        let done = self.state.lock().give_up_gap_before(position, &step);
+        let done = self.state.lock().skip_gap_before(position, &step);
         self.moved.notify_waiters();
         done.map(|()| Delivered::Stepped)
     }
@@ -174,7 +174,7 @@ impl State {
         self.epoch == Some(position.epoch) && self.held.contains_key(&position.seq)
     }
 
-    fn give_up_gap_before(&mut self, position: StreamPosition, step: &impl Fn(Vec<Message>) -> Result<(), Busy>) -> Result<(), Busy> {
+    fn skip_gap_before(&mut self, position: StreamPosition, step: &impl Fn(Vec<Message>) -> Result<(), Busy>) -> Result<(), Busy> {
         let mut outcome = Ok(());
         while self.holds(position) {
             let Some((&first, _)) = self.held.first_key_value() else { break };

@@ -52,7 +52,7 @@ pub struct Cluster {
     /// All sent messages, including dropped messages.
     pub sent: Vec<Message>,
     cut: BTreeSet<(u64, u64)>,
-    founders: ConfState,
+    initial_conf: ConfState,
     next_boot: u64,
 }
 
@@ -93,7 +93,7 @@ pub fn start(options: Options, disk: &Disk, applied: Applied) -> Result<Consensu
 }
 
 /// Returns the bootstrap position at index 1.
-pub fn founded(conf_state: ConfState) -> Applied {
+pub fn bootstrapped(conf_state: ConfState) -> Applied {
     Applied {
         index: 1,
         term: 1,
@@ -101,7 +101,7 @@ pub fn founded(conf_state: ConfState) -> Applied {
     }
 }
 
-pub fn founding_disk() -> Disk {
+pub fn bootstrap_disk() -> Disk {
     Disk {
         entries: BTreeMap::new(),
         hard_state: HardState {
@@ -136,11 +136,11 @@ impl Cluster {
             wire: VecDeque::new(),
             sent: Vec::new(),
             cut: BTreeSet::new(),
-            founders: ConfState::from((voters.to_vec(), Vec::new())),
+            initial_conf: ConfState::from((voters.to_vec(), Vec::new())),
             next_boot: 0,
         };
         for &id in voters {
-            cluster.start(id, founding_disk());
+            cluster.start(id, bootstrap_disk());
         }
         cluster
     }
@@ -162,7 +162,7 @@ impl Cluster {
 
     fn start(&mut self, id: u64, disk: Disk) {
         self.next_boot += 1;
-        let core = start(options(id, self.next_boot), &disk, founded(self.founders.clone())).expect("starts");
+        let core = start(options(id, self.next_boot), &disk, bootstrapped(self.initial_conf.clone())).expect("starts");
         let member = Member {
             id,
             boot: self.next_boot,

@@ -9,7 +9,7 @@ use crate::harness::{Cluster, change_of};
 const MAX_JOINT_TICKS: u64 = 100;
 
 /// Shrinks five members to three and isolates the leader, member 1, as soon as it has entered the joint configuration.
-fn cut_off_within_a_joint_configuration(transition: ConfChangeTransition) -> Cluster {
+fn isolate_leader_in_joint_configuration(transition: ConfChangeTransition) -> Cluster {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3, 4, 5]);
     let mut change = change_of(&[(ConfChangeType::RemoveNode, 4), (ConfChangeType::RemoveNode, 5)]);
     change.set_transition(transition);
@@ -53,14 +53,14 @@ fn is_left(mut cluster: Cluster, mut care: impl FnMut(&mut Cluster)) {
 /// Production uses automatic transitions, which Raft completes.
 #[test]
 fn rule_23_the_next_leader_leaves_the_joint_configuration_that_it_inherits() {
-    let cluster = cut_off_within_a_joint_configuration(ConfChangeTransition::Auto);
+    let cluster = isolate_leader_in_joint_configuration(ConfChangeTransition::Auto);
     is_left(cluster, |_| {});
 }
 
 /// If Raft does not complete the transition, the reconciler does.
 #[test]
 fn rule_23_reconciler_leaves_an_explicit_joint_configuration() {
-    let cluster = cut_off_within_a_joint_configuration(ConfChangeTransition::Explicit);
+    let cluster = isolate_leader_in_joint_configuration(ConfChangeTransition::Explicit);
     let mut reconciler = Reconciler::default();
     is_left(cluster, |cluster| {
         for id in [2, 3] {

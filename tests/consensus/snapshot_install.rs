@@ -6,7 +6,7 @@ use metcd::consensus::{Consensus, Effects, Input};
 use metcd::wal::LogStart;
 use raft::eraftpb::{ConfState, Message, MessageType};
 
-use crate::harness::{ELECTION_TICKS, founded, founding_disk, options, start};
+use crate::harness::{ELECTION_TICKS, bootstrap_disk, bootstrapped, options, start};
 
 const SNAPSHOT: LogStart = LogStart { index: 50, term: 5 };
 
@@ -23,7 +23,7 @@ fn from_leader(kind: MessageType) -> Message {
 
 /// Sends a snapshot to member 3. Returns the member and the number of the batch to persist.
 fn sent_a_snapshot() -> (Consensus, u64) {
-    let mut core = start(options(3, 1), &founding_disk(), founded(conf())).expect("starts");
+    let mut core = start(options(3, 1), &bootstrap_disk(), bootstrapped(conf())).expect("starts");
     let mut message = from_leader(MessageType::MsgSnapshot);
     let metadata = message.mut_snapshot().mut_metadata();
     (metadata.index, metadata.term) = (SNAPSHOT.index, SNAPSHOT.term);

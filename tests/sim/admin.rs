@@ -54,7 +54,7 @@ impl World {
         };
         let members: Vec<u64> = process.reader.members().iter().map(|member| member.id).collect();
         let gone = members.iter().copied().find(|&id| is_lost(&self.machines[id as usize - 1]));
-        let can_add = (self.machines.len() as u64) < self.plan.founders + MAX_EXTRA_MACHINES;
+        let can_add = (self.machines.len() as u64) < self.plan.initial_members + MAX_EXTRA_MACHINES;
         let victim = gone.or_else(|| self.rng.pick(&members).copied());
         let is_replacement = can_add && self.rng.chance(500);
         if can_add && (is_replacement || self.rng.chance(300)) {

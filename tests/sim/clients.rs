@@ -74,7 +74,7 @@ enum Intent {
         other_value: u64,
     },
     ReadBank,
-    FoundBank {
+    CreateBank {
         text: String,
     },
     Transfer {
@@ -192,7 +192,7 @@ impl World {
     }
 
     /// Reads every key from every member at the end of a run.
-    pub fn ask_everything(&mut self) {
+    pub fn read_all_keys(&mut self) {
         for slot in 0..self.machines.len() {
             if self.machines[slot].process.is_none() {
                 continue;
@@ -307,7 +307,7 @@ impl World {
             ..Txn::default()
         };
         let txn = match self.oracle.state.feature_level >= 2 && value.is_multiple_of(2) {
-            true => with_the_last_within(txn),
+            true => nest_last_operation(txn),
             false => txn,
         };
         let intent = Intent::Swap {
@@ -331,7 +331,7 @@ impl World {
                 then: (0..ACCOUNTS).map(|n| put_op(&account(n), text.clone())).collect(),
                 ..Txn::default()
             };
-            return (Intent::FoundBank { text }, write(Body::Txn(txn)));
+            return (Intent::CreateBank { text }, write(Body::Txn(txn)));
         }
         let from = self.rng.range(0, ACCOUNTS);
         let to = (from + self.rng.range(1, ACCOUNTS)) % ACCOUNTS;
@@ -392,7 +392,7 @@ impl World {
     }
 
     /// Handles a response.
-    pub fn hear(&mut self, client: usize, call: u64, answer: Answer) {
+    pub fn handle_response(&mut self, client: usize, call: u64, answer: Answer) {
         let is_awaited = self.clients[client].pending.as_ref().is_some_and(|pending| pending.call == call);
         if !is_awaited {
             return;
@@ -450,7 +450,7 @@ impl Intent {
             Intent::Put { value, .. } => vec![text_of(*value)],
             Intent::Swap { value, other_value, .. } => vec![text_of(*value), text_of(*other_value)],
             Intent::Transfer { texts } => texts.iter().map(|(_, text)| text.clone()).collect(),
-            Intent::FoundBank { text } | Intent::PutLeased { text, .. } => vec![text.clone()],
+            Intent::CreateBank { text } | Intent::PutLeased { text, .. } => vec![text.clone()],
             Intent::Read { .. }
             | Intent::Delete { .. }
             | Intent::DeleteAll
@@ -471,7 +471,7 @@ impl Intent {
             | Intent::Delete { .. }
             | Intent::DeleteAll
             | Intent::Swap { .. }
-            | Intent::FoundBank { .. }
+            | Intent::CreateBank { .. }
             | Intent::Transfer { .. }
             | Intent::Grant
             | Intent::PutLeased { .. } => true,
@@ -493,7 +493,7 @@ impl Intent {
             }
             Intent::Put { .. } | Intent::PutLeased { .. } => "put",
             Intent::Delete { .. } | Intent::DeleteAll => "delete",
-            Intent::Swap { .. } | Intent::FoundBank { .. } | Intent::Transfer { .. } => "transaction",
+            Intent::Swap { .. } | Intent::CreateBank { .. } | Intent::Transfer { .. } => "transaction",
             Intent::Grant => "grant",
             _ => "other",
         }
@@ -590,7 +590,7 @@ fn put_op(key: &str, text: String) -> TxnOp {
 }
 
 /// Moves the last operation into a nested transaction with the same comparisons, which must not see the preceding puts.
-fn with_the_last_within(mut txn: Txn) -> Txn {
+fn nest_last_operation(mut txn: Txn) -> Txn {
     let inner = Txn {
         compare: txn.compare.clone(),
         then: txn.then.pop().into_iter().collect(),

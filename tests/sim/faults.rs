@@ -10,8 +10,8 @@ use crate::plan::{FaultKind, MS, Micros, SECOND};
 use crate::world::{Event, World};
 
 /// A shorter jump between two ticks is indistinguishable from a fast clock.
-const SHORTEST_LEAP: Micros = 1_001 * MS;
-const LONGEST_LEAP: Micros = 300 * SECOND;
+const MIN_CLOCK_JUMP: Micros = 1_001 * MS;
+const MAX_CLOCK_JUMP: Micros = 300 * SECOND;
 
 /// The end of a fault.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub enum Cure {
 
 impl World {
     /// Injects a random fault and schedules the next fault.
-    pub fn strike(&mut self) {
+    pub fn inject_fault(&mut self) {
         if !self.faults_are_on() {
             return;
         }
@@ -43,13 +43,13 @@ impl World {
             Some(leader) if self.rng.chance(self.plan.leader_per_mille) => leader,
             _ => self.rng.range(0, self.machines.len() as u64) as usize,
         };
-        if self.strike_with(kind, slot) {
+        if self.inject(kind, slot) {
             self.trace(|| format!("FAULT {kind:?} n{}", slot + 1));
             *self.stats.faults.entry(kind).or_default() += 1;
         }
     }
 
-    fn strike_with(&mut self, kind: FaultKind, slot: usize) -> bool {
+    fn inject(&mut self, kind: FaultKind, slot: usize) -> bool {
         let until = self.now + self.rng.skewed(200 * MS, 12 * SECOND);
         let others: Vec<usize> = (0..self.machines.len()).filter(|&other| other != slot).collect();
         match kind {
@@ -134,7 +134,7 @@ impl World {
 
     /// Makes a machine's clock jump forward. Its process replays 3 ticks.
     fn leap(&mut self, slot: usize) {
-        let by = self.rng.skewed(SHORTEST_LEAP, LONGEST_LEAP);
+        let by = self.rng.skewed(MIN_CLOCK_JUMP, MAX_CLOCK_JUMP);
         let machine = &mut self.machines[slot];
         machine.clock.set(self.now, machine.clock.at(self.now) + by);
         if !machine.is_paused {
@@ -326,7 +326,7 @@ impl World {
     /// Heals all links, clocks and disks, and restarts all processes that can run.
     pub fn heal(&mut self) {
         self.is_healed = true;
-        self.network.heal_for_good();
+        self.network.heal_permanently();
         for slot in 0..self.machines.len() {
             self.resume(slot);
             let machine = &mut self.machines[slot];

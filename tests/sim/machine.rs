@@ -42,8 +42,8 @@ pub struct Machine {
 impl Machine {
     /// Returns the feature level of the installed release. Initial members start at level 1 and are upgraded at a later boot, some of
     /// them by way of level 2. Joining members run the newest release.
-    pub fn level(&self, founders: u64) -> u32 {
-        let is_initial = self.member <= founders;
+    pub fn level(&self, initial_members: u64) -> u32 {
+        let is_initial = self.member <= initial_members;
         if is_initial && self.boot <= 1 + self.member % 3 {
             1
         } else if is_initial && self.boot <= 3 {

@@ -48,7 +48,7 @@ fn the_same_seed_has_the_same_history() {
 
 #[test]
 fn invariants_hold_under_all_faults() {
-    let stats = report::explore(0, CI_SEEDS, &report::Asked::default());
+    let stats = report::explore(0, CI_SEEDS, &report::RunOptions::default());
     // Guard against a vacuous pass: every fault and every check must have occurred.
     for kind in plan::FAULT_KINDS {
         assert!(
@@ -80,7 +80,7 @@ fn invariants_hold_under_all_faults() {
 }
 
 /// Parses a printed command with `scripts/simulate`, without running the simulation.
-fn understood(command: &str) -> Settings {
+fn parse_command(command: &str) -> Settings {
     let (script, options) = command.split_once(' ').unwrap();
     let bin = tempfile::tempdir().unwrap();
     // A fake cargo prints its environment.
@@ -99,7 +99,7 @@ fn understood(command: &str) -> Settings {
         let mut pairs = text.lines().filter_map(|line| line.split_once('='));
         pairs.find(|(name, _)| *name == wanted).map(|(_, value)| value.to_owned())
     };
-    let asked = report::Asked::from(&variable);
+    let asked = report::RunOptions::from(&variable);
     assert_eq!(asked.seeds, 1, "{command}: {text}");
     asked.settings(asked.from)
 }
@@ -110,13 +110,13 @@ fn printed_command_reproduces_the_settings() {
         trace: true,
         ..Settings::new(8)
     };
-    assert_eq!(understood(&report::command(&whole)), whole);
+    assert_eq!(parse_command(&report::command(&whole)), whole);
     let smaller = Settings {
         without: vec![plan::FaultKind::Loss, plan::FaultKind::ClockJump],
         faults_until: 16 * plan::SECOND,
         ..whole
     };
-    assert_eq!(understood(&report::command(&smaller)), smaller);
+    assert_eq!(parse_command(&report::command(&smaller)), smaller);
 }
 
 /// With an injected bug, the shrunken command that is printed reproduces the same failure.
@@ -137,7 +137,7 @@ fn a_failure_is_repeated_by_the_command_that_is_printed() {
         assert!(smaller.without.len() > 1, "{mutant:?} needs few kinds of fault: {smaller:?}");
         let told = Settings {
             trace: false,
-            ..understood(&report::command(&smaller))
+            ..parse_command(&report::command(&smaller))
         };
         assert_eq!(run(told).violation, Some(what), "{mutant:?}");
     }
@@ -147,7 +147,7 @@ fn a_failure_is_repeated_by_the_command_that_is_printed() {
 #[test]
 #[ignore = "run by scripts/simulate"]
 fn explore() {
-    let asked = report::Asked::from_environment();
+    let asked = report::RunOptions::from_environment();
     report::explore(asked.from, asked.seeds, &asked);
 }
 

@@ -68,7 +68,7 @@ impl Network {
     }
 
     /// Permanently stops loss, duplication and partitions.
-    pub fn heal_for_good(&mut self) {
+    pub fn heal_permanently(&mut self) {
         self.loss_per_mille = 0;
         self.duplicate_per_mille = 0;
         self.latency = (self.latency.0, self.latency.0 * 5);

@@ -116,7 +116,7 @@ impl Settings {
 /// Parameters derived from a seed.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    pub founders: u64,
+    pub initial_members: u64,
     pub clients: usize,
     /// Duration of the safety phase, with faults and client load.
     pub safety_for: Micros,
@@ -158,7 +158,7 @@ impl Plan {
     }
 
     pub fn new(settings: &Settings, rng: &mut Rng) -> Plan {
-        let mut founders = [1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7][rng.range(0, 16) as usize];
+        let mut initial_members = [1, 1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7][rng.range(0, 16) as usize];
         let mut faults = Vec::new();
         // Enable a random subset, because other faults can mask a bug that needs one specific kind.
         let share = [150, 300, 500, 800][rng.range(0, 4) as usize];
@@ -183,10 +183,10 @@ impl Plan {
         let traps = has(FaultKind::ChangeTrap);
         if traps && rng.chance(300) {
             // With two voters, every vote is needed.
-            founders = 2;
+            initial_members = 2;
         }
         Plan {
-            founders,
+            initial_members,
             clients: rng.range(2, 7) as usize,
             safety_for: rng.range(40, 120) * SECOND,
             liveness_for: 90 * SECOND,

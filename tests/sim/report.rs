@@ -14,7 +14,7 @@ const LONGEST_SAFETY_PHASE: Micros = 128 * SECOND;
 
 /// Options from the `SIM_*` environment variables, which `scripts/simulate` sets.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct RunOptions {
     pub from: u64,
     pub seeds: u64,
     pub jobs: u64,
@@ -30,9 +30,9 @@ pub struct Asked {
     pub mutant: Option<metcd::mutants::Mutant>,
 }
 
-impl Default for Asked {
-    fn default() -> Asked {
-        Asked {
+impl Default for RunOptions {
+    fn default() -> RunOptions {
+        RunOptions {
             from: 0,
             seeds: 1,
             jobs: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
@@ -47,19 +47,19 @@ impl Default for Asked {
     }
 }
 
-impl Asked {
-    pub fn from_environment() -> Asked {
-        Asked::from(&|name| std::env::var(name).ok())
+impl RunOptions {
+    pub fn from_environment() -> RunOptions {
+        RunOptions::from(&|name| std::env::var(name).ok())
     }
 
-    pub fn from(variable: &dyn Fn(&str) -> Option<String>) -> Asked {
+    pub fn from(variable: &dyn Fn(&str) -> Option<String>) -> RunOptions {
         let text = |name: &str| variable(name).filter(|text| !text.is_empty());
         let number = |name: &str, default| {
             let parse = |text: String| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text}"));
             text(name).map_or(default, parse)
         };
-        let default = Asked::default();
-        Asked {
+        let default = RunOptions::default();
+        RunOptions {
             from: number("SIM_FROM", 0),
             seeds: number("SIM_SEEDS", 1),
             jobs: number("SIM_JOBS", default.jobs),
@@ -110,7 +110,7 @@ pub fn command(settings: &Settings) -> String {
 }
 
 /// Runs the seeds and prints statistics. Panics with the first violation and the command that reproduces it.
-pub fn explore(from: u64, seeds: u64, asked: &Asked) -> Stats {
+pub fn explore(from: u64, seeds: u64, asked: &RunOptions) -> Stats {
     let begun = Instant::now();
     let next = AtomicU64::new(from);
     let total = Mutex::new((Stats::default(), Vec::<(u64, String)>::new()));

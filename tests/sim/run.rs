@@ -61,7 +61,7 @@ fn play(world: &mut World) {
     if world.violation.is_some() {
         return;
     }
-    world.ask_everything();
+    world.read_all_keys();
     world.run_until(world.now + 25 * SECOND);
     if world.violation.is_none() && !world.clients_are_idle() {
         world.violation("a final read got no response".into());

@@ -15,7 +15,7 @@ use crate::clients::Client;
 use crate::faults::Cure;
 use crate::machine::{Machine, Trap};
 use crate::network::{Network, Packet, PacketBody};
-use crate::node::{Failure, Process, founding_snapshot};
+use crate::node::{Failure, Process, bootstrap_snapshot};
 use crate::oracle::Oracle;
 use crate::plan::{MS, Micros, Plan, SECOND, Settings, TICK};
 use crate::rng::Rng;
@@ -143,8 +143,8 @@ impl World {
     }
 
     fn found(&mut self) {
-        let snapshot = founding_snapshot(self.plan.founders);
-        for _ in 0..self.plan.founders {
+        let snapshot = bootstrap_snapshot(self.plan.initial_members);
+        for _ in 0..self.plan.initial_members {
             let slot = self.add_machine();
             self.machines[slot].snapshots.insert(1, snapshot.clone());
             let at = self.rng.range(0, 500 * MS);
@@ -268,13 +268,13 @@ impl World {
             Event::Request { call } => self.deliver_request(call),
             Event::CallTimeout { call } => self.call_timeout(call),
             Event::Answer { client, call, answer } if users::is_one(client) => self.users_hear(client, call, answer),
-            Event::Answer { client, call, answer } => self.hear(client, call, answer),
+            Event::Answer { client, call, answer } => self.handle_response(client, call, answer),
             Event::Act { client } => self.act(client),
             Event::Retry { client } => self.ask_again_now(client),
             Event::Watch { watch } => self.poll_watch(watch),
             Event::Admin => self.administer(),
             Event::Users => self.users_act(),
-            Event::Fault => self.strike(),
+            Event::Fault => self.inject_fault(),
             Event::Cure(cure) => self.cure(cure),
         }
     }
@@ -348,7 +348,7 @@ impl World {
             Ok(process) => {
                 let (member, boot) = (machine.member, machine.boot);
                 machine.process = Some(Box::new(process));
-                let level = machine.level(self.plan.founders);
+                let level = machine.level(self.plan.initial_members);
                 self.trace(|| format!("n{member} starts, boot {boot}, feature level {level}"));
                 self.schedule(self.now + 1, Event::Wake { slot, boot });
                 let at = self.now + self.rng.range(1, TICK);

@@ -187,7 +187,7 @@ impl World {
                     self.oracle.history.note_refused(&text_of(*other_value))?;
                 }
             }
-            (Intent::FoundBank { text }, Ok(Success::Txn { succeeded, .. })) => {
+            (Intent::CreateBank { text }, Ok(Success::Txn { succeeded, .. })) => {
                 if *succeeded {
                     (0..ACCOUNTS).for_each(|n| self.oracle.history.note_acknowledged(&account(n), Some(text), revision));
                 } else {

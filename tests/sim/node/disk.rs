@@ -61,7 +61,7 @@ impl Process {
                     self.log_jobs.push_front(other);
                     break;
                 }
-                LogJob::Persist(unit) => number = Some(self.begin_anew(world, unit)?),
+                LogJob::Persist(unit) => number = Some(self.reset_log(world, unit)?),
                 LogJob::Compact(to) => {
                     self.wal.compact(to)?;
                     world.pass_crash_point(self.slot);
@@ -87,7 +87,7 @@ impl Process {
     }
 
     /// Resets the log after a snapshot installation.
-    fn begin_anew(&mut self, world: &mut World, unit: Persist) -> Result<u64, WalError> {
+    fn reset_log(&mut self, world: &mut World, unit: Persist) -> Result<u64, WalError> {
         if let (Some(start), Some(hard_state)) = (unit.snapshot, &unit.hard_state) {
             self.wal.reset(start, hard_state)?;
             world.oracle.raft.note_begin(self.id, start);

@@ -140,7 +140,7 @@ impl Process {
         self.replica.drain(&mut jobs);
         self.note_writes(world, &jobs);
         for job in jobs {
-            self.carry_out(world, job);
+            self.execute_job(world, job);
         }
         self.publish_leadership(world);
         self.serve_reads(world);
@@ -164,7 +164,7 @@ impl Process {
         }
     }
 
-    fn carry_out(&mut self, world: &mut World, job: Job<File>) {
+    fn execute_job(&mut self, world: &mut World, job: Job<File>) {
         match job {
             Job::Send(messages) => {
                 for message in messages {

@@ -28,7 +28,7 @@ use crate::oracle::raft::Written;
 use crate::plan::Micros;
 
 pub use serve::Waiter;
-pub use start::{founding_snapshot, peer_url};
+pub use start::{bootstrap_snapshot, peer_url};
 
 /// A snapshot file.
 pub type File = Arc<[u8]>;
@@ -87,7 +87,7 @@ pub struct Process {
     reached_at: BTreeMap<u64, Micros>,
     admissions: Admissions,
     /// (member, incarnation) of peers with a pending member table request.
-    strangers: BTreeSet<(u64, u64)>,
+    unknown_peers: BTreeSet<(u64, u64)>,
     may_ask_at: u64,
     /// Leader with a pending request for the departed members.
     asked_leader: Option<u64>,

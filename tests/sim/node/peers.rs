@@ -91,7 +91,7 @@ impl Process {
 
     fn be_introduced(&mut self, world: &mut World, packet: &Packet, table: MemberTable) {
         // Accept only a requested table. In production, the response arrives on the request's connection.
-        if !self.strangers.remove(&(packet.from_member, packet.from_incarnation)) {
+        if !self.unknown_peers.remove(&(packet.from_member, packet.from_incarnation)) {
             return;
         }
         let from = (packet.from_member, packet.from_incarnation);
@@ -116,7 +116,7 @@ impl Process {
         let is_stranger = self.admissions.wants_introduction(&self.reader, &sender, self.view.is_led);
         if is_stranger && self.ticks >= self.may_ask_at {
             self.may_ask_at = self.ticks + ASK_TICKS;
-            self.strangers.insert((packet.from_member, packet.from_incarnation));
+            self.unknown_peers.insert((packet.from_member, packet.from_incarnation));
             self.send_to_address(world, packet.from_member, PacketBody::AskMembers);
         }
         match self.admissions.admit(&self.reader, &sender, || self.view.clone()) {

@@ -34,14 +34,14 @@ const OFFER_TICKS: u64 = 50;
 pub const CLUSTER_ID: u64 = 0xc1;
 
 /// Returns the bootstrap snapshot of all initial members: index 1, term 1, and the initial members as voters.
-pub fn founding_snapshot(founders: u64) -> Arc<[u8]> {
+pub fn bootstrap_snapshot(initial_members: u64) -> Arc<[u8]> {
     let voter = |id| MemberRecord {
         id,
         peer_url: peer_url(id),
         wanted_role: MemberRole::Voter as i32,
         ..MemberRecord::default()
     };
-    let members: Vec<MemberRecord> = (1..=founders).map(voter).collect();
+    let members: Vec<MemberRecord> = (1..=initial_members).map(voter).collect();
     let mut state = State::open(Arc::new(MemoryStore::new())).expect("an empty store opens");
     state.bootstrap(CLUSTER_ID, &members).expect("bootstrap succeeds on an empty state");
     write_snapshot(state.snapshot_view()).expect("a snapshot of memory")
@@ -75,7 +75,7 @@ impl Process {
         machine.boot += 1;
         let mut wal = memory::open(&machine.disk).map_err(|error| disk(&error))?;
         let store = Arc::new(MemoryStore::new());
-        let level = machine.level(plan.founders);
+        let level = machine.level(plan.initial_members);
         let mut state = State::open_as(store.clone(), level).map_err(|error| disk(&error))?;
         let newest = machine.snapshots.last_key_value().map(|(&index, file)| (index, file.clone()));
         if let Some((_, file)) = &newest {
@@ -165,7 +165,7 @@ impl Process {
             peers: Vec::new(),
             reached_at: BTreeMap::new(),
             admissions: Admissions::new(machine.member, CLUSTER_ID, machine.incarnation),
-            strangers: BTreeSet::new(),
+            unknown_peers: BTreeSet::new(),
             may_ask_at: 0,
             asked_leader: None,
             relayed: BTreeMap::new(),

@@ -57,11 +57,11 @@ impl LeaseOracle {
 
     /// Checks that each granted lease matches a request.
     pub fn check_end(&self) -> Result<(), String> {
-        let nobodys = self.begun.difference(&self.granted).count();
-        match nobodys <= self.unknown_grants {
+        let unacknowledged = self.begun.difference(&self.granted).count();
+        match unacknowledged <= self.unknown_grants {
             true => Ok(()),
             false => Err(format!(
-                "{nobodys} grants were not acknowledged, but only {} grant requests have an unknown outcome",
+                "{unacknowledged} grants were not acknowledged, but only {} grant requests have an unknown outcome",
                 self.unknown_grants
             )),
         }

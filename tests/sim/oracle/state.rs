@@ -7,7 +7,7 @@ use metcd::state::StateReader;
 #[derive(Default)]
 pub struct StateOracle {
     /// For each applied index, the first member that reached it and its state summary.
-    seen: BTreeMap<u64, (u64, Looks)>,
+    seen: BTreeMap<u64, (u64, Summary)>,
     fault: Option<String>,
     pub compared: u64,
     /// Highest observed feature level.
@@ -16,7 +16,7 @@ pub struct StateOracle {
 
 /// The parts of the state that are cheap to compare.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Looks {
+struct Summary {
     revision: u64,
     hash: u128,
     compacted: u64,
@@ -42,7 +42,7 @@ impl StateOracle {
         };
         self.feature_level = self.feature_level.max(reader.feature_level());
         let conf = reader.applied().conf_state;
-        let looks = Looks {
+        let summary = Summary {
             revision,
             hash,
             compacted: reader.compacted_revision(),
@@ -70,13 +70,13 @@ impl StateOracle {
                 .copied()
                 .collect(),
         };
-        let (first_node, first) = self.seen.entry(applied_index).or_insert_with(|| (node, looks.clone()));
+        let (first_node, first) = self.seen.entry(applied_index).or_insert_with(|| (node, summary.clone()));
         if *first_node != node {
             self.compared += 1;
         }
-        if *first != looks {
+        if *first != summary {
             self.fault = Some(format!(
-                "the states of n{node} and n{first_node} differ at applied index {applied_index}:\n  {looks:?}\n  {first:?}"
+                "the states of n{node} and n{first_node} differ at applied index {applied_index}:\n  {summary:?}\n  {first:?}"
             ));
         }
     }

@@ -231,11 +231,13 @@ fn etcd_logins_share_a_token_while_it_is_valid() {
 
 #[test]
 fn all_routes_except_the_public_ones_require_credentials() {
-    const OPEN: [&str; 9] = [
+    const OPEN: [&str; 11] = [
         "/",
         "/health",
         "/livez",
+        "/livez/{check}",
         "/readyz",
+        "/readyz/{check}",
         "/version",
         "/openapi.json",
         "/ui",

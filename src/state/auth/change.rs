@@ -344,7 +344,10 @@ impl Auth {
     /// An administrator's independent token without expiry issues independent tokens. Otherwise that token could not be rotated, and
     /// revoking it would revoke the tokens of all services.
     fn parent_for(&self, create: &CreateToken, at: Moment) -> Result<u64, AuthRefusal> {
-        let Some(caller) = at.caller.filter(|caller| at.level >= THIRD && caller.user != 0) else {
+        let Some(caller) = at
+            .caller
+            .filter(|caller| at.level >= THIRD && self.meta.enabled && caller.user != 0)
+        else {
             return Ok(0);
         };
         let Who::User(user) = self.who(caller, at.now_ms)? else {

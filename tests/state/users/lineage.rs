@@ -80,6 +80,15 @@ fn revocation_that_would_cascade_to_the_last_administrator_token_is_rejected() {
 }
 
 #[test]
+fn caller_is_ignored_while_authentication_is_disabled() {
+    let mut node = guarded_at(3);
+    let session = issue(&mut node, ALICE, login("alice", false));
+    done(&run_as(&mut node, ROOT, auth(AuthChange::Enable(false))));
+    let token = issue(&mut node, alice_with(session), create_token("alice"));
+    assert_eq!(expiry(&node, token), 0);
+}
+
+#[test]
 fn renewal_does_not_extend_a_login_beyond_its_parent() {
     let mut node = guarded_at(3);
     let parent = issue(&mut node, ALICE, login("alice", false));

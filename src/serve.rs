@@ -13,6 +13,9 @@
 //!   requests whose response has started.
 //! - At most `max_connections` are served, and none above the [`OpenFiles`] limit. Excess connections get `429`, so health checks fail
 //!   immediately instead of waiting in the backlog.
+//! - While authentication is enabled, anonymous clients or one user cannot hold all connections ([`slots`]).
+//! - The backlog of an HTTP/2 client after a pause does not close its connection ([`frames`], [`pacing`]).
+//! - A connection to an unreachable client is closed after [`TCP_USER_TIMEOUT`].
 //! - An incomplete close-delimited response (HTTP/1.0 without a length) ends with a TCP reset, even if the process is killed.
 //! - A half-closed HTTP/1 connection still gets its response, except for a watch. It is closed after `half_closed_timeout` without a write.
 //! - If `accept` fails for lack of descriptors, the listener waits before it retries.
@@ -24,11 +27,14 @@ mod authority;
 mod body;
 mod connection;
 mod date;
+mod frames;
 mod io;
 mod others;
+mod pacing;
 mod problem;
 mod remote;
 mod request_line;
+mod slots;
 mod stats;
 mod stream;
 mod timeouts;
@@ -55,6 +61,8 @@ pub use body::{BodyError, RequestBody, is_body_timeout};
 pub use connection::{Background, OverTls, WriteTimeout};
 use connection::{Place, Shared, background_turns, run_connection};
 pub use remote::Remote;
+pub use slots::Slot;
+use slots::Slots;
 pub use stats::{ServeStats, ServeStatsView};
 use stream::Streams;
 pub use tls::Acceptor;
@@ -159,25 +167,34 @@ pub async fn serve_with<S: HttpService>(
     stats: Arc<ServeStats>,
     shutdown: impl Future<Output = ()>,
 ) {
-    let shared = Arc::new(Shared {
+    let shared = listener_state(tls, limits, stats);
+    tokio::select! {
+        biased;
+        () = shutdown => {}
+        () = accept_all(&listener, service.clone(), &shared) => {}
+    }
+    // Closing the listener would reset the connections in its backlog.
+    let _ = timeout(LAST_ACCEPTS, accept_all(&listener, service, &shared)).await;
+    drop(listener);
+    drain(&shared).await;
+}
+
+fn listener_state(tls: Option<Arc<Acceptor>>, limits: ServeLimits, stats: Arc<ServeStats>) -> Arc<Shared> {
+    Arc::new(Shared {
         http: http_builder(&limits, &stats),
         places: Arc::new(Semaphore::new(limits.max_connections.min(Semaphore::MAX_PERMITS))),
         lingering: Arc::new(Semaphore::new(problem::MAX_LINGERING)),
         turns: Semaphore::new(background_turns()),
         draining: Arc::default(),
+        slots: Slots::new(
+            limits
+                .max_connections
+                .min(usize::try_from(limits.open_files.serving).unwrap_or(usize::MAX)),
+        ),
         tls,
         stats,
         limits,
-    });
-    tokio::select! {
-        biased;
-        () = shutdown => {}
-        () = accept_all(&listener, &service, &shared) => {}
-    }
-    // Closing the listener would reset the connections in its backlog.
-    let _ = timeout(LAST_ACCEPTS, accept_all(&listener, &service, &shared)).await;
-    drop(listener);
-    drain(&shared).await;
+    })
 }
 
 /// Time for accepting the backlog at shutdown.
@@ -185,11 +202,11 @@ const LAST_ACCEPTS: Duration = Duration::from_millis(5);
 
 /// Accepts connections until it is dropped. Errors of a single connection are ignored. If descriptors or memory run out, it sleeps to avoid
 /// a busy loop.
-async fn accept_all<S: HttpService>(listener: &TcpListener, service: &S, shared: &Arc<Shared>) {
+async fn accept_all<S: HttpService>(listener: &TcpListener, service: S, shared: &Arc<Shared>) {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     loop {
         match listener.accept().await {
-            Ok((stream, remote)) => start_connection(stream, remote, service, shared),
+            Ok((stream, remote)) => start_connection(stream, remote, service.clone(), shared).await,
             Err(err) if matches!(err.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted) => {}
             Err(err) => {
                 shared.stats.note_accept_error();
@@ -200,21 +217,44 @@ async fn accept_all<S: HttpService>(listener: &TcpListener, service: &S, shared:
     }
 }
 
-fn start_connection<S: HttpService>(stream: TcpStream, remote: SocketAddr, service: &S, shared: &Arc<Shared>) {
+async fn start_connection<S: HttpService>(stream: TcpStream, remote: SocketAddr, service: S, shared: &Arc<Shared>) {
     let open_files = u64::try_from(stream.as_raw_fd()).unwrap_or_default();
     if open_files >= shared.limits.open_files.answering {
         return problem::reject_immediately(&stream, shared);
     }
-    if open_files >= shared.limits.open_files.serving {
-        return problem::reject(stream, shared);
+    let mut permit = if open_files < shared.limits.open_files.serving {
+        Place::take(shared)
+    } else {
+        None
+    };
+    if permit.is_none() && shared.stats.has_authentication() {
+        permit = shared
+            .slots
+            .evict(shared.stats.view().open)
+            .await
+            .and_then(|()| Place::take(shared));
     }
+    let Some(permit) = permit else {
+        return problem::reject(stream, shared);
+    };
     // A response is one write, so Nagle's algorithm would only add latency. If an option fails, the socket is already broken.
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
-    match Place::take(shared) {
-        Some(place) => drop(tokio::spawn(run_connection(stream, remote, service.clone(), place, shared.clone()))),
-        None => problem::reject(stream, shared),
-    }
+    set_user_timeout(&stream, TCP_USER_TIMEOUT);
+    shared
+        .slots
+        .spawn(|slot| run_connection(stream, Remote::new(remote, slot), service, permit, shared.clone()));
+}
+
+/// Time after which unacknowledged data closes a connection. Keepalive probes are not sent while data is in flight, such as the
+/// progress notifications of a watch, and the kernel's default is about 15 minutes. Linux also applies it to a full receive window.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Sets `TCP_USER_TIMEOUT`, which only Linux has.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+fn set_user_timeout(stream: &TcpStream, timeout: Duration) {
+    #[cfg(target_os = "linux")]
+    let _ = SockRef::from(stream).set_tcp_user_timeout(Some(timeout));
 }
 
 /// Detects the dead peer of an idle connection after two minutes.
@@ -243,6 +283,9 @@ async fn drain(shared: &Shared) {
 /// The HTTP/1 read buffer in multiples of `max_header_bytes`.
 const HEADER_BUFFER_FACTOR: usize = 4;
 
+/// Limit for the unread request data of an HTTP/2 connection. h2 derives its limit of small unread frames from it: about 33,000.
+const CONNECTION_WINDOW: u32 = 16 << 20;
+
 /// Configures hyper. Its HTTP/1 header timer is disabled; see [`timeouts`].
 fn http_builder(limits: &ServeLimits, stats: &Arc<ServeStats>) -> auto::Builder<Streams> {
     let mut builder = auto::Builder::new(Streams(stats.clone()));
@@ -264,9 +307,12 @@ fn http_builder(limits: &ServeLimits, stats: &Arc<ServeStats>) -> auto::Builder<
         .max_concurrent_streams(limits.max_streams)
         // The same margin applies here, because hyper rejects larger headers without a problem document.
         .max_header_list_size(u32::try_from(HEADER_BUFFER_FACTOR * limits.max_header_bytes).unwrap_or(u32::MAX))
-        // "Rapid reset": streams reset by the client before they were served, and by us because the client erred.
-        .max_pending_accept_reset_streams(20)
-        .max_local_error_reset_streams(128);
+        .max_frame_size(frames::MAX_PAYLOAD_BYTES as u32)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        // Normal clients reach both limits: calls expire during a pause, and messages arrive for streams that have just failed.
+        // `pacing` bounds the work and memory of resets instead.
+        .max_pending_accept_reset_streams(usize::MAX)
+        .max_local_error_reset_streams(None);
     builder
 }
 

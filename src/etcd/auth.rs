@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::call::Call;
-use super::message::{Answer, FRAME_HEAD, Stream};
+use super::message::{Answer, FRAME_HEAD};
 use super::proto::authpb;
 use super::proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest, AuthRoleAddResponse,
@@ -15,7 +15,7 @@ use super::proto::etcdserverpb::{
     AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthUserListRequest, AuthUserListResponse,
     AuthUserRevokeRoleRequest, AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
-use super::services::one;
+use super::services::{Requests, one};
 use super::status::{Code, Status};
 use super::{Front, error, range};
 use crate::api::{
@@ -28,7 +28,7 @@ const ROOT: &str = "root";
 
 impl Front {
     /// Dispatches a call of the `Auth` service.
-    pub(super) async fn answer_auth(&self, call: &Call, method: &str, messages: Stream<Bytes>) -> Result<Answer, Status> {
+    pub(super) async fn answer_auth(&self, call: &Call, method: &str, messages: Requests<'_>) -> Result<Answer, Status> {
         let front = self;
         match method {
             "AuthEnable" => one(messages, |AuthEnableRequest {}| front.auth_enable(call)).await,

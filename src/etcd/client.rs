@@ -30,7 +30,9 @@ const PING_AFTER: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Flow control window of one response.
 const STREAM_WINDOW: u32 = 8 << 20;
-const CONNECTION_WINDOW: u32 = 64 << 20;
+/// h2 charges up to 256 bytes per small unread frame against half this window. The size covers a full stream window of 16-byte
+/// messages, so a paused import gets flow control instead of a closed connection. The stream windows bound the memory.
+const CONNECTION_WINDOW: u32 = 32 * STREAM_WINDOW;
 /// Capacity of a stream's request queue. Senders wait while it is full.
 const REQUESTS: usize = 4;
 
@@ -216,5 +218,49 @@ fn ended<A>(trailers: Option<&HeaderMap>) -> Result<Option<A>, Trouble> {
         Some(Status { code: Code::Ok, .. }) => Ok(None),
         Some(status) => Err(Trouble::Refused(status)),
         None => Err(Trouble::Lost("the response has no gRPC status".to_owned())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    async fn skip_to_frame(socket: &mut TcpStream, kind: u8) {
+        let mut header = [0; 9];
+        while header[3] != kind {
+            socket.read_exact(&mut header).await.expect("the connection stays open");
+            socket.read_exact(&mut vec![0; usize::from(header[2])]).await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn full_window_of_small_unread_messages_keeps_the_connection() {
+        const COUNT: usize = STREAM_WINDOW as usize / 40;
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = MemberUrl::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let server = tokio::spawn(async move {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.read_exact(&mut [0; 24]).await.unwrap();
+            skip_to_frame(&mut socket, 1).await;
+            let settings_and_ack = b"\0\0\0\x04\0\0\0\0\0\0\0\0\x04\x01\0\0\0\0";
+            let headers = b"\0\0\x13\x01\x04\0\0\0\x01\x88\x5f\x10application/grpc";
+            let data = [&b"\0\0\x28\0\0\0\0\0\x01"[..], &frame(&vec![7_u8; 33])].concat();
+            let ping = b"\0\0\x08\x06\0\0\0\0\0pingping";
+            socket
+                .write_all(&[&settings_and_ack[..], headers, &data.repeat(COUNT), ping].concat())
+                .await
+                .unwrap();
+            skip_to_frame(&mut socket, 6).await;
+            socket
+        });
+        let connection = Connection::open(&url, &Trust::system()).await.unwrap();
+        let (_requests, mut responses) = connection.converse("a.B/C", (), 100).await.unwrap();
+        let _socket = server.await.unwrap();
+        for _ in 0..COUNT {
+            assert_eq!(responses.next().await.unwrap(), Some(vec![7_u8; 33]));
+        }
     }
 }

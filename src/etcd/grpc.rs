@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use axum::body::{Body, HttpBody};
 use axum::response::Response;
@@ -9,17 +10,20 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use http::header::CONTENT_TYPE;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Version};
 use hyper::body::Frame;
 
 use super::auth::signed_in_by;
-use super::call::Head;
-use super::message::{self, Answer, Stream};
-use super::services::max_message_bytes;
+use super::call::{Head, caller_of};
+use super::gzip::Gzip;
+use super::message::{self, Answer, ReadOptions, Stream};
+use super::services::{MAX_OPEN_BYTES, has_request_stream};
 use super::status::{Status, write_ok};
-use super::{Etcd, error};
+use super::{Etcd, error, health};
 use crate::serve::WriteTimeout;
 
+static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
+static GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 /// A batch of messages is closed when it reaches this size.
 const GATHERED_BYTES: usize = 16 << 10;
@@ -35,12 +39,49 @@ pub fn unavailable() -> Response {
     refuse(&error::stopped())
 }
 
+/// Returns whether a gRPC call is a health check, which [`check_health`] can serve.
+pub fn is_health_check(parts: &Parts) -> bool {
+    parts.uri.path() == "/grpc.health.v1.Health/Check"
+}
+
+/// Serves a health check while the member is still starting. `timeout` limits the wait for the request.
+pub async fn check_health(headers: &HeaderMap, body: Body, timeout: Duration) -> Response {
+    let options = ReadOptions {
+        max_bytes: MAX_OPEN_BYTES,
+        gzip: is_gzip(headers).then(Gzip::default),
+        stall_timeout: None,
+    };
+    let mut requests = message::decode_all(message::read(body, options));
+    let Ok(Some(request)) = tokio::time::timeout(timeout, requests.next()).await else {
+        return unavailable();
+    };
+    match async { health::check(request?).await }.await {
+        Ok(response) => respond(Frames::One(message::frame(&response))),
+        Err(status) => refuse(&status),
+    }
+}
+
+fn is_gzip(headers: &HeaderMap) -> bool {
+    headers.get(&GRPC_ENCODING).is_some_and(|encoding| encoding == "gzip")
+}
+
 impl Etcd {
     /// Serves a gRPC call.
     pub async fn grpc(&self, request: Request<Body>) -> Response {
-        let (parts, body) = request.into_parts();
+        let (parts, mut body) = request.into_parts();
         let name = parts.uri.path().trim_start_matches('/');
-        let messages = message::read(body, max_message_bytes(name));
+        let front = &self.front;
+        // Unauthenticated callers get no read-ahead memory and keep the write timeout.
+        let is_accepted = || front.accepts(&caller_of(&parts.headers));
+        if has_request_stream(name) && is_accepted() {
+            body = front.shared.read_ahead.wrap(body);
+        }
+        let options = ReadOptions {
+            max_bytes: front.max_message_bytes(name),
+            gzip: is_gzip(&parts.headers).then(|| front.shared.gzip.clone()),
+            stall_timeout: (!has_request_stream(name)).then_some(front.config.limits.header_timeout),
+        };
+        let messages = message::read(body, options);
         let mut signed_in = None;
         let (frames, is_stream) = match self.answer(name, Head::of(&parts, &parts.headers), messages).await {
             Ok(Answer::One(frame)) => {
@@ -50,12 +91,11 @@ impl Etcd {
             Ok(Answer::Many(frames)) => (Frames::Many(batch(name, frames)), true),
             Err(status) => return refuse(&status),
         };
-        let mut response = Response::new(Body::new(ResponseBody { frames }));
-        response.headers_mut().insert(CONTENT_TYPE, GRPC);
+        let mut response = respond(frames);
         if let Some(signed_in) = signed_in {
             response.extensions_mut().insert(signed_in);
         }
-        if is_stream {
+        if is_stream && is_accepted() {
             // The stream of a paused client stays open. Messages are produced only when the client reads.
             response.extensions_mut().insert(WriteTimeout(None));
         }
@@ -95,9 +135,18 @@ fn batch(name: &str, mut frames: Stream<Bytes>) -> Stream<Bytes> {
     gathered.boxed()
 }
 
+fn respond(frames: Frames) -> Response {
+    let mut response = Response::new(Body::new(ResponseBody { frames }));
+    response.headers_mut().insert(CONTENT_TYPE, GRPC);
+    response
+}
+
 fn refuse(status: &Status) -> Response {
     let mut response = Response::new(Body::empty());
     response.headers_mut().insert(CONTENT_TYPE, GRPC);
+    response
+        .headers_mut()
+        .insert(&GRPC_ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
     status.write(response.headers_mut());
     response
 }

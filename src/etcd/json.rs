@@ -3,6 +3,7 @@
 
 pub(super) mod codec;
 mod once;
+mod scanner;
 mod stream;
 
 use std::collections::HashMap;
@@ -13,14 +14,14 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
 use serde_json::json;
 
 use super::auth::signed_in_by;
 use super::call::{Head, caller_of};
 use super::message::Answer;
-use super::services::max_message_bytes;
+use super::services::has_request_stream;
 use super::status::{Code, Status};
 use super::{Etcd, error};
 use crate::api::{Caller, SignedIn};
@@ -145,8 +146,8 @@ struct Call {
 
 impl Call {
     /// Maximum size of a JSON request: the largest message in base64, plus field names.
-    fn max_bytes(&self) -> usize {
-        max_message_bytes(&self.name) * 3 / 2
+    fn max_bytes(&self, etcd: &Etcd) -> usize {
+        etcd.front.max_message_bytes(&self.name) * 3 / 2
     }
 }
 
@@ -175,7 +176,7 @@ impl Calls {
 
 impl Etcd {
     /// Serves a JSON request below `/v3/` or `/v3beta/`.
-    pub async fn json(&self, parts: &Parts, body: Body) -> Response {
+    pub async fn json(&self, parts: &Parts, mut body: Body) -> Response {
         let path = parts.uri.path();
         let rest = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
         let Some(call) = rest.and_then(|rest| self.json.0.get(rest)) else {
@@ -186,6 +187,9 @@ impl Etcd {
         }
         let headers = metadata(&parts.headers);
         let head = Head::of(parts, &headers);
+        if parts.version == Version::HTTP_2 && has_request_stream(&call.name) && self.front.accepts(&caller_of(&headers)) {
+            body = self.front.shared.read_ahead.wrap(body);
+        }
         if call.is_stream {
             return stream::serve(self, call, head, body).await;
         }
@@ -202,7 +206,7 @@ impl Etcd {
     }
 
     async fn unary(&self, call: &Call, head: Head<'_>, body: Body) -> Result<(Bytes, Option<SignedIn>), Status> {
-        let (descriptor, max_bytes) = (call.request.clone(), call.max_bytes());
+        let (descriptor, max_bytes) = (call.request.clone(), call.max_bytes(self));
         // The body is read only after authentication.
         let message = async move {
             let body = read_body(body, max_bytes).await.map_err(|error| match error {

@@ -14,8 +14,6 @@ use super::status::Status;
 use super::{Front, error, range, txn};
 use crate::api::{DeleteRange, Put, RangePage, RangeQuery, RangeStream};
 
-/// A larger write is refused.
-const MAX_WRITE_BYTES: usize = 1_572_864;
 /// Maximum size of a streamed message that contains more than one key.
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -64,7 +62,7 @@ impl Front {
     }
 
     pub(super) async fn txn(&self, call: &Call, request: TxnRequest) -> Result<TxnResponse, Status> {
-        check_size(&request)?;
+        check_size(&request, self.config.etcd.max_request_bytes)?;
         let serializable = txn::is_serializable(&request);
         let txn = txn::txn(request, self.config.limits.max_txn_ops)?;
         let applied = self.api.txn(&call.read(serializable), txn, None).await;
@@ -76,7 +74,7 @@ impl Front {
     }
 
     pub(super) async fn put(&self, call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
-        check_size(&request)?;
+        check_size(&request, self.config.etcd.max_request_bytes)?;
         let put = put(request)?;
         let applied = self.api.put(&call.context(), put, None).await.map_err(error::refused_change)?;
         Ok(PutResponse {
@@ -111,8 +109,8 @@ impl Front {
 }
 
 /// Enforces `etcd.max_request_bytes`.
-fn check_size(request: &impl Message) -> Result<(), Status> {
-    if request.encoded_len() > MAX_WRITE_BYTES {
+fn check_size(request: &impl Message, max_bytes: u64) -> Result<(), Status> {
+    if request.encoded_len() as u64 > max_bytes {
         return Err(error::invalid("request is too large"));
     }
     Ok(())

@@ -1,6 +1,6 @@
 //! The `Lease` service. `LeaseKeepAlive` and `LeaseTimeToLive` report a missing lease in the response instead of failing.
 
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, stream};
 
 use super::call::Call;
 use super::header::signed;
@@ -51,7 +51,18 @@ impl Front {
             let front = front.clone();
             async move { front.renew(request?.id).await }
         });
-        renewals.buffered(RENEWALS).boxed()
+        let state = (renewals.buffered(RENEWALS).boxed(), self.clone(), true);
+        let responses = stream::unfold(Some(state), |state| async move {
+            let (mut responses, front, is_idle) = state?;
+            let response = tokio::select! {
+                biased;
+                response = responses.next() => response?,
+                status = front.idle(), if is_idle => return Some((Err(status), None)),
+            };
+            let is_idle = is_idle && !response.as_ref().is_ok_and(|response| response.ttl > 0);
+            Some((response, Some((responses, front, is_idle))))
+        });
+        responses.boxed()
     }
 
     pub(super) async fn lease_time_to_live(&self, call: &Call, request: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Status> {

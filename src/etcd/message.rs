@@ -1,15 +1,16 @@
 //! Framing of length-prefixed gRPC messages.
 
+use std::time::Duration;
+
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, stream};
 use http_body_util::BodyExt as _;
 use prost::Message;
 
+use super::gzip::Gzip;
 use super::status::{Code, Status};
 
-/// Largest message that is taken in. etcd's clients send at most 2 MiB; what is too large for a write is told them in etcd's words.
-pub(super) const MAX_MESSAGE_BYTES: usize = (2 << 20) + (64 << 10);
 /// Size of the message prefix: compression flag and length.
 pub(super) const FRAME_HEAD: usize = 5;
 
@@ -40,11 +41,21 @@ pub(super) fn frame_with(message: &impl Message, fields: &[u8]) -> Bytes {
     frame.freeze()
 }
 
+/// Limits and encoding of a request body.
+pub(super) struct ReadOptions {
+    /// Applies before and after decompression.
+    pub(super) max_bytes: usize,
+    /// Set if the request has `grpc-encoding: gzip`.
+    pub(super) gzip: Option<Gzip>,
+    /// Maximum pause in the body. Request streams have none.
+    pub(super) stall_timeout: Option<Duration>,
+}
+
 /// Splits a request body into messages. The size of each message is checked before it is buffered.
-pub(super) fn read(body: axum::body::Body, max_bytes: usize) -> Stream<Bytes> {
+pub(super) fn read(body: axum::body::Body, options: ReadOptions) -> Stream<Bytes> {
     let frames = Frames {
         body,
-        max_bytes,
+        options,
         buffer: BytesMut::new(),
         is_over: false,
     };
@@ -58,7 +69,7 @@ pub(super) fn read(body: axum::body::Body, max_bytes: usize) -> Stream<Bytes> {
 
 struct Frames {
     body: axum::body::Body,
-    max_bytes: usize,
+    options: ReadOptions,
     buffer: BytesMut,
     is_over: bool,
 }
@@ -66,10 +77,20 @@ struct Frames {
 impl Frames {
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         while !self.is_over {
-            if let Some(message) = self.take()? {
-                return Ok(Some(message));
+            if let Some((is_compressed, message)) = self.take()? {
+                let Some(gzip) = self.options.gzip.as_ref().filter(|_| is_compressed) else {
+                    return Ok(Some(message));
+                };
+                // A few buffered kilobytes can take long to decompress, so other tasks run between messages.
+                tokio::task::yield_now().await;
+                return gzip.decompress(&message, self.options.max_bytes).map(Some);
             }
-            match self.body.frame().await {
+            let frame = tokio::select! {
+                biased;
+                frame = self.body.frame() => frame,
+                Some(status) = stalled(self.options.stall_timeout) => return Err(status),
+            };
+            match frame {
                 Some(Ok(frame)) => self.buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
                 Some(Err(_)) => return Err(Status::new(Code::Cancelled, "the request was aborted")),
                 None if self.buffer.is_empty() => return Ok(None),
@@ -79,24 +100,35 @@ impl Frames {
         Ok(None)
     }
 
-    fn take(&mut self) -> Result<Option<Bytes>, Status> {
+    /// Removes a complete message from the buffer and returns it with its compression flag.
+    fn take(&mut self) -> Result<Option<(bool, Bytes)>, Status> {
         let Some(mut head) = self.buffer.get(..FRAME_HEAD) else {
             return Ok(None);
         };
-        if head.get_u8() != 0 {
-            return Err(Status::unimplemented("compressed messages are not understood"));
-        }
+        let is_compressed = match head.get_u8() {
+            0 => false,
+            1 if self.options.gzip.is_some() => true,
+            _ => return Err(Status::unimplemented("unsupported compression: use grpc-encoding gzip or identity")),
+        };
         let length = head.get_u32() as usize;
-        if length > self.max_bytes {
-            let detail = format!("received message larger than max ({length} vs. {})", self.max_bytes);
+        if length > self.options.max_bytes {
+            let detail = format!("received message larger than max ({length} vs. {})", self.options.max_bytes);
             return Err(Status::new(Code::ResourceExhausted, detail));
         }
         if self.buffer.len() < FRAME_HEAD + length {
             return Ok(None);
         }
         self.buffer.advance(FRAME_HEAD);
-        Ok(Some(self.buffer.split_to(length).freeze()))
+        Ok(Some((is_compressed, self.buffer.split_to(length).freeze())))
     }
+}
+
+async fn stalled(timeout: Option<Duration>) -> Option<Status> {
+    tokio::time::sleep(timeout?).await;
+    Some(Status::new(
+        Code::DeadlineExceeded,
+        "timed out waiting for the request message (limits.header_timeout)",
+    ))
 }
 
 /// Decodes a request message.
@@ -122,7 +154,12 @@ mod tests {
 
     async fn messages(pieces: &[&[u8]]) -> Vec<Result<Bytes, Code>> {
         let pieces: Vec<_> = pieces.iter().map(|piece| Ok::<_, std::io::Error>(piece.to_vec())).collect();
-        let messages = read(Body::from_stream(stream::iter(pieces)), MAX_MESSAGE_BYTES);
+        let options = ReadOptions {
+            max_bytes: 1024,
+            gzip: None,
+            stall_timeout: None,
+        };
+        let messages = read(Body::from_stream(stream::iter(pieces)), options);
         messages.map(|message| message.map_err(|status| status.code)).collect().await
     }
 

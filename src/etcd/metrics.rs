@@ -114,13 +114,19 @@ impl fmt::Debug for Scrape {
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let (status, figures) = (&self.status, &self.figures);
+        // etcd's alerts divide by the quota, so "no limit" must not be zero.
+        let quota = if figures.max_store_bytes == 0 {
+            u64::MAX
+        } else {
+            figures.max_store_bytes
+        };
         let gauges = [
             (
                 "etcd_server_has_leader",
                 "1 if a leader is known",
                 u64::from(status.node.leader.is_some()),
             ),
-            ("etcd_server_quota_backend_bytes", "limits.max_store_bytes", figures.max_store_bytes),
+            ("etcd_server_quota_backend_bytes", "limits.max_store_bytes", quota),
             ("etcd_mvcc_db_total_size_in_bytes", "Same as metcd_store_bytes", status.store_bytes),
             (
                 "etcd_mvcc_db_total_size_in_use_in_bytes",

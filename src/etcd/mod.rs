@@ -18,8 +18,10 @@ mod election;
 mod error;
 pub(crate) mod fuzzing;
 mod grpc;
+mod gzip;
 mod header;
 mod health;
+mod idle;
 mod json;
 mod kv;
 mod lease;
@@ -30,6 +32,7 @@ mod metrics;
 pub(crate) mod proto;
 mod queue;
 mod range;
+mod read_ahead;
 mod services;
 mod status;
 mod txn;
@@ -39,7 +42,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub use self::call::caller_of;
-pub use self::grpc::{is_grpc, unavailable};
+pub use self::grpc::{check_health, is_grpc, is_health_check, unavailable};
 pub use self::json::{caller_of_json, is_call};
 pub use self::services::Kind;
 use crate::api::{Api, Caller};
@@ -64,6 +67,15 @@ struct Front {
     caller: Caller,
     /// Client address, if known.
     address: Option<SocketAddr>,
+    shared: Arc<Resources>,
+}
+
+/// Resources that all calls of a member share.
+#[derive(Default)]
+struct Resources {
+    idle_streams: idle::IdleStreams,
+    read_ahead: read_ahead::ReadAhead,
+    gzip: gzip::Gzip,
 }
 
 impl Etcd {
@@ -76,6 +88,7 @@ impl Etcd {
                 config,
                 caller: Caller::Anybody,
                 address: None,
+                shared: Arc::default(),
             },
             json: Arc::new(json::Calls::new(&descriptions)),
             handled: Arc::new(metrics::Handled::new(json::names(&descriptions))),

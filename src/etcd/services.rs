@@ -7,9 +7,10 @@ use futures_util::StreamExt as _;
 use prost::Message;
 
 use super::call::{Bounds, Head, caller_of};
-use super::message::{Answer, MAX_MESSAGE_BYTES, Stream, decode, decode_all, encode_all, frame};
+use super::message::{Answer, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
-use super::{Etcd, Front, error};
+use super::{Etcd, Front, error, health};
+use crate::api::Caller;
 use crate::telemetry::AUDIT_TARGET;
 
 impl Etcd {
@@ -23,7 +24,9 @@ impl Etcd {
         let answer = match Bounds::of(&front.api, head.headers) {
             Ok(bounds) => {
                 let served = async {
-                    front.api.settle().await;
+                    if !name.starts_with("grpc.health.") {
+                        front.api.settle().await;
+                    }
                     front.serve(name, bounds, messages).await
                 };
                 bounds.bound(&front.api, served).await
@@ -46,11 +49,16 @@ const OPEN: [&str; 5] = [
 ];
 
 /// Maximum request size of the [`OPEN`] methods. It fits a name and a password, or two keys.
-const MAX_OPEN_BYTES: usize = 64 << 10;
+pub(super) const MAX_OPEN_BYTES: usize = 64 << 10;
 
-/// Returns the maximum request size of a method.
-pub(super) fn max_message_bytes(name: &str) -> usize {
-    if OPEN.contains(&name) { MAX_OPEN_BYTES } else { MAX_MESSAGE_BYTES }
+/// Messages may exceed `etcd.max_request_bytes` by this margin, so that a write just above the limit gets etcd's error message.
+const MESSAGE_MARGIN_BYTES: usize = 576 << 10;
+/// Lowest message limit. It covers the default send limit of etcd's clients, 2 MiB.
+const MIN_MESSAGE_LIMIT: usize = (2 << 20) + (64 << 10);
+
+/// Returns whether a method takes a stream of requests.
+pub(super) fn has_request_stream(name: &str) -> bool {
+    matches!(name, "etcdserverpb.Watch/Watch" | "etcdserverpb.Lease/LeaseKeepAlive")
 }
 
 /// Category of a method, for authentication and the audit log.
@@ -95,6 +103,19 @@ impl Kind {
 }
 
 impl Front {
+    /// Returns the maximum request size of a method.
+    pub(super) fn max_message_bytes(&self, name: &str) -> usize {
+        if OPEN.contains(&name) {
+            return MAX_OPEN_BYTES;
+        }
+        MIN_MESSAGE_LIMIT.max(self.config.etcd.max_request_bytes as usize + MESSAGE_MARGIN_BYTES)
+    }
+
+    /// Returns whether the local state authenticates the caller, or authentication is disabled.
+    pub(super) fn accepts(&self, caller: &Caller) -> bool {
+        !self.api.has_users() || self.api.knows(caller)
+    }
+
     /// Renews the caller's token while a stream is open, because streams outlive the token's idle timeout.
     fn stay_signed_in(&self, answer: Answer) -> Answer {
         let Answer::Many(frames) = answer else { return answer };
@@ -130,6 +151,7 @@ impl Front {
             // The credentials are always a token, so authentication returns the same caller.
             front.api.sign_in(&call.context()).await.map_err(error::refused)?;
         }
+        let messages = Requests { front, stream: messages };
         match name {
             "etcdserverpb.KV/Range" => one(messages, |request| front.range(call, request)).await,
             "etcdserverpb.KV/RangeStream" => Ok(encode_all(front.range_stream(call, first(messages).await?).await?)),
@@ -137,10 +159,10 @@ impl Front {
             "etcdserverpb.KV/DeleteRange" => one(messages, |request| front.delete_range(call, request)).await,
             "etcdserverpb.KV/Txn" => one(messages, |request| front.txn(call, request)).await,
             "etcdserverpb.KV/Compact" => one(messages, |request| front.compact(call, request)).await,
-            "etcdserverpb.Watch/Watch" => Ok(Answer::Many(front.watch(decode_all(messages)))),
+            "etcdserverpb.Watch/Watch" => Ok(Answer::Many(front.watch(decode_all(messages.stream)))),
             "etcdserverpb.Lease/LeaseGrant" => one(messages, |request| front.lease_grant(call, request)).await,
             "etcdserverpb.Lease/LeaseRevoke" => one(messages, |request| front.lease_revoke(call, request)).await,
-            "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(front.lease_keep_alive(decode_all(messages)))),
+            "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(front.lease_keep_alive(decode_all(messages.stream)))),
             "etcdserverpb.Lease/LeaseTimeToLive" => one(messages, |request| front.lease_time_to_live(call, request)).await,
             "etcdserverpb.Lease/LeaseLeases" => one(messages, |request| front.lease_leases(call, request)).await,
             "etcdserverpb.Cluster/MemberAdd" => one(messages, |request| front.member_add(call, request)).await,
@@ -167,7 +189,7 @@ impl Front {
             "v3electionpb.Election/Leader" => one(messages, |request| front.leader(request)).await,
             "v3electionpb.Election/Observe" => Ok(encode_all(front.observe(first(messages).await?))),
             "v3electionpb.Election/Resign" => one(messages, |request| front.resign(request)).await,
-            "grpc.health.v1.Health/Check" => one(messages, |request| front.check_health(request)).await,
+            "grpc.health.v1.Health/Check" => one(messages, health::check).await,
             "grpc.health.v1.Health/Watch" => Ok(encode_all(front.watch_health(first(messages).await?))),
             _ => match name.strip_prefix("etcdserverpb.Auth/") {
                 Some(method) => front.answer_auth(call, method, messages).await,
@@ -177,14 +199,24 @@ impl Front {
     }
 }
 
+/// The request messages of a call.
+pub(super) struct Requests<'a> {
+    front: &'a Front,
+    stream: Stream<Bytes>,
+}
+
 /// Reads the single request message of a call.
-pub(super) async fn first<Q: Message + Default>(mut messages: Stream<Bytes>) -> Result<Q, Status> {
-    let message = messages.next().await;
+pub(super) async fn first<Q: Message + Default>(mut messages: Requests<'_>) -> Result<Q, Status> {
+    let message = tokio::select! {
+        biased;
+        message = messages.stream.next() => message,
+        status = messages.front.idle() => return Err(status),
+    };
     decode(message.ok_or_else(|| Status::internal("the request has no message"))??)
 }
 
 /// Serves a unary call.
-pub(super) async fn one<Q, A, F>(messages: Stream<Bytes>, handle: impl FnOnce(Q) -> F) -> Result<Answer, Status>
+pub(super) async fn one<Q, A, F>(messages: Requests<'_>, handle: impl FnOnce(Q) -> F) -> Result<Answer, Status>
 where
     Q: Message + Default,
     A: Message,

@@ -130,6 +130,7 @@ impl Session {
         let step = tokio::select! {
             request = request => Step::Request(request),
             Some(feed) = self.feeds.next() => Step::Feed(feed),
+            status = self.front.idle(), if self.open.is_empty() => return Err(status),
         };
         match step {
             Step::Request(None) => self.requests = None,

@@ -10,6 +10,8 @@ use std::{
 
 use tokio::sync::SetOnce;
 
+use super::pacing::ReadBudget;
+
 /// A shared flag. Relaxed ordering is sufficient: HTTP/1 uses one task, and with HTTP/2 a stale value only delays a timeout.
 #[derive(Default)]
 pub(super) struct Flag(AtomicBool);
@@ -30,6 +32,7 @@ pub(super) struct Activity {
     requests: AtomicU32,
     writes: AtomicU32,
     write_timeout_ms: AtomicU64,
+    pub(super) read_budget: ReadBudget,
     /// The HTTP/2 preface was received.
     pub(super) http2: Flag,
     /// HTTP/2: flushes are deferred to batch writes. After clearing this flag, the connection must be polled again.
@@ -78,6 +81,7 @@ impl Activity {
             requests: AtomicU32::new(0),
             writes: AtomicU32::new(0),
             write_timeout_ms: AtomicU64::new(u64::MAX),
+            read_budget: ReadBudget::default(),
             http2: Flag::default(),
             gathers: Flag::default(),
             has_gathered: Flag::default(),

@@ -30,6 +30,7 @@ use super::{
     io::Watched,
     others::Others,
     problem,
+    slots::Slots,
     stream::{self, Streams},
     timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT, Timeouts},
     tls::{Accepted, Acceptor, Socket},
@@ -40,6 +41,7 @@ pub(super) struct Shared {
     pub(super) http: auto::Builder<Streams>,
     pub(super) limits: ServeLimits,
     pub(super) stats: Arc<ServeStats>,
+    pub(super) slots: Arc<Slots>,
     /// Permits for served connections.
     pub(super) places: Arc<Semaphore>,
     /// Permits for rejected connections that wait for the client to read the `429`.
@@ -120,7 +122,8 @@ async fn secure(socket: TcpStream, remote: SocketAddr, shared: &Shared) -> Optio
 }
 
 /// Serves one connection.
-pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, remote: SocketAddr, service: S, _place: Place, shared: Arc<Shared>) {
+pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, client: Remote, service: S, _place: Place, shared: Arc<Shared>) {
+    let remote = client.addr;
     let endings = shared.tls.as_ref().map(|tls| tls.endings());
     let Some(socket) = secure(socket, remote, &shared).await else {
         return;
@@ -133,12 +136,12 @@ pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, remote: So
         activity: activity.clone(),
         body_timeout: shared.limits.body_timeout,
         write_timeout: shared.limits.write_timeout,
-        remote: Remote::new(remote),
+        remote: client,
         exposes_remote: shared.limits.expose_remote_addr,
         stats: shared.stats.clone(),
         secure: matches!(socket, Either::Right(_)).then_some(OverTls),
     };
-    let io = Watched::new(socket, activity.clone(), shared.limits.member.clone());
+    let io = Watched::new(socket, activity.clone(), &shared.limits);
     let mut connection = pin!(shared.http.serve_connection(TokioIo::new(io), service));
     let timer = pin!(sleep(shared.limits.header_timeout));
     let mut timeouts = Timeouts::new(&shared.limits, &activity, timer);
@@ -197,11 +200,14 @@ pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, remote: So
             }
         }
         if let Poll::Ready(outcome) = polled {
-            // Clients cause these errors, so they are logged only at trace level.
+            // Clients cause these errors, so they are logged only at debug level.
             if let Err(err) = outcome {
-                tracing::trace!(%remote, error = %err, "connection ended");
+                tracing::debug!(%remote, error = ?err, "connection failed");
             }
             return Poll::Ready(());
+        }
+        if activity.read_budget.end_round(activity.write_stalled.is_set()) {
+            cx.waker().wake_by_ref();
         }
         match ready!(timeouts.poll(cx)) {
             Phase::Head(_) if !is_draining => {

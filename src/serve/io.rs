@@ -13,9 +13,14 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
 use super::{
+    ServeLimits, TCP_USER_TIMEOUT,
     activity::Activity,
-    authority, problem,
+    frames::FrameFilter,
+    pacing::ResetLimit,
+    problem,
     request_line::RequestLine,
+    set_user_timeout,
+    timeouts::NO_TIMEOUT,
     tls::{Socket, tcp},
 };
 
@@ -41,14 +46,19 @@ pub(super) struct Watched {
     gathered: Vec<u8>,
     /// Bytes of `gathered` that were sent.
     sent: usize,
+    frames: FrameFilter,
+    /// Output of `frames` that hyper has not read yet.
+    filtered: Vec<u8>,
+    resets: ResetLimit,
+    user_timeout: Duration,
 }
 
 impl Watched {
-    pub(super) fn new(socket: Socket, activity: Arc<Activity>, member: Arc<AtomicU64>) -> Watched {
+    pub(super) fn new(socket: Socket, activity: Arc<Activity>, limits: &ServeLimits) -> Watched {
         Watched {
             socket,
             activity,
-            member,
+            member: limits.member.clone(),
             sent_timeout: false,
             line: RequestLine::default(),
             line_of: 0,
@@ -56,6 +66,47 @@ impl Watched {
             ends_with_reset: false,
             gathered: Vec::new(),
             sent: 0,
+            frames: FrameFilter::default(),
+            filtered: Vec::new(),
+            resets: ResetLimit::new(limits.max_streams),
+            user_timeout: TCP_USER_TIMEOUT,
+        }
+    }
+
+    /// Reads from the socket through the [`FrameFilter`].
+    fn read_filtered(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        while self.filtered.is_empty() {
+            if self.activity.read_budget.is_exhausted() {
+                // The task wakes itself at the end of the round.
+                return Poll::Pending;
+            }
+            ready!(Pin::new(&mut self.socket).poll_read(cx, buf))?;
+            let input = &buf.filled()[before..];
+            if self.frames.skip(input) {
+                return Poll::Ready(Ok(()));
+            }
+            let counts = self.frames.filter(input, &mut self.filtered);
+            buf.set_filled(before);
+            let counts = counts?;
+            self.resets.record(counts.resets)?;
+            self.activity.read_budget.spend(counts.frames);
+        }
+        let rest = self.filtered.split_off(self.filtered.len().min(buf.remaining()));
+        buf.put_slice(&self.filtered);
+        self.filtered = rest;
+        Poll::Ready(Ok(()))
+    }
+
+    /// Extends the kernel's timeout for an HTTP/1 response with a longer write timeout, such as a backup.
+    fn update_user_timeout(&mut self) {
+        let timeout = match self.activity.write_timeout() {
+            timeout if timeout < NO_TIMEOUT => timeout.max(TCP_USER_TIMEOUT),
+            _ => TCP_USER_TIMEOUT,
+        };
+        if timeout != self.user_timeout {
+            self.user_timeout = timeout;
+            set_user_timeout(tcp(&self.socket), timeout);
         }
     }
 
@@ -170,11 +221,8 @@ impl AsyncRead for Watched {
             return Poll::Ready(Ok(()));
         }
         let before = buf.filled().len();
-        ready!(Pin::new(&mut self.socket).poll_read(cx, buf))?;
+        ready!(self.read_filtered(cx, buf))?;
         let bytes = &mut buf.filled_mut()[before..];
-        if self.activity.requests() == 0 {
-            authority::mend(bytes);
-        }
         if self.activity.is_waiting() && !self.activity.http2.is_set() {
             self.note_head(bytes);
         }
@@ -184,6 +232,7 @@ impl AsyncRead for Watched {
 
 impl AsyncWrite for Watched {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.update_user_timeout();
         self.note_open_ended();
         if let Some(result) = self.reshape(cx, buf) {
             return result;
@@ -196,6 +245,7 @@ impl AsyncWrite for Watched {
     }
 
     fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        self.update_user_timeout();
         self.note_open_ended();
         if let [only] = bufs
             && let Some(result) = self.reshape(cx, only)

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use axum::http::HeaderValue;
 use parking_lot::Mutex;
 
+use super::Slot;
+
 /// Request extension that describes the client of the connection.
 #[derive(Debug, Clone)]
 pub struct Remote {
@@ -15,13 +17,16 @@ pub struct Remote {
     pub addr: SocketAddr,
     /// Most recent token on this connection.
     pub token: Arc<LastToken>,
+    /// Protects the connection from eviction.
+    pub slot: Arc<Slot>,
 }
 
 impl Remote {
-    pub(super) fn new(addr: SocketAddr) -> Remote {
+    pub(super) fn new(addr: SocketAddr, slot: Arc<Slot>) -> Remote {
         Remote {
             addr,
             token: Arc::default(),
+            slot,
         }
     }
 }

@@ -4,12 +4,16 @@
 //! would delete all keys. Therefore `#` is replaced with a byte that the library rejects with `400`. HTTP/2 targets and pipelined requests
 //! are not checked. Interactive clients do not pipeline.
 
+/// hyper parses its whole buffer again after each empty line, so more of them before a request are turned into an error.
+const MAX_LEADING_BYTES: u8 = 64;
+
 /// Scans an HTTP/1 request up to the end of its request line.
 #[derive(Debug, Default)]
 pub(super) struct RequestLine {
     /// The request line has started. Empty lines may precede it.
     begun: bool,
     over: bool,
+    leading: u8,
 }
 
 impl RequestLine {
@@ -18,7 +22,8 @@ impl RequestLine {
         for byte in bytes {
             match byte {
                 _ if self.over => return,
-                b'\r' | b'\n' if !self.begun => {}
+                b'\r' | b'\n' if !self.begun && self.leading < MAX_LEADING_BYTES => self.leading += 1,
+                b'\r' | b'\n' if !self.begun => (*byte, self.begun) = (0, true),
                 b'\n' => self.over = true,
                 b'#' => *byte = b'<',
                 _ => self.begun = true,
@@ -44,6 +49,11 @@ mod tests {
             bytes
         });
         String::from_utf8(taken.collect()).expect("UTF-8")
+    }
+
+    #[test]
+    fn too_many_leading_empty_lines_become_invalid() {
+        assert_eq!(taken(&["\n"; 66]), "\n".repeat(64) + "\0\n");
     }
 
     #[test]

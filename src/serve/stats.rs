@@ -18,6 +18,7 @@ pub struct ServeStats {
     certificate_end: AtomicI64,
     certificate_errors: AtomicU64,
     tells_addresses: AtomicBool,
+    has_authentication: AtomicBool,
 }
 
 /// Current values of [`ServeStats`].
@@ -64,6 +65,17 @@ impl ServeStats {
         if !self.tells_addresses() {
             self.tells_addresses.store(true, Relaxed);
         }
+    }
+
+    /// Records whether authentication is enabled. Only then are connections evicted; see [`Slot`](super::Slot).
+    pub fn set_authentication(&self, is_enabled: bool) {
+        if self.has_authentication() != is_enabled {
+            self.has_authentication.store(is_enabled, Relaxed);
+        }
+    }
+
+    pub(super) fn has_authentication(&self) -> bool {
+        self.has_authentication.load(Relaxed)
     }
 
     pub(super) fn tells_addresses(&self) -> bool {

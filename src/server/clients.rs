@@ -90,7 +90,10 @@ impl Clients {
 /// Records client addresses once authentication is enabled.
 async fn tell_addresses(stats: Arc<ServeStats>, shared: Arc<Shared>) {
     tokio::select! {
-        () = shared.reader.wait_users() => stats.tell_addresses(),
+        () = shared.reader.wait_users() => {
+            stats.tell_addresses();
+            stats.set_authentication(true);
+        }
         () = stopping(shared.clone()) => {}
     }
 }

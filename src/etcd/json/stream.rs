@@ -4,20 +4,20 @@ use std::convert::Infallible;
 
 use axum::body::Body;
 use axum::response::Response;
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf as _, Bytes, BytesMut};
 use futures_util::future::ready;
 use futures_util::{StreamExt as _, stream};
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use prost_reflect::MessageDescriptor;
-use serde::de::IgnoredAny;
 use serde_json::json;
 
+use super::scanner::Scanner;
 use super::{Call, codec, document, http_status};
-use crate::etcd::Etcd;
-use crate::etcd::call::Head;
+use crate::etcd::call::{Head, caller_of};
 use crate::etcd::message::Answer;
 use crate::etcd::status::{Code, Status};
+use crate::etcd::{Etcd, error};
 use crate::serve::{Background, WriteTimeout};
 
 /// Serves a streaming call. The response headers wait for the first message, so that an early error determines the HTTP status.
@@ -26,7 +26,8 @@ pub(super) async fn serve(etcd: &Etcd, call: &Call, head: Head<'_>, body: Body) 
         body,
         buffer: BytesMut::new(),
         descriptor: call.request.clone(),
-        max_bytes: call.max_bytes(),
+        max_bytes: call.max_bytes(etcd),
+        scanner: Scanner::default(),
         is_over: false,
     };
     let messages = stream::unfold(requests, |mut requests| async {
@@ -54,7 +55,9 @@ pub(super) async fn serve(etcd: &Etcd, call: &Call, head: Head<'_>, body: Body) 
     let mut response = document(StatusCode::OK, Body::from_stream(lines));
     // As in `/v1/watch`, a slow watcher catches up from the history.
     response.extensions_mut().insert(Background);
-    response.extensions_mut().insert(WriteTimeout(None));
+    if etcd.front.accepts(&caller_of(head.headers)) {
+        response.extensions_mut().insert(WriteTimeout(None));
+    }
     response
 }
 
@@ -68,6 +71,7 @@ struct Documents {
     buffer: BytesMut,
     descriptor: MessageDescriptor,
     max_bytes: usize,
+    scanner: Scanner,
     is_over: bool,
 }
 
@@ -100,17 +104,17 @@ impl Documents {
 
     /// Removes the next document from the buffer if it is complete.
     fn take(&mut self, is_last: bool) -> Result<Option<Bytes>, Status> {
-        let mut documents = serde_json::Deserializer::from_slice(&self.buffer).into_iter::<IgnoredAny>();
-        match documents.next() {
-            None => {
-                self.buffer.clear();
-                return Ok(None);
-            }
-            Some(Err(error)) if error.is_eof() && !is_last && self.buffer.len() <= self.max_bytes => return Ok(None),
-            Some(Err(error)) => return Err(Status::new(Code::InvalidArgument, error.to_string())),
-            Some(Ok(_)) => {}
+        self.buffer.advance(self.buffer.len() - self.buffer.trim_ascii_start().len());
+        let end = self.scanner.find_end(&self.buffer);
+        if end.unwrap_or(self.buffer.len()) > self.max_bytes {
+            return Err(error::invalid("request is too large"));
         }
-        let end = documents.byte_offset();
+        let end = match end {
+            Some(end) => end,
+            // The parser reports where the document is truncated.
+            None if is_last && !self.buffer.is_empty() => self.buffer.len(),
+            None => return Ok(None),
+        };
         let document = self.buffer.split_to(end);
         codec::read(&self.descriptor, &document).map(Some)
     }

@@ -23,7 +23,11 @@ fn error_code(payload: &[u8]) -> Option<u32> {
 /// Rapid reset (CVE-2023-44487): streams that are reset immediately bypass the limit of concurrent streams.
 #[tokio::test]
 async fn reset_flood_closes_the_connection() {
-    let server = Server::start(router(), ServeLimits::default()).await;
+    let limits = ServeLimits {
+        max_streams: 100,
+        ..ServeLimits::default()
+    };
+    let server = Server::start(router(), limits).await;
     let mut stream = server.connect().await;
     let get_root = [0x82, 0x84, 0x86, 0x41, 1, b'a'];
     let mut sent = begin();

@@ -242,3 +242,14 @@ async fn ending_connections_completes_their_requests() {
             .ends_with("hello")
     );
 }
+
+#[tokio::test]
+async fn malformed_authority_is_accepted_over_tls() {
+    let pki = Pki::new();
+    let server = Server::secure(Acceptor::new(pki.issue().config, false), ServeLimits::default()).await;
+    let mut stream = connect(&server, &pki.client(&["h2"])).await.unwrap();
+    for request in [http2_get_root(), http2::frame(HEADERS, 5, 3, b"\x82\x84\x86\x41\x07a:1,b:2")] {
+        stream.write_all(&request).await.unwrap();
+        assert_eq!(next_frame(&mut stream, 0).await, b"hello");
+    }
+}

@@ -1,0 +1,124 @@
+//! A client without permissions cannot use up the streams and connections of a member.
+
+use reqwest::Method;
+use serde_json::json;
+
+use super::client::*;
+use super::*;
+
+/// Enables authentication. Returns the tokens of `root` and of a user without permissions.
+async fn enable_authentication(cluster: &Cluster) -> [String; 2] {
+    let mut tokens = Vec::new();
+    for (user, roles) in [("root", json!(["root"])), ("guest", json!([]))] {
+        cluster
+            .call(Method::PUT, 1, &format!("/v1/auth/users/{user}"), Some(json!({ "roles": roles })))
+            .await;
+        let (_, created) = cluster
+            .call(Method::POST, 1, "/v1/auth/tokens", Some(json!({ "user": user })))
+            .await;
+        tokens.push(created["token"].as_str().unwrap().to_owned());
+    }
+    assert_eq!(
+        cluster.call(Method::PUT, 1, "/v1/auth", Some(json!({ "enabled": true }))).await.0,
+        200
+    );
+    tokens.try_into().unwrap()
+}
+
+fn connect(cluster: &mut Cluster, token: Option<&str>) -> Client {
+    let mut client = Client::connect(cluster.node(1).client_port);
+    client.metadata.extend(token.map(|token| ("token", token.to_owned())));
+    client
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_streams_of_anonymous_clients_do_not_affect_users() {
+    let (mut cluster, mut anonymous) = start(Setup::of(1)).await;
+    let [token, _] = enable_authentication(&cluster).await;
+    let mut root = connect(&mut cluster, Some(&token));
+    let idle = root.open(WATCH);
+    root.ping();
+    for _ in 0..512 + 50 {
+        anonymous.open(WATCH);
+        anonymous.open("/etcdserverpb.Auth/Authenticate");
+    }
+    while anonymous
+        .responses
+        .values()
+        .filter(|response| response.status == UNAVAILABLE)
+        .count()
+        < 100
+    {
+        anonymous.read_frame();
+    }
+    assert_eq!(anonymous.call(HEALTH, b"").status, OK);
+    root.send(idle, WATCH_A);
+    root.expect_messages(idle, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_idle_streams_end_at_the_limit_of_a_user() {
+    let (mut cluster, mut client) = start(Setup::of(1)).await;
+    assert_eq!(client.call(GRANT, GRANT_7).status, OK);
+    let [watch, renewals, idle] = [(WATCH, WATCH_A), (KEEP_ALIVE, RENEW_7), (KEEP_ALIVE, b"\x08\x09")].map(|(path, request)| {
+        let stream = client.open(path);
+        client.send(stream, request);
+        client.expect_messages(stream, 1);
+        stream
+    });
+    let _others = [(); 2].map(|()| {
+        let mut other = connect(&mut cluster, None);
+        for _ in 0..55 {
+            for _ in 0..100 {
+                other.open(WATCH);
+            }
+            other.ping();
+        }
+        other
+    });
+    assert_eq!(client.wait(idle, |_| false).status, UNAVAILABLE);
+    assert_eq!(client.call(PUT, KEY_A).status, OK);
+    client.send(renewals, RENEW_7);
+    client.expect_messages(renewals, 2);
+    client.expect_messages(watch, 2);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_unary_calls_time_out_without_a_request() {
+    let (_cluster, mut client) = start(Setup::of(1).set("limits.header_timeout=3s")).await;
+    let [watch, silent, partial] = [WATCH, PUT, PUT].map(|path| client.open(path));
+    client.frame(DATA, 0, partial, b"\0\0\0\0\x09abc");
+    for stream in [silent, partial] {
+        assert_eq!(client.wait(stream, |_| false).status, DEADLINE_EXCEEDED);
+    }
+    client.send(watch, WATCH_A);
+    client.expect_messages(watch, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_client_cannot_hold_all_connections() {
+    let (mut cluster, _) = start(Setup::of(1).set("limits.max_connections=32")).await;
+    let [root, guest] = enable_authentication(&cluster).await;
+    let mut watcher = connect(&mut cluster, Some(&root));
+    let watch = watcher.open(WATCH);
+    watcher.send(watch, WATCH_A);
+    watcher.expect_messages(watch, 1);
+    let request = crate::harness::client().get(format!("{}/v1/watch?prefix=", cluster.url(1)));
+    let mut http_watch = request.bearer_auth(&root).send().await.unwrap();
+
+    let mut held = Vec::new();
+    for token in [None, Some(guest.as_str())] {
+        for _ in 0..64 {
+            let mut client = connect(&mut cluster, token);
+            assert_ne!(client.call(RANGE, KEY_A).status, OK);
+            held.push(client);
+        }
+    }
+    let put = [KEY_A, &field(2, b"written")].concat();
+    assert_eq!(connect(&mut cluster, Some(&root)).call(PUT, &put).status, OK);
+    watcher.expect_messages(watch, 2);
+    let mut events = Vec::new();
+    while !String::from_utf8_lossy(&events).contains("written") {
+        events.extend(http_watch.chunk().await.unwrap().unwrap());
+    }
+}

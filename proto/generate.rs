@@ -27,7 +27,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         if !is_check {
             fs::write(path, text)?;
         } else if fs::read(&path).ok() != Some(text) {
-            return Err(format!("{} is not what the .proto files give: run this without `check`", path.display()).into());
+            return Err(format!("{} is out of date: run this command without `check`", path.display()).into());
         }
     }
     Ok(())

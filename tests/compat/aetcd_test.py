@@ -1,4 +1,4 @@
-"""aetcd, a client on grpcio, does what its users do:
+"""Tests typical use of aetcd, a grpcio client:
     python aetcd_test.py PORT"""
 
 import asyncio

@@ -1,5 +1,4 @@
-// etcd3, a client on grpc-js, does what its users do:
-//     node etcd3_test.js http://HOST:PORT,http://…
+// Tests typical use of etcd3, a grpc-js client: node etcd3_test.js http://HOST:PORT,http://…
 
 const assert = require("node:assert/strict");
 const { once } = require("node:events");
@@ -63,7 +62,7 @@ async function main() {
 }
 
 const late = setTimeout(() => {
-  console.error("no end after a minute");
+  console.error("timed out after a minute");
   process.exit(1);
 }, 60_000);
 main().then(

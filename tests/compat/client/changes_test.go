@@ -14,7 +14,7 @@ import (
 	"go.etcd.io/etcd/client/v3/ordering"
 )
 
-// write puts the numbers from 1 on until the leaders are dead; the last of them is in every list of changes.
+// write puts increasing numbers from 1 until the leader kills are complete. Every watch must report the last number.
 func (c *cluster) write(ctx context.Context) (last string) {
 	dead := make(chan struct{})
 	written := make(chan string)
@@ -39,11 +39,11 @@ func (c *cluster) write(ctx context.Context) (last string) {
 	return <-written
 }
 
-// follow collects what a watch says until it has a value.
+// follow collects watch events up to a given value.
 func follow(t *testing.T, watch clientv3.WatchChan, last string) (seen []string) {
 	for answer := range watch {
 		if err := answer.Err(); err != nil {
-			t.Errorf("a watch has ended: %v", err)
+			t.Errorf("watch failed: %v", err)
 			return seen
 		}
 		for _, event := range answer.Events {
@@ -53,7 +53,7 @@ func follow(t *testing.T, watch clientv3.WatchChan, last string) (seen []string)
 			}
 		}
 	}
-	t.Error("a watch has ended without a reason")
+	t.Error("watch closed without an error")
 	return seen
 }
 
@@ -66,7 +66,7 @@ func TestWatchesResumeWithoutGapsOrRepetitions(t *testing.T) {
 	from := clientv3.WithRev(now.Header.Revision + 1)
 	const end = "the end"
 	lists := make(chan []string)
-	// Through all members and through each alone, which is away for a while when it was the leader.
+	// Watch through all endpoints and through each single member, which is unavailable after it is killed as leader.
 	watchers := append([]string{""}, c.endpoints...)
 	for _, endpoint := range watchers {
 		client := c.connect()
@@ -84,13 +84,13 @@ func TestWatchesResumeWithoutGapsOrRepetitions(t *testing.T) {
 	history := follow(t, c.Watch(ctx, "numbers/", clientv3.WithPrefix(), from), end)
 	for range watchers {
 		if list := <-lists; !slices.Equal(list, history) {
-			t.Errorf("%d changes were seen, and there were %d", len(list), len(history))
+			t.Errorf("got %d events, want %d", len(list), len(history))
 		}
 	}
 }
 
-func TestAMirrorHasAll(t *testing.T) {
-	// More than a mirror asks for at once.
+func TestMirrorCopiesAllKeys(t *testing.T) {
+	// More keys than one page of the mirror.
 	const before = 2500
 	ctx, c := start(t)
 	for first := 0; first < before; first += 100 {
@@ -135,7 +135,7 @@ func TestAMirrorHasAll(t *testing.T) {
 	}
 }
 
-func TestACacheNeverAnswersWhatIsOld(t *testing.T) {
+func TestCacheReturnsNoStaleValues(t *testing.T) {
 	ctx, c := start(t)
 	reader, stop, err := leasing.NewKV(c.connect(), "leases/")
 	if err != nil {

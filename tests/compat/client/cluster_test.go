@@ -1,5 +1,4 @@
-// Package client has the official Go client, with its locks, elections, caches and mirrors, work on three members that are killed or
-// restarted.
+// Package client tests etcd's Go client, including locks, elections, caches and mirrors, while members are killed or restarted.
 package client
 
 import (
@@ -20,13 +19,13 @@ import (
 
 const (
 	members = 3
-	// leaderKills is how often a test sees its leader die.
+	// leaderKills is the number of leader crashes per test.
 	leaderKills = 3
-	// attempt is how long a call may take before it is made again.
+	// attempt is the timeout of a call before it is retried.
 	attempt = 5 * time.Second
 )
 
-// cluster is three members that end with the test.
+// cluster has three members and is stopped after the test.
 type cluster struct {
 	t         *testing.T
 	folder    string
@@ -49,7 +48,7 @@ func start(t *testing.T) (context.Context, *cluster) {
 	return ctx, c
 }
 
-// connect gives one more client; without endpoints it knows them all.
+// connect returns a new client. By default it uses all endpoints.
 func (c *cluster) connect(endpoints ...string) *clientv3.Client {
 	c.t.Helper()
 	if len(endpoints) == 0 {
@@ -63,7 +62,7 @@ func (c *cluster) connect(endpoints ...string) *clientv3.Client {
 	return client
 }
 
-// until repeats what may be repeated, as long as a member that is gone spoils it.
+// until retries an idempotent operation until it succeeds.
 func (c *cluster) until(ctx context.Context, call func(context.Context) error) {
 	for ctx.Err() == nil {
 		bounded, cancel := context.WithTimeout(ctx, attempt)
@@ -73,13 +72,13 @@ func (c *cluster) until(ctx context.Context, call func(context.Context) error) {
 			return
 		}
 		if ctx.Err() != nil {
-			c.t.Errorf("no success until the end: %v", err)
+			c.t.Errorf("still failing at the deadline: %v", err)
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
 }
 
-// leader gives the place of the leader among the endpoints, and its term.
+// leader returns the endpoint index and the term of the leader.
 func (c *cluster) leader(ctx context.Context) (place int, term uint64) {
 	for ctx.Err() == nil {
 		for place, endpoint := range c.endpoints {
@@ -95,14 +94,14 @@ func (c *cluster) leader(ctx context.Context) (place int, term uint64) {
 	return 0, 0
 }
 
-// process gives the id of a member's process: another one once the member was started again, and for a moment none.
+// process returns a member's process ID, which is briefly missing during a restart.
 func (c *cluster) process(place int) int {
 	text, _ := os.ReadFile(filepath.Join(c.folder, strconv.Itoa(place)+".pid"))
 	process, _ := strconv.Atoi(strings.TrimSpace(string(text)))
 	return process
 }
 
-// signal sends a signal to a member, and gives the process that it had.
+// signal sends a signal to a member and returns its process ID.
 func (c *cluster) signal(place int, signal syscall.Signal) int {
 	c.t.Helper()
 	process := c.process(place)
@@ -115,7 +114,7 @@ func (c *cluster) signal(place int, signal syscall.Signal) int {
 	return process
 }
 
-// killLeaders kills the leader as often as a test should see it; each time it waits for the next one.
+// killLeaders kills the leader leaderKills times and waits for each election.
 func (c *cluster) killLeaders(ctx context.Context) {
 	c.t.Helper()
 	for range leaderKills {

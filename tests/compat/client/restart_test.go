@@ -12,8 +12,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// As an upgrade does it: one member after the other, each as soon as the one before serves again.
-func TestNoPutFailsWhileMembersAreRestartedInOrder(t *testing.T) {
+// A rolling restart: each member restarts as soon as the previous member is serving.
+func TestNoPutFailsDuringARollingRestart(t *testing.T) {
 	const rounds, writers = 7, 4
 	ctx, c := start(t)
 	var running sync.WaitGroup
@@ -46,6 +46,6 @@ func TestNoPutFailsWhileMembersAreRestartedInOrder(t *testing.T) {
 	running.Wait()
 	all, err := c.Get(ctx, "put/", clientv3.WithPrefix(), clientv3.WithCountOnly())
 	if err != nil || all.Count < puts.Load() {
-		t.Errorf("%d puts were answered, and there are %v, %v", puts.Load(), all, err)
+		t.Errorf("%d puts were acknowledged, got %v, %v", puts.Load(), all, err)
 	}
 }

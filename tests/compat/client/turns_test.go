@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-// sessionSeconds is longer than a cluster is without a leader.
+// sessionSeconds exceeds the duration of an election.
 const sessionSeconds = 20
 
 func (c *cluster) session(ctx context.Context) *concurrency.Session {
@@ -38,11 +38,11 @@ func TestASessionOutlivesTheLeader(t *testing.T) {
 	c.killLeaders(ctx)
 	select {
 	case <-session.Done():
-		t.Error("the session has ended")
+		t.Error("the session expired")
 	case <-time.After(sessionSeconds * time.Second):
 	}
 	if held, err := c.Get(ctx, "held"); err != nil || held.Count != 1 {
-		t.Errorf("the key of the session is there: %v, %v", held, err)
+		t.Errorf("the session key must exist: %v, %v", held, err)
 	}
 }
 
@@ -80,7 +80,7 @@ func (c *cluster) counted(ctx context.Context) (count int) {
 	return count
 }
 
-// count adds one in two steps, which only the lock keeps together.
+// count increments a key with a read and a write, protected only by the lock.
 func (c *cluster) count(ctx context.Context, mutex *concurrency.Mutex) {
 	next := strconv.Itoa(c.counted(ctx) + 1)
 	c.until(ctx, func(ctx context.Context) error {
@@ -100,13 +100,13 @@ func TestAnElectionHasOneWinnerAtATime(t *testing.T) {
 	for candidate := range candidates {
 		session := c.session(ctx)
 		running.Go(func() {
-			// What was not resigned for certain ends with it.
+			// Closing the session also gives up leadership if Resign failed.
 			defer func() { _ = session.Close() }()
 			election := concurrency.NewElection(session, "election")
 			for range rounds {
 				c.until(ctx, func(ctx context.Context) error { return election.Campaign(ctx, strconv.Itoa(candidate)) })
 				if winners.Add(1) != 1 {
-					t.Error("two have won")
+					t.Error("two concurrent winners")
 				}
 				won.Add(1)
 				c.until(ctx, func(ctx context.Context) error { return election.Proclaim(ctx, strconv.Itoa(candidate)+" again") })

@@ -15,7 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// jsonSend posts a body as curl -d does, form type and all; header is a list of names and values.
+// jsonSend posts a body with the form content type, like curl -d. header is a list of names and values.
 func jsonSend(ctx context.Context, t *testing.T, s *server, path, body string, header ...string) *http.Response {
 	t.Helper()
 	req, err := http.NewRequestWithContext(ctx, "POST", s.url+path, strings.NewReader(body))
@@ -34,26 +34,26 @@ func jsonSend(ctx context.Context, t *testing.T, s *server, path, body string, h
 	return resp
 }
 
-// jsonObject reads the next document of a body; numbers keep their digits.
+// jsonObject reads the next document of a body without rounding numbers.
 func jsonObject(t *testing.T, body io.Reader) map[string]any {
 	t.Helper()
 	decoder := json.NewDecoder(body)
 	decoder.UseNumber()
 	var document map[string]any
 	if err := decoder.Decode(&document); err != nil {
-		t.Fatalf("no JSON object came: %v", err)
+		t.Fatalf("want a JSON object: %v", err)
 	}
 	return document
 }
 
-// jsonPost answers the status and the document of a unary call.
+// jsonPost returns the status and the document of a unary call.
 func jsonPost(ctx context.Context, t *testing.T, s *server, path, body string, header ...string) (int, map[string]any) {
 	t.Helper()
 	resp := jsonSend(ctx, t, s, path, body, header...)
 	return resp.StatusCode, jsonObject(t, resp.Body)
 }
 
-// jsonAnswers wants status 200 and exactly this document, keys sorted, beside the header.
+// jsonAnswers expects status 200 and this document with sorted keys, ignoring the header.
 func jsonAnswers(ctx context.Context, t *testing.T, s *server, path, body, want string, header ...string) {
 	t.Helper()
 	status, document := jsonPost(ctx, t, s, path, body, header...)
@@ -63,7 +63,7 @@ func jsonAnswers(ctx context.Context, t *testing.T, s *server, path, body, want 
 	}
 }
 
-// jsonRefuses wants an HTTP status, a gRPC code and, unless it is empty, the whole message.
+// jsonRefuses expects an HTTP status, a gRPC code and, if given, the complete message.
 func jsonRefuses(ctx context.Context, t *testing.T, s *server, path, body string, status int, code, message string, header ...string) {
 	t.Helper()
 	got, document := jsonPost(ctx, t, s, path, body, header...)
@@ -72,7 +72,7 @@ func jsonRefuses(ctx context.Context, t *testing.T, s *server, path, body string
 	}
 }
 
-// jsonResults reads a stream line by line, each a result, and answers it without its header.
+// jsonResults reads a stream line by line and returns each result without its header.
 func jsonResults(t *testing.T, resp *http.Response) func() string {
 	t.Helper()
 	if resp.StatusCode != 200 {
@@ -95,7 +95,7 @@ func jsonResults(t *testing.T, resp *http.Response) func() string {
 	}
 }
 
-func TestJSONLeavesOutWhatIsZeroFalseOrEmpty(t *testing.T) {
+func TestJSONOmitsDefaultValues(t *testing.T) {
 	ctx, s := start(t)
 	for _, call := range []struct{ path, body, want string }{
 		{"/v3/kv/put", `{"key":"YQ==","value":"/+8="}`, `{}`},
@@ -204,7 +204,7 @@ func TestJSONErrorsHaveCodeMessageAndStatus(t *testing.T) {
 	}
 }
 
-func TestJSONWatchGoesOnAfterTheBodyEnds(t *testing.T) {
+func TestJSONWatchOutlivesTheRequestBody(t *testing.T) {
 	ctx, s := start(t)
 	next := jsonResults(t, jsonSend(ctx, t, s, "/v3/watch", `{"create_request":{"key":"YQ==","start_revision":"2"}}`))
 	if got := next(); got != `{"created":true}` {
@@ -232,11 +232,11 @@ func TestJSONKeepaliveEndsAfterItsLastAnswer(t *testing.T) {
 	next := jsonResults(t, resp)
 	for _, want := range []string{`{"ID":"7","TTL":"600"}`, `{"ID":"8"}`, `{"ID":"7","TTL":"600"}`} {
 		if got := next(); got != want {
-			t.Errorf("got %s, want %s: one answer a request, in order, and no TTL for a lease that is gone", got, want)
+			t.Errorf("got %s, want %s (one response per request, no TTL for a missing lease)", got, want)
 		}
 	}
 	if rest, err := io.ReadAll(resp.Body); err != nil || len(rest) > 0 {
-		t.Errorf("the stream ends with the last answer: %q, %v", rest, err)
+		t.Errorf("the stream must close after the last response: %q, %v", rest, err)
 	}
 }
 
@@ -255,7 +255,7 @@ func TestJSONStreamsSendEachMessageAsOneChunk(t *testing.T) {
 	stream := bufio.NewReader(conn)
 	for line := "-"; line != "\r\n"; {
 		if line, err = stream.ReadString('\n'); err != nil {
-			t.Fatalf("no answer: %v", err)
+			t.Fatalf("no response: %v", err)
 		}
 	}
 	for range 3 {
@@ -281,7 +281,7 @@ func TestJSONStreamsSendEachMessageAsOneChunk(t *testing.T) {
 	}
 }
 
-func TestJSONStatusSaysWhoMayNot(t *testing.T) {
+func TestJSONAuthErrorsHaveHTTPStatuses(t *testing.T) {
 	ctx, s := start(t)
 	for _, call := range []struct{ path, body string }{
 		{"/v3/auth/user/add", `{"name":"root","password":"r"}`},
@@ -301,7 +301,7 @@ func TestJSONStatusSaysWhoMayNot(t *testing.T) {
 	resp := jsonSend(ctx, t, s, "/v3/lease/keepalive", `{"ID":"7"}`, "Authorization", "nonsense")
 	failure, _ := jsonObject(t, resp.Body)["error"].(map[string]any)
 	if resp.StatusCode != 401 || failure["message"] != "etcdserver: invalid auth token" {
-		t.Errorf("a stream that fails at once has the status, too, and its error as an object: %d %v", resp.StatusCode, failure)
+		t.Errorf("a stream that fails immediately must have an error status and an error object: %d %v", resp.StatusCode, failure)
 	}
 }
 
@@ -330,7 +330,7 @@ func TestVersionAndHealthAreForProbes(t *testing.T) {
 	}
 }
 
-// isRelease wants three integers between dots and nothing more, which is how clients parse it.
+// isRelease expects exactly three integers separated by dots, the format that clients parse.
 func isRelease(t *testing.T, version string) {
 	t.Helper()
 	parts := strings.Split(version, ".")

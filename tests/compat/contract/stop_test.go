@@ -17,8 +17,8 @@ import (
 	"compat/testserver"
 )
 
-// Clients repeat no put that was refused: one that comes while the server closes its connections is carried out, or left to the next connection.
-func TestNoPutFailsWhenTheServerIsRestartedInOrder(t *testing.T) {
+// Clients do not retry a rejected put. A put sent during shutdown must be applied or move to the next connection.
+func TestNoPutFailsDuringAGracefulRestart(t *testing.T) {
 	const restarts, writers = 4, 8
 	config := &testserver.Settings{Members: 1, Folder: t.TempDir()}
 	ctx, s := startWith(t, config)
@@ -62,6 +62,6 @@ func TestNoPutFailsWhenTheServerIsRestartedInOrder(t *testing.T) {
 	running.Wait()
 	all, err := s.Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true}, grpc.WaitForReady(true))
 	if err != nil || all.Count != puts.Load() {
-		t.Errorf("%d puts were answered, and there are %v, %v", puts.Load(), all, err)
+		t.Errorf("%d puts were acknowledged, got %v, %v", puts.Load(), all, err)
 	}
 }

@@ -1,7 +1,8 @@
-// Package oracle asks etcd itself what is right: the same seeded requests go to etcd and to the server under test, over gRPC and as JSON, and
-// all answers have to be the same, but for what docs/etcd.md says that differs.
+// Package oracle sends the same seeded requests to etcd and to the server under test, over gRPC and JSON. All responses must match, except
+// for the documented differences.
 //
-// ORACLE_SERVER starts etcd as COMPAT_SERVER starts the server under test. ORACLE_SEED repeats a run, ORACLE_REQUESTS makes it longer.
+// ORACLE_SERVER starts etcd, and COMPAT_SERVER starts the server under test. ORACLE_SEED repeats a run, and ORACLE_REQUESTS sets its
+// length.
 package oracle
 
 import (
@@ -18,9 +19,9 @@ import (
 )
 
 const (
-	// A watch is compared after so many requests, and history compacted.
+	// Requests per round. After each round, watches are compared and the history is compacted.
 	requestsPerRound = 100
-	// Differences that are shown; those after them follow from the first ones as a rule.
+	// Maximum number of reported differences. Later differences are usually consequences.
 	maxDifferences = 10
 )
 
@@ -56,27 +57,27 @@ func start(t *testing.T) *pair {
 	t.Cleanup(cancel)
 	settings := testserver.NewTestConfig(t)
 	right, _ := testserver.StartProgram(t, program, settings)
-	// It has its ports before the other one chooses some.
+	// The first server binds its ports before the second server selects ports.
 	etcd := connect(ctx, t, right[0])
 	tested, _ := testserver.Start(t, settings)
 	return &pair{t: t, ctx: ctx, etcd: etcd, other: connect(ctx, t, tested[0])}
 }
 
-// same sends a call to both. It answers what etcd said.
+// same sends a call to both servers and returns etcd's response.
 func (p *pair) same(c call) answer {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.ctx, time.Minute)
 	defer cancel()
 	want, got := p.etcd.ask(ctx, c), p.other.ask(ctx, c)
 	if c.method == "etcdserverpb.KV/Txn" && isOfTheState(want.text) && isOfTheState(got.text) {
-		// A transaction can have several, and either server names one of them.
+		// A transaction can have several errors, and each server can report any of them.
 		got = want
 	}
 	isWrong := func(kind string) bool { return strings.HasPrefix(want.text, kind) }
 	if slices.ContainsFunc([]string{"InvalidArgument", "400 Bad Request", "Unimplemented"}, isWrong) {
 		for _, reason := range []string{"user name is empty", "invalid auth token", "permission denied"} {
 			if strings.Contains(got.text, reason) {
-				// Who may not hears nothing else; etcd says first what is wrong with the request.
+				// metcd checks permissions first, and etcd validates the request first.
 				got = want
 			}
 		}
@@ -85,20 +86,20 @@ func (p *pair) same(c call) answer {
 	return want
 }
 
-// isOfTheState says whether a transaction was refused for what is in the store.
+// isOfTheState reports whether a transaction failed because of the stored data.
 func isOfTheState(refusal string) bool {
 	return slices.ContainsFunc([]string{"lease not found", "key not found", "has been compacted", "future revision"}, func(reason string) bool {
 		return strings.Contains(refusal, reason)
 	})
 }
 
-// compare notes a difference with what led to it.
+// compare records a difference with the preceding requests.
 func (p *pair) compare(what, want, got string) {
 	p.t.Helper()
 	if want != got {
 		p.t.Errorf("after\n  %s\n%s\n etcd %s\n here %s", strings.Join(p.recent, "\n  "), what, want, got)
 		if p.differences++; p.differences == maxDifferences {
-			p.t.Fatal("and so on")
+			p.t.Fatal("more differences omitted")
 		}
 	}
 	p.recent = append(p.recent, fmt.Sprintf("%.200s → %.200s", what, want))
@@ -107,7 +108,7 @@ func (p *pair) compare(what, want, got string) {
 	}
 }
 
-func TestAnswersAreThoseOfEtcd(t *testing.T) {
+func TestAnswersMatchEtcd(t *testing.T) {
 	p := start(t)
 	seed := number(t, "ORACLE_SEED", 1)
 	requests := number(t, "ORACLE_REQUESTS", 2000)
@@ -119,7 +120,7 @@ func TestAnswersAreThoseOfEtcd(t *testing.T) {
 			g.learn(p.same(g.call()))
 		}
 		w.finish()
-		// Only now: a watch that lags would lose its history or not, as it comes.
+		// Compact last, because the result of a lagging watch would depend on timing.
 		g.learn(p.same(g.compact()))
 	}
 }

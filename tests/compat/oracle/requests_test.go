@@ -11,15 +11,15 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Few enough that they meet, and that etcd sorts those alike in the order of their keys: beyond twelve it does not.
+// Few keys cause collisions. etcd's sort is stable only for up to twelve keys.
 var keys = []string{"\x00", "a", "a\x00", "a/", "a/1", "a/2", "b", "b/1", "z", "\xff", "\xff\xff"}
 
-// generator makes requests: most of them make sense, some of them do not.
+// generator produces mostly valid and some invalid requests.
 type generator struct {
 	*rand.Rand
-	// As etcd last said.
+	// The last value that etcd reported.
 	revision, compacted int64
-	// Whether the puts of a transaction may keep value or lease. It deletes nothing then: etcd crashes if the key is gone when it comes to the put.
+	// Allows ignore_value and ignore_lease in a transaction. It then has no deletes, because etcd crashes if such a put follows a delete.
 	keeps bool
 }
 
@@ -47,7 +47,7 @@ func (g *generator) key() []byte {
 	return []byte(pick(g, keys...))
 }
 
-// end is the other end of a range, or none; some ranges are inverted.
+// end returns an optional range end. Some ranges are inverted.
 func (g *generator) end(key []byte) []byte {
 	switch g.IntN(8) {
 	case 0:
@@ -76,7 +76,7 @@ func (g *generator) value() []byte {
 	return []byte(pick(g, "1", "2", "3", "ab", "abc"))
 }
 
-// lease is one of a few, none as a rule; 9 never exists.
+// lease usually returns no lease. Lease 9 never exists.
 func (g *generator) lease() int64 {
 	if g.one(3) {
 		return pick[int64](g, 1, 2, 3, 1<<40, 1<<62, 9, -1)
@@ -84,7 +84,7 @@ func (g *generator) lease() int64 {
 	return 0
 }
 
-// past is a revision to read at: now as a rule, and sometimes one that cannot be read.
+// past returns a read revision, usually the current one and sometimes an invalid one.
 func (g *generator) past() int64 {
 	switch g.IntN(10) {
 	case 0, 1, 2:
@@ -115,7 +115,7 @@ func (g *generator) get() *pb.RangeRequest {
 		request.SortOrder = pb.RangeRequest_SortOrder(g.IntN(3))
 		request.SortTarget = pb.RangeRequest_SortTarget(g.IntN(5))
 		if request.SortOrder == pb.RangeRequest_NONE && request.Limit > 0 {
-			// etcd cuts before it sorts.
+			// etcd applies the limit before it sorts.
 			request.SortTarget = pb.RangeRequest_KEY
 		}
 	}
@@ -211,7 +211,7 @@ func (g *generator) leaseCall() call {
 	id := pick[int64](g, 1, 2, 3, 1<<40, 1<<62, 9)
 	switch g.IntN(8) {
 	case 0, 1, 2:
-		// Far apart, so that they are always in the same order; 9 is too long.
+		// The TTLs differ enough to keep the expiry order fixed. The TTL of lease 9 is too large.
 		ttl := map[int64]int64{1: 30_000, 2: 90_000, 3: 60_000, 1 << 40: 120_000, 1 << 62: 9_000_000_000, 9: 9_000_000_001}[id]
 		return unary("Lease/LeaseGrant", "lease/grant", &pb.LeaseGrantRequest{ID: id, TTL: ttl}, &pb.LeaseGrantResponse{})
 	case 3:
@@ -233,13 +233,13 @@ func unary(method, path string, request, answer proto.Message) call {
 	return call{method: "etcdserverpb." + method, path: "/v3/" + path, requests: []proto.Message{request}, answer: answer}
 }
 
-// compact drops history. It waits until that is gone: etcd drops changes of the last revision that were changed again in it, but not at once.
+// compact waits for physical compaction, because etcd removes overwritten changes of the last revision asynchronously.
 func (g *generator) compact() call {
 	g.compacted += g.Int64N(g.revision - g.compacted + 1)
 	return unary("KV/Compact", "kv/compaction", &pb.CompactionRequest{Revision: g.compacted, Physical: true}, &pb.CompactionResponse{})
 }
 
-// call makes any request but one that compacts something.
+// call generates any request except an effective compaction.
 func (g *generator) call() call {
 	var c call
 	switch kind := g.IntN(100); {
@@ -250,7 +250,7 @@ func (g *generator) call() call {
 	case kind < 50:
 		request := g.get()
 		if request.SortOrder == pb.RangeRequest_NONE {
-			// etcd repeats pairs then.
+			// etcd returns duplicate pairs in this case.
 			request.SortTarget = pb.RangeRequest_KEY
 		}
 		return unary("KV/RangeStream", "", request, &pb.RangeStreamResponse{})
@@ -274,14 +274,14 @@ func (g *generator) call() call {
 	return c
 }
 
-// asJSON writes requests in one of the ways that are allowed, or breaks them.
+// asJSON encodes requests in one of the valid notations, or corrupts them.
 func (g *generator) asJSON(requests []proto.Message) string {
 	options := protojson.MarshalOptions{UseProtoNames: !g.one(4), UseEnumNumbers: g.one(4), EmitUnpopulated: g.one(4)}
 	var text bytes.Buffer
 	for _, request := range requests {
 		document, err := options.Marshal(request)
 		if err == nil {
-			// Its spaces differ from build to build.
+			// The whitespace differs between builds.
 			err = json.Compact(&text, document)
 		}
 		if err != nil {
@@ -290,7 +290,7 @@ func (g *generator) asJSON(requests []proto.Message) string {
 	}
 	_, isKeepAlive := requests[0].(*pb.LeaseKeepAliveRequest)
 	if isKeepAlive || !g.one(12) {
-		// etcd says nothing of a stream's JSON that it cannot read.
+		// etcd reports no error for malformed JSON in a stream.
 		return text.String()
 	}
 	return g.spoil(text.String())

@@ -23,19 +23,19 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// ownRoles are there from the beginning, and not in etcd.
+// ownRoles are the built-in roles that etcd lacks.
 var ownRoles = []string{"backup", "join", "monitor", "root"}
 
 // call is a request in either protocol.
 type call struct {
-	method string // as gRPC has it: etcdserverpb.KV/Range
-	path   string // as JSON has it: /v3/kv/range
+	method string // gRPC name, such as etcdserverpb.KV/Range
+	path   string // JSON path, such as /v3/kv/range
 	// One message, or several of a stream.
 	requests []proto.Message
 	answer   proto.Message
-	// The request as JSON, if that is how it is sent.
+	// The request body if the call uses JSON.
 	body string
-	// Who makes it, if anybody.
+	// The caller, if any.
 	user string
 }
 
@@ -50,12 +50,12 @@ func (c call) String() string {
 	return c.method + " " + strings.Join(texts, " ")
 }
 
-// isStream says whether a call has one answer for each request, or an answer in pieces.
+// isStream reports whether a call has a streaming response.
 func (c call) isStream() bool {
 	return c.method == "etcdserverpb.Lease/LeaseKeepAlive" || c.method == "etcdserverpb.KV/RangeStream"
 }
 
-// answer is what came: as text to compare, and the revision it names.
+// answer is a response as comparable text, with its revision.
 type answer struct {
 	text     string
 	revision int64
@@ -65,7 +65,7 @@ type answer struct {
 type server struct {
 	conn *grpc.ClientConn
 	url  string // http://HOST:PORT
-	// Of those who signed in.
+	// Tokens by user.
 	tokens map[string]string
 }
 
@@ -85,9 +85,9 @@ func connect(ctx context.Context, t *testing.T, url string) *server {
 			return &server{conn, url, map[string]string{}}
 		}
 		if status.Code(err) != codes.Unavailable || ctx.Err() != nil {
-			t.Fatalf("%s does not answer: %v", url, err)
+			t.Fatalf("%s does not respond: %v", url, err)
 		}
-		// It may listen before it serves.
+		// The server can listen before it is ready.
 		time.Sleep(20 * time.Millisecond)
 	}
 }
@@ -135,7 +135,7 @@ func (s *server) stream(ctx context.Context, c call) ([]proto.Message, error) {
 		return nil, err
 	}
 	for _, request := range c.requests {
-		// What went wrong is said by the answer.
+		// The next read reports the error.
 		if stream.SendMsg(request) != nil {
 			break
 		}
@@ -151,7 +151,7 @@ func (s *server) stream(ctx context.Context, c call) ([]proto.Message, error) {
 			return nil, err
 		}
 		if piece, ok := message.(*pb.RangeStreamResponse); ok {
-			// Where it is cut is each server's affair.
+			// Each server chooses its own chunk boundaries.
 			proto.Merge(whole, piece.RangeResponse)
 			messages = []proto.Message{whole}
 		} else {
@@ -198,7 +198,7 @@ func decode(text []byte) any {
 	return document
 }
 
-// normal takes out what may differ: who answers, and what docs/etcd.md names.
+// normal removes the member's identity and the documented differences.
 func (c call) normal(status string, documents []any) answer {
 	a := answer{ok: status == "OK" || strings.HasPrefix(status, "200")}
 	for i := range documents {
@@ -218,7 +218,7 @@ func (c call) normal(status string, documents []any) answer {
 			}
 		}
 		if failure, ok := document["error"].(map[string]any); ok {
-			// Of a stream.
+			// A message of a stream.
 			document = failure
 			documents[i] = document
 		}
@@ -231,18 +231,18 @@ func (c call) normal(status string, documents []any) answer {
 				delete(document, "roles")
 			}
 		}
-		// etcd has leases in the order in which they end, and the keys of one in none.
+		// etcd lists leases by expiry and their keys in undefined order.
 		for _, field := range []string{"leases", "keys"} {
 			if list, ok := document[field].([]any); ok {
 				slices.SortFunc(list, func(a, b any) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
 			}
 		}
 		if document["authRevision"] != nil {
-			// etcd counts a right that is granted once more.
+			// etcd counts a repeated permission grant as a change.
 			document["authRevision"] = "some"
 		}
 		if document["grantedTTL"] != nil && document["TTL"] != nil {
-			document["TTL"] = "what is left of it"
+			document["TTL"] = "remaining TTL"
 		}
 		for _, request := range c.requests {
 			if keysOnly(request) {
@@ -255,16 +255,16 @@ func (c call) normal(status string, documents []any) answer {
 	return a
 }
 
-// refusal is the code, and the message if etcd wrote it and not its JSON.
+// refusal returns the code and, except for JSON parser errors, the message.
 func refusal(document map[string]any) string {
 	message := fmt.Sprint(document["message"])
 	if !strings.HasPrefix(message, "etcdserver: ") {
-		message = "what is wrong with the JSON"
+		message = "JSON parser error"
 	}
 	return fmt.Sprintf("%v %s", document["code"], message)
 }
 
-// keysOnly says whether etcd leaves out leases, which metcd does not.
+// keysOnly reports whether etcd omits lease IDs, which metcd includes.
 func keysOnly(request proto.Message) bool {
 	return strings.Contains(strings.ReplaceAll(fmt.Sprint(request), " ", ""), "keys_only:true")
 }

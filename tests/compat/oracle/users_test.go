@@ -8,7 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// accounts is what is known of users, to sign them in.
+// accounts holds the credentials of the users.
 type accounts struct {
 	*generator
 	passwords map[string]string
@@ -27,14 +27,14 @@ func auth(method, path string, request, answer proto.Message) call {
 	return unary("Auth/"+method, "auth/"+path, request, answer)
 }
 
-// manage makes a call that concerns users; then what to remember if it succeeds.
+// manage returns an Auth call and the update to record if it succeeds.
 func (a *accounts) manage() (call, func()) {
 	nothing := func() {}
 	user, role := a.user(), a.role()
-	// The role root is always there, and may everything.
+	// The root role is built in and has all permissions.
 	limited := pick(a.generator, "readers", "writers", "writers", "none")
 	key := a.key()
-	// Always the same: etcd forgets which rights it has when several begin with the same key.
+	// Use a fixed range end, because etcd loses permissions that share a start key.
 	var end []byte
 	if len(key) == 1 {
 		end = []byte{0}
@@ -91,7 +91,7 @@ func (a *accounts) manage() (call, func()) {
 	return auth("AuthEnable", "enable", &pb.AuthEnableRequest{}, &pb.AuthEnableResponse{}), func() { a.enabled = true }
 }
 
-// signIn gets new tokens from both servers: in etcd each change of rights ends the old ones.
+// signIn gets new tokens from both servers. In etcd, each permission change invalidates existing tokens.
 func (p *pair) signIn(a *accounts, user string) string {
 	p.t.Helper()
 	password, known := a.passwords[user]
@@ -105,7 +105,7 @@ func (p *pair) signIn(a *accounts, user string) string {
 	return user
 }
 
-func TestUsersHaveTheRightsThatEtcdGivesThem(t *testing.T) {
+func TestPermissionsMatchEtcd(t *testing.T) {
 	p := start(t)
 	seed := number(t, "ORACLE_SEED", 1)
 	t.Logf("ORACLE_SEED=%d", seed)

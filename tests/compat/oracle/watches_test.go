@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 )
 
-// watches are some on one stream to each server, from the beginning of a round to its end.
+// watches holds the watches of one round, on one stream per server.
 type watches struct {
 	p           *pair
 	g           *generator
@@ -21,17 +21,17 @@ type watches struct {
 	open        []*watch
 }
 
-// watch is one that both servers have made.
+// watch is a watch that both servers have created.
 type watch struct {
 	id      int64
 	request *pb.WatchCreateRequest
-	// Whether it begins below what history holds, and ends at once.
+	// The start revision is compacted, so the watch is canceled immediately.
 	compacted bool
-	// The revision of the last event that it is to have.
+	// Revision of the last expected event.
 	last int64
 }
 
-// session is a stream of watches: what came of each, in its order.
+// session is a watch stream with the received events of each watch.
 type session struct {
 	stream   pb.Watch_WatchClient
 	messages chan *pb.WatchResponse
@@ -56,7 +56,7 @@ func (p *pair) session(ctx context.Context, s *server) *session {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	// More than a round has, so that no server waits for its client.
+	// Larger than one round, so that the client never blocks a server.
 	messages := make(chan *pb.WatchResponse, 1<<16)
 	go func() {
 		defer close(messages)
@@ -91,7 +91,7 @@ func (g *generator) watch() *pb.WatchCreateRequest {
 	return request
 }
 
-// create waits for its answer before the next, as etcd's own client does.
+// create waits for each response before the next request, like etcd's client.
 func (w *watches) create() {
 	w.p.t.Helper()
 	request := w.g.watch()
@@ -110,7 +110,7 @@ func (w *watches) create() {
 	}
 }
 
-// next takes messages until the one that is waited for.
+// next reads messages until one matches.
 func (w *watches) next(s *session, isIt func(*pb.WatchResponse) bool) *pb.WatchResponse {
 	w.p.t.Helper()
 	for message := range s.messages {
@@ -123,7 +123,7 @@ func (w *watches) next(s *session, isIt func(*pb.WatchResponse) bool) *pb.WatchR
 	if s == w.other {
 		name = "the server under test"
 	}
-	w.p.t.Fatalf("%s ended a stream of watches, or said nothing for too long", name)
+	w.p.t.Fatalf("the watch stream of %s closed or timed out", name)
 	return nil
 }
 
@@ -132,7 +132,7 @@ func described(m *pb.WatchResponse) string {
 		m.WatchId, m.Created, m.Canceled, m.CancelReason, m.CompactRevision, m.GetHeader().GetRevision())
 }
 
-// note keeps what came, however it was put into messages.
+// note records events independently of message boundaries.
 func (s *session) note(m *pb.WatchResponse) {
 	for _, event := range m.Events {
 		text, _ := protojson.Marshal(event)
@@ -162,7 +162,7 @@ func (r *watch) sees(key []byte, kind mvccpb.Event_EventType) bool {
 	return inside && !slices.Contains(r.request.Filters, unwanted)
 }
 
-// finish changes a key of each watch, waits until all have that, and compares what they had.
+// finish changes a key of each watch, waits for those events, and compares all events.
 func (w *watches) finish() {
 	w.p.t.Helper()
 	defer w.cancel()
@@ -184,7 +184,7 @@ func (w *watches) finish() {
 				w.next(session, func(m *pb.WatchResponse) bool { session.note(m); return true })
 			}
 		}
-		what := fmt.Sprintf("what watch %d {%v} told", watch.id, watch.request)
+		what := fmt.Sprintf("events of watch %d {%v}", watch.id, watch.request)
 		want, got := w.etcd.told[watch.id], w.other.told[watch.id]
 		for len(want) > 1 && len(got) > 1 && want[0] == got[0] {
 			want, got = want[1:], got[1:]

@@ -2,7 +2,7 @@ package testserver
 
 import "testing"
 
-// NewTestConfig answers what tests change before they start a server.
+// NewTestConfig returns a configuration that tests can modify before they start a server.
 func NewTestConfig(testing.TB) *Settings {
 	return &Settings{}
 }

@@ -14,15 +14,15 @@ import (
 	"time"
 )
 
-// Settings of a server; what is zero is left to it.
+// Settings configures a server. Zero values select the defaults.
 type Settings struct {
 	WatchProgressNotifyInterval time.Duration
 	QuotaBackendBytes           int64
-	// TLS files: the server's certificate, its key, and whom its clients are signed by.
+	// TLS files: server certificate, server key and client CA.
 	Cert, Key, CA string
-	// Members is how many there are; else MEMBERS says it.
+	// Members is the cluster size. The default is MEMBERS.
 	Members int
-	// Folder is DATA_DIR, where the members' process ids are; else it is one that nobody else needs.
+	// Folder is DATA_DIR, which contains the process IDs. The default is a temporary directory.
 	Folder string
 }
 
@@ -36,8 +36,8 @@ func Start(t testing.TB, settings *Settings) ([]string, context.Context) {
 	return StartProgram(t, program, settings)
 }
 
-// StartProgram runs a program in a process group of its own until the test ends. It answers the endpoints, which are the first line it prints,
-// and a context that ends when the server does.
+// StartProgram runs a program in a new process group for the duration of the test. It returns the endpoints from the first output line and
+// a context that is canceled when the server exits.
 func StartProgram(t testing.TB, program string, settings *Settings) ([]string, context.Context) {
 	t.Helper()
 	folder := settings.Folder
@@ -62,7 +62,7 @@ func StartProgram(t testing.TB, program string, settings *Settings) ([]string, c
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Every process of the group has the other end of it.
+	// Every process of the group inherits the write end of the pipe.
 	group, end, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -82,13 +82,13 @@ func StartProgram(t testing.TB, program string, settings *Settings) ([]string, c
 	t.Cleanup(func() {
 		_ = syscall.Kill(-server.Process.Pid, syscall.SIGKILL)
 		<-alive.Done()
-		// Who was killed may still be making a file in the folder, which is removed next.
+		// A killed process can still be creating a file in the folder, which is removed next.
 		_ = group.SetReadDeadline(time.Now().Add(time.Minute))
 		_, _ = io.Copy(io.Discard, group)
 		_ = group.Close()
 	})
 	if readErr != nil {
-		t.Fatalf("%s ended before it named its endpoints: %v", program, readErr)
+		t.Fatalf("%s exited before it printed its endpoints: %v", program, readErr)
 	}
 	return strings.Split(strings.TrimSpace(endpoints), ","), alive
 }

@@ -111,7 +111,7 @@ fn wrong_usage_is_exit_code_2() {
     assert!(fails_with(2, &["watch", "a", "--only", "puts"]).contains("put, delete"));
     assert!(fails_with(2, &["get", "a", "--endpoints", "http://a:99999"]).contains("a number from 1 to 65535"));
     assert!(fails_with(2, &["zzzzz"]).ends_with(": see --help\n"));
-    assert!(fails_with(2, &["serve", "--member", "http://a:1"]).contains("write it like 2=http://10.0.0.2:3380"));
+    assert!(fails_with(2, &["serve", "--member", "http://a:1"]).contains("use the format 2=http://10.0.0.2:3380"));
     assert!(fails_with(2, &["serve", "--set", "raft.tik=1s"]).contains("did you mean \"raft.tick\"?"));
     assert_eq!(metcd(&[]).status.code(), Some(2));
 }
@@ -167,10 +167,7 @@ fn misspelled_variable_causes_a_warning() {
         .expect("runs");
     assert_eq!(
         (output.status.code(), stderr(&output).as_str()),
-        (
-            Some(0),
-            "metcd: warning: METCD_NODE_ID is not read: did you mean METCD__NODE__ID?\n"
-        )
+        (Some(0), "metcd: warning: METCD_NODE_ID is ignored: did you mean METCD__NODE__ID?\n")
     );
     let shown = stdout(&output);
     assert!(shown.contains("\nid = 1 ") && shown.contains("data_dir = \"/home/a/x\""), "{shown}");

@@ -104,6 +104,6 @@ export async function startSecure(binary) {
   const options = { cwd: place, env: { ...process.env, METCD_TOKEN: token }, stdio: ['ignore', 'pipe', 'pipe'], encoding: 'utf8' };
   const run = (...args) => execFileSync(binary, ['--cacert', 'secure/ca.pem', '--endpoints', url, ...args], options).trim();
   one.start();
-  await until('users', () => run('auth', 'status', '--timeout', '1s') === 'users are on');
+  await until('users', () => run('auth', 'status', '--timeout', '1s') === 'authentication is enabled');
   return Object.assign(one, { url, token, run, stop: ending(place, [one]) });
 }

@@ -28,7 +28,7 @@ use client::output::{self, Format};
 
 /// A replicated key-value server with etcd's guarantees and an HTTP API.
 #[derive(Debug, Parser)]
-#[command(name = "metcd", version, about, after_help = EXAMPLES, arg_required_else_help = true, max_term_width = 120)]
+#[command(name = "metcd", version, after_help = EXAMPLES, arg_required_else_help = true, max_term_width = 120)]
 struct Cli {
     #[command(flatten)]
     client: client::ClientArgs,
@@ -38,7 +38,7 @@ struct Cli {
 
 const EXAMPLES: &str = "\
 Examples:
-  metcd serve                               # a single member on 127.0.0.1:3379, data in ./metcd-data
+  metcd serve                               # one member on 127.0.0.1:3379, data in ./metcd-data
   metcd serve --config config/node1.toml    # member 1 of a cluster of three
   metcd config check config/node1.toml      # validate a configuration file
   metcd put greeting hello                  # set a key

@@ -17,7 +17,7 @@ fn single_member_reports_its_status() {
         "{status}"
     );
     assert_eq!(server.json(&["status"])["members"][0]["status"]["id"], 1);
-    assert!(server.fails(3, &["member", "promote", "9"]).contains("no member 9"));
+    assert!(server.fails(3, &["member", "promote", "9"]).contains("member 9 not found"));
     assert!(server.fails(1, &["member", "remove", "1"]).contains("(unsafe_change)"));
     let nothing = server.fails(2, &["member", "update", "1"]);
     for flag in ["--peer-url", "--client-url", "--name"] {

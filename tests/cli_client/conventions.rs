@@ -169,7 +169,7 @@ fn blocked_candidate_reports_the_leader() {
 
 #[test]
 fn quoted_list_variables_are_accepted() {
-    let show = |list: &str| run(metcd().args(["config", "show"]).env("METCD__CLUSTER__MEMBERS", list), b"").text();
+    let show = |list: &str| run(metcd().args(["config", "show", "--id=1"]).env("METCD__CLUSTER__MEMBERS", list), b"").text();
     let (a, b) = ("1=http://127.0.0.1:3380", "2=http://127.0.0.1:4380");
     let expected = show(&format!("{a},{b}"));
     assert!(expected.contains("4380"));

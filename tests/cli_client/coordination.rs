@@ -126,9 +126,9 @@ fn leases_are_granted_shown_kept_and_revoked() {
     server.ok(&["lease", "revoke", &id]);
     server.fails(3, &["get", "a"]);
     for verb in ["show", "keepalive", "revoke"] {
-        assert!(server.fails(3, &["lease", verb, &id]).contains("no lease"), "{verb}");
+        assert!(server.fails(3, &["lease", verb, &id]).contains("not found"), "{verb}");
     }
-    assert!(server.fails(3, &["put", "a", "1", "--lease", "999"]).contains("no lease"));
+    assert!(server.fails(3, &["put", "a", "1", "--lease", "999"]).contains("not found"));
     server.fails(2, &["lease", "show", "x"]);
 }
 

@@ -234,10 +234,10 @@ const CASES: &[Case] = &[
             let shown = stage.ok(&["lease", "show", &id]);
             assert!(shown.contains("of 600 s\nleased\n"), "{shown}");
         },
-        |stage| stage.fails(3, &["lease", "show", "9"], "no lease"),
+        |stage| stage.fails(3, &["lease", "show", "9"], "not found"),
     ),
     ("lease keepalive", lease_keepalive, |stage| {
-        stage.fails(3, &["lease", "keepalive", "9"], "no lease");
+        stage.fails(3, &["lease", "keepalive", "9"], "not found");
     }),
     (
         "lease revoke",
@@ -245,7 +245,7 @@ const CASES: &[Case] = &[
             let id = stage.ok(&["lease", "grant", "10m"]).trim().to_owned();
             assert_eq!(stage.ok(&["lease", "revoke", &id]), format!("lease {id} revoked\n"));
         },
-        |stage| stage.fails(3, &["lease", "revoke", "9"], "no lease"),
+        |stage| stage.fails(3, &["lease", "revoke", "9"], "not found"),
     ),
     (
         "lock",

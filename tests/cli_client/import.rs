@@ -214,7 +214,7 @@ fn foreign_file_is_identified_with_a_migration_command() {
             "{args:?}: {}",
             done.stderr
         );
-        assert!(!done.stderr.contains("damaged"), "{}", done.stderr);
+        assert!(!done.stderr.contains("corrupted"), "{}", done.stderr);
     }
     assert!(!data_dir.exists());
 }

@@ -45,11 +45,7 @@ fn not_found_and_unmet_conditions_are_exit_code_3() {
     assert_eq!(server.fails(3, &["get", "a"]), "metcd: no such key: a\n");
     assert_eq!(server.fails(3, &["del", "a"]), "metcd: no such key: a\n");
     server.ok(&["put", "a", "1", "--if-absent"]);
-    assert!(
-        server
-            .fails(3, &["put", "a", "2", "--if-absent"])
-            .contains("condition does not hold")
-    );
+    assert!(server.fails(3, &["put", "a", "2", "--if-absent"]).contains("precondition failed"));
     assert!(server.fails(3, &["put", "a", "2", "--if-match", "7"]).contains("revision 2"));
     assert!(server.fails(3, &["del", "a", "--if-match", "7"]).contains("revision 2"));
     assert_eq!(server.ok(&["put", "a", "2", "--if-match", "2"]), "revision 3\n");

@@ -191,7 +191,7 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     };
     let (said, said_by_tls) = (among_members("http"), among_members("https"));
     assert!(said.contains(&format!("served at {}", url(1))), "{said}");
-    assert!(said_by_tls.contains("clients have another one"), "{said_by_tls}");
+    assert!(said_by_tls.contains("this is a peer port"), "{said_by_tls}");
     assert_eq!(ok(secure(&["get", "hello"])), "world");
 
     let shown = ok(here(&["cert", "show", &url(1), "--cacert", "secure/ca.pem"]));

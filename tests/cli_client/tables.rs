@@ -31,9 +31,15 @@ fn spreadsheet_dialects_yield_the_same_keys() {
         ),
     ] {
         let stderr = imports(&server, CSV, input, 2);
+        let has_header = String::from_utf8_lossy(input).contains("Value");
         assert!(
-            stderr.contains(warning) && stderr.is_empty() == warning.is_empty(),
-            "{warning}: {stderr}"
+            stderr.contains(warning) && stderr.contains("imported as data") != has_header,
+            "{stderr}"
+        );
+        assert_eq!(
+            stderr.lines().count(),
+            usize::from(!warning.is_empty()) + usize::from(!has_header),
+            "{stderr}"
         );
         assert_eq!(server.ok(&["ls", "--values"]), "a\t1,5\nb\tä €\n", "{}", input.escape_ascii());
         clear(&server);

@@ -23,7 +23,7 @@ const LEAST_TIMEOUT: Duration = Duration::from_millis(200);
 #[command(after_help = "\
 Examples:
   metcd health --timeout 2s && echo fine
-  metcd health --live --local               # for a container's health check: the process runs")]
+  metcd health --live --local               # liveness check in a container")]
 pub struct HealthArgs {
     /// Liveness check: the process responds.
     #[arg(long, conflicts_with = "ready")]
@@ -61,6 +61,13 @@ struct Seen {
 pub(super) async fn status(session: &Session) -> Result<(), CliError> {
     let seen = look_at_all(session).await?;
     if seen.iter().all(|seen| seen.status.is_err()) {
+        if let Some(error) = seen
+            .iter()
+            .filter_map(|seen| seen.status.as_ref().err())
+            .find(|error| error.problem().is_some())
+        {
+            return Err(error.clone().into());
+        }
         let reasons: Vec<String> = seen.iter().map(|seen| reason(&seen.status)).collect();
         return Err(CliError::Failed(format!(
             "no member responds ({}): check that the server is running, or set --endpoints",
@@ -192,7 +199,13 @@ fn table(seen: &[Seen]) -> Result<(), CliError> {
     ]);
     for seen in seen {
         let Ok(status) = &seen.status else {
-            let note = format!("unreachable: {}", reason(&seen.status));
+            let note = match seen.status.as_ref().err().and_then(ClientError::problem) {
+                Some(problem) if matches!(problem.status, 401 | 403) => {
+                    format!("responds, no details ({}): the token is sent only to --endpoints", problem.code)
+                }
+                Some(_) => format!("error: {}", reason(&seen.status)),
+                None => format!("unreachable: {}", reason(&seen.status)),
+            };
             let known = match &seen.known {
                 Some(member) => [member.id.to_string(), member.name.clone(), member.role.clone()],
                 None => ["-", "-", "-"].map(str::to_owned),

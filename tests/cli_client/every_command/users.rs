@@ -66,7 +66,7 @@ pub(super) const CASES: &[Case] = &[
             let granted = stage.ok(&["role", "grant", "app", "readwrite", "--prefix", "app/"]);
             assert_eq!(granted, "app read key one, readwrite prefix app/\n");
         },
-        |stage| stage.fails(3, &["role", "grant", "none", "read", "one"], "no role"),
+        |stage| stage.fails(3, &["role", "grant", "none", "read", "one"], "role `none` not found"),
     ),
     (
         "auth check",
@@ -120,12 +120,12 @@ pub(super) const CASES: &[Case] = &[
     (
         "user grant",
         |stage| assert_eq!(stage.ok(&["user", "grant", "alice", "monitor"]), "alice app,monitor\n"),
-        |stage| stage.fails(3, &["user", "grant", "alice", "none"], "no role"),
+        |stage| stage.fails(3, &["user", "grant", "alice", "none"], "role `none` not found"),
     ),
     (
         "user revoke",
         |stage| assert_eq!(stage.ok(&["user", "revoke", "alice", "monitor"]), "alice app\n"),
-        |stage| stage.fails(3, &["user", "revoke", "none", "monitor"], "no user"),
+        |stage| stage.fails(3, &["user", "revoke", "none", "monitor"], "user `none` not found"),
     ),
     (
         "user list",
@@ -141,7 +141,7 @@ pub(super) const CASES: &[Case] = &[
                     .starts_with("mct_")
             )
         },
-        |stage| stage.fails(3, &["token", "new", "none"], "no user"),
+        |stage| stage.fails(3, &["token", "new", "none"], "user `none` not found"),
     ),
     (
         "token list",
@@ -155,16 +155,16 @@ pub(super) const CASES: &[Case] = &[
             let id = token.split('_').nth(1).unwrap();
             assert_eq!(stage.ok(&["token", "remove", id]), format!("token {id} revoked\n"));
         },
-        |stage| stage.fails(3, &["token", "remove", "99"], "no token"),
+        |stage| stage.fails(3, &["token", "remove", "99"], "token 99 not found"),
     ),
     (
         "user remove",
         |stage| assert_eq!(stage.ok(&["user", "remove", "alice"]), "user alice removed\n"),
-        |stage| stage.fails(3, &["user", "remove", "alice"], "no user"),
+        |stage| stage.fails(3, &["user", "remove", "alice"], "user `alice` not found"),
     ),
     (
         "role remove",
         |stage| assert_eq!(stage.ok(&["role", "remove", "app"]), "role app removed\n"),
-        |stage| stage.fails(3, &["role", "remove", "app"], "no role"),
+        |stage| stage.fails(3, &["role", "remove", "app"], "role `app` not found"),
     ),
 ];

@@ -91,6 +91,13 @@ pub(super) fn read(input: impl Read, args: &TableArgs, warnings: &mut Vec<String
     if let [_, .., header] = above {
         warnings.push(format!("the rows above the header in line {} are skipped", header.line));
     }
+    // Unknown headings and titles cannot be distinguished from data.
+    if let ([], [first, ..], None) = (above, data, args.header_line) {
+        warnings.push(format!(
+            "no header `key,value` found, so line {} is imported as data. Use --header-line N to skip a header, or 0 to confirm",
+            first.line
+        ));
+    }
     entries(above.last(), data, warnings)
 }
 

@@ -2,10 +2,14 @@
 //!
 //! A file name is durable only after an fsync of its directory (rule 4), so all creations and renames use this module.
 
+mod gradual;
+
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+
+pub use gradual::{GradualWriter, Unflushed, remove_gradually};
 
 /// Disk space that snapshots leave free for the log.
 const HEADROOM_BYTES: u64 = 8 << 20;

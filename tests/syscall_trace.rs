@@ -14,6 +14,8 @@ use std::path::Path;
 mod durable_names;
 #[path = "syscall_trace/failing_sync.rs"]
 mod failing_sync;
+#[path = "syscall_trace/gradual_snapshots.rs"]
+mod gradual_snapshots;
 #[path = "syscall_trace/killed_recovery.rs"]
 mod killed_recovery;
 #[path = "syscall_trace/killed_start.rs"]

@@ -35,6 +35,8 @@ pub(super) struct Since {
 #[derive(Debug)]
 pub(super) struct CheckpointSchedule {
     snapshot_entries: u64,
+    /// See [`stagger`](Self::stagger).
+    threshold_percent: u64,
     begun_ms: Option<u64>,
     ended_ms: Option<u64>,
     rest_ms: u64,
@@ -52,6 +54,7 @@ impl CheckpointSchedule {
     pub(super) fn new(snapshot_entries: u64, snapshot_bytes: u64) -> CheckpointSchedule {
         CheckpointSchedule {
             snapshot_entries,
+            threshold_percent: 100,
             begun_ms: None,
             ended_ms: None,
             rest_ms: 0,
@@ -76,6 +79,17 @@ impl CheckpointSchedule {
         self.begun_ms.is_some()
     }
 
+    /// Lowers the thresholds by up to 30 %, depending on the position of this member in the member list.
+    ///
+    /// All members have the same log. With equal thresholds, checkpoints would slow down a quorum at the same time.
+    pub(super) fn stagger(&mut self, position: usize, members: usize) {
+        self.threshold_percent = 100 - (30 * position / members.saturating_sub(1).max(1)) as u64;
+    }
+
+    fn has_reached(&self, value: u64, threshold: u64) -> bool {
+        value.saturating_mul(100) >= threshold.saturating_mul(self.threshold_percent)
+    }
+
     /// Whether the write load is low. Must be called on every tick.
     fn is_quiet(&mut self, log_bytes: u64, now_ms: u64) -> bool {
         let (bytes, since_ms) = self.quiet_since;
@@ -92,7 +106,8 @@ impl CheckpointSchedule {
         if self.is_busy() || since.entries == 0 {
             return false;
         }
-        let is_much = since.entries >= self.snapshot_entries || since.log_bytes >= MIN_BYTES_BETWEEN.max(self.last_bytes);
+        let is_much = self.has_reached(since.entries, self.snapshot_entries)
+            || self.has_reached(since.log_bytes, MIN_BYTES_BETWEEN.max(self.last_bytes));
         // Only a checkpoint frees the disk space of the log and of data deleted from an in-memory store.
         let deleted = self.last_state_bytes.saturating_sub(since.state_bytes);
         let gain = deleted.saturating_add(since.log_bytes);
@@ -143,6 +158,20 @@ mod tests {
             log_bytes,
             state_bytes,
         }
+    }
+
+    #[test]
+    fn members_reach_their_thresholds_at_different_log_sizes() {
+        let first_due = |position, members| {
+            let mut schedule = CheckpointSchedule::new(100, 0);
+            schedule.stagger(position, members);
+            let entries = (1..).find(|&entries| schedule.is_due(since(entries, 0, 0), false, 0));
+            entries
+                .zip((1..).find(|&mib| schedule.is_due(since(1, mib * MIB, 0), false, 0)))
+                .unwrap()
+        };
+        assert_eq!(first_due(0, 1), (100, 128));
+        assert_eq!([0, 1, 2].map(|position| first_due(position, 3)), [(100, 128), (85, 109), (70, 90)]);
     }
 
     #[test]

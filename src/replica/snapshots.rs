@@ -253,6 +253,9 @@ impl<F> Replica<F> {
     pub(super) fn maybe_make_checkpoint(&mut self) {
         let state_bytes = self.reader.logical_bytes();
         let snapshots = &mut self.snapshots;
+        let members = self.reader.members();
+        let position = members.iter().position(|member| member.id == self.options.id);
+        snapshots.schedule.stagger(position.unwrap_or(0), members.len());
         let since = Since {
             entries: self.reader.applied_index().saturating_sub(snapshots.durable_index),
             log_bytes: snapshots.log_size.bytes_after(snapshots.durable_index),

@@ -2,14 +2,18 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::Receiver;
 use std::thread::JoinHandle;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::{Event, Shared};
 use crate::replica::{self, Checkpoint, CheckpointJob, Fatal};
 use crate::snapshot::{self, files as snapshot_files};
 use crate::state::SnapshotView;
+
+/// The longest pause between two chunks of a snapshot.
+const MAX_PAUSE: Duration = Duration::from_millis(20);
 
 /// Work items, executed in order.
 pub(super) enum CheckpointWork {
@@ -24,7 +28,7 @@ pub(super) fn spawn(work: Receiver<CheckpointWork>, shared: Arc<Shared>, dir: Pa
             match job {
                 CheckpointJob::Make(view) => make(*view, &shared, &dir),
                 CheckpointJob::RemoveOlder(index) => log_failure(&dir, snapshot_files::remove_older(&dir, index)),
-                CheckpointJob::Remove(file) => log_failure(&file, std::fs::remove_file(&file)),
+                CheckpointJob::Remove(file) => log_failure(&file, crate::disk::remove_gradually(&file)),
             }
         }
     })
@@ -37,7 +41,7 @@ fn make(view: SnapshotView, shared: &Shared, dir: &Path) {
         shared.store.sync().map(|()| 0).map_err(|error| error.to_string())
     } else {
         let file = snapshot_files::path_of(dir, index);
-        snapshot::write_file(view, &file)
+        snapshot::write_file_paced(view, &file, &mut pacer(shared))
             .map(|meta| meta.bytes)
             .map_err(|error| error.to_string())
     };
@@ -62,5 +66,21 @@ fn make(view: SnapshotView, shared: &Shared, dir: &Path) {
 fn log_failure(path: &Path, result: std::io::Result<()>) {
     if let Err(error) = result {
         tracing::warn!(path = %path.display(), %error, "could not remove an obsolete snapshot");
+    }
+}
+
+/// Returns a function that pauses a snapshot for two thirds of the time while clients write.
+///
+/// There are no pauses if the log grows faster than the snapshot, because only a complete snapshot allows a log compaction.
+fn pacer(shared: &Shared) -> impl FnMut(u64) {
+    let log_bytes = || shared.figures.wal.entry_bytes.load(Ordering::Relaxed);
+    let (log_at_start, mut resumed) = (log_bytes(), Instant::now());
+    move |snapshot_bytes| {
+        let appended = log_bytes() - log_at_start;
+        if (1..snapshot_bytes).contains(&appended) && shared.life.is_running() {
+            #[expect(clippy::disallowed_methods, reason = "the checkpoint thread runs no asynchronous tasks")]
+            std::thread::sleep((2 * resumed.elapsed()).min(MAX_PAUSE));
+        }
+        resumed = Instant::now();
     }
 }

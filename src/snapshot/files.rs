@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use crate::disk::sync_dir;
+use crate::disk::{remove_gradually, sync_dir};
 
 const SUFFIX: &str = "snap";
 
@@ -37,7 +37,7 @@ pub fn adopt(received: &Path, dir: &Path, index: u64) -> io::Result<PathBuf> {
 pub fn remove_older(dir: &Path, index: u64) -> io::Result<()> {
     for path in list(dir)? {
         if index_of(&path).is_some_and(|older| older < index) {
-            fs::remove_file(&path)?;
+            remove_gradually(&path)?;
         }
     }
     Ok(())

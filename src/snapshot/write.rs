@@ -10,7 +10,7 @@ use super::format::{
     CHUNK, CHUNK_BYTES, FRAME_HEAD, HEADER, HeaderRecord, MAGIC, SnapshotMeta, TRAILER, TrailerRecord, push_frame, push_record,
 };
 use super::{SnapshotError, io_error};
-use crate::disk::{Headroom, NewFile, parent_of};
+use crate::disk::{GradualWriter, Headroom, NewFile, parent_of};
 use crate::state::{Record, SnapshotView};
 
 /// Source of snapshot records.
@@ -100,13 +100,18 @@ impl SnapshotWriter {
 
 /// Writes a snapshot file atomically and durably.
 pub fn write_file(view: SnapshotView, path: &Path) -> Result<SnapshotMeta, SnapshotError> {
-    write_to(SnapshotWriter::new(view), path)
+    write_file_paced(view, path, &mut |_| {})
+}
+
+/// Writes a snapshot like [`write_file`], and calls `pace` with the size of the file after each chunk.
+pub fn write_file_paced(view: SnapshotView, path: &Path, pace: &mut dyn FnMut(u64)) -> Result<SnapshotMeta, SnapshotError> {
+    write_to(SnapshotWriter::new(view), path, pace)
 }
 
 /// Like [`write_file`], but appends the records of `more`. The header comes from `view`.
 pub fn write_file_with(view: SnapshotView, more: impl RecordSource + 'static, path: &Path) -> Result<SnapshotMeta, SnapshotError> {
     let header = HeaderRecord::from(&view);
-    write_to(SnapshotWriter::of(header, Box::new(Chained { view, more })), path)
+    write_to(SnapshotWriter::of(header, Box::new(Chained { view, more })), path, &mut |_| {})
 }
 
 struct Chained<S> {
@@ -123,14 +128,16 @@ impl<S: RecordSource> RecordSource for Chained<S> {
     }
 }
 
-fn write_to(mut writer: SnapshotWriter, path: &Path) -> Result<SnapshotMeta, SnapshotError> {
+fn write_to(mut writer: SnapshotWriter, path: &Path, pace: &mut dyn FnMut(u64)) -> Result<SnapshotMeta, SnapshotError> {
     let mut meta = SnapshotMeta::from(writer.header.clone());
-    let mut file = NewFile::create(path).map_err(io_error("creating", path))?;
+    let file = NewFile::create(path).map_err(io_error("creating", path))?;
+    let mut output = GradualWriter::new(file.file());
     let mut headroom = Headroom::new(parent_of(path));
     while let Some(piece) = writer.next_chunk()? {
         headroom.check(piece.len()).map_err(io_error("writing", path))?;
-        file.write_all(&piece).map_err(io_error("writing", path))?;
+        output.write_all(&piece).map_err(io_error("writing", path))?;
         meta.bytes += piece.len() as u64;
+        pace(meta.bytes);
     }
     file.finish().map_err(io_error("syncing", path))?;
     meta.records = writer.records;

@@ -84,6 +84,8 @@ fn options() -> Options {
     options.set_level_compaction_dynamic_level_bytes(true);
     options.set_compression_type(DBCompressionType::Lz4);
     options.set_max_background_jobs(2);
+    // One large flush at the end of a table file would delay appends to the log.
+    options.set_bytes_per_sync(2 << 20);
     options.set_max_open_files(256);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(1 << 20);

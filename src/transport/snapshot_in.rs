@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use raft::eraftpb::Message;
 use tokio::{fs::File, io::AsyncWriteExt as _, sync::Semaphore, time::timeout};
 
-use crate::disk::Headroom;
+use crate::disk::{Headroom, Unflushed};
 
 use super::{
     PeerService, validate,
@@ -168,12 +168,17 @@ where
     B::Error: std::fmt::Display,
 {
     let mut file = File::create(path).await?;
+    let mut unflushed = Unflushed::default();
     let mut headroom = Headroom::new(path);
     headroom.check(first.len())?;
     file.write_all(&first).await?;
     while let Some(chunk) = chunks.next().await? {
         headroom.check(chunk.len())?;
         file.write_all(&chunk).await?;
+        if unflushed.add(chunk.len()) {
+            file.flush().await?;
+            file.sync_data().await?;
+        }
     }
     file.flush().await?;
     file.sync_all().await?;

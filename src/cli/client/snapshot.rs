@@ -14,6 +14,7 @@ use super::{Session, print};
 use crate::cli::backup::SnapshotInput;
 use crate::cli::{CliError, backup};
 use crate::client::ByteStream;
+use crate::disk::GradualWriter;
 use crate::snapshot::{SnapshotMeta, tally_file, verify_file};
 
 /// `metcd snapshot …`
@@ -63,7 +64,7 @@ pub(super) async fn save(session: &Session, args: &SaveArgs) -> Result<(), CliEr
 async fn write(session: &Session, file: &Path) -> Result<SnapshotMeta, CliError> {
     let output = AtomicFile::create(file, "specify a regular file")?;
     let mut stream = session.client.snapshot().await?;
-    copy(&mut stream, &mut output.file())
+    copy(&mut stream, &mut GradualWriter::new(output.file()))
         .await?
         .map_err(|error| output.unwritable(&error))?;
     // Verify the checksums before the file gets its final name. Use another thread, so that a signal can interrupt the verification.

@@ -293,7 +293,7 @@ impl Segments {
         state.current.take_if(|current| current.number == number);
         state.read.take_if(|(read, _)| *read == number);
         let path = self.path(number);
-        fs::remove_file(&path).map_err(io_error("remove", &path))
+        crate::disk::remove_gradually(&path).map_err(io_error("remove", &path))
     }
 
     fn path(&self, number: u64) -> PathBuf {

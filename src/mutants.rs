@@ -124,6 +124,10 @@ mod switch {
         ForgetLogEnd,
         /// Regression: a learner appears inactive right after each quorum check.
         ForgetHeard,
+        /// A restarted member ignores the authentication changes in its log that it has not applied.
+        NoAuthBarrierAtStart,
+        /// A running member ignores an authentication change until it applies the change.
+        NoAuthBarrierAtAppend,
     }
 
     thread_local! {

@@ -21,8 +21,8 @@ use super::passwords::Passwords;
 use super::permits::{Permit, Permits};
 use super::refusal::{Late, Refusal, Refused};
 use super::rights;
-use crate::node::{BarrierError, Node, ProposeError, WalShare};
 use crate::node::{LeaderReply, LeaderRequest};
+use crate::node::{Node, ProposeError, WalShare};
 use crate::state::auth::command::CallerId;
 use crate::state::auth::needs::is_of_members;
 use crate::state::auth::reader::KnownPassword;
@@ -174,9 +174,12 @@ impl Access {
         self.node.reader().has_users()
     }
 
-    /// Returns whether this member is still replaying its log after a restart.
-    pub(super) fn is_replaying(&self) -> bool {
-        self.node.shared().applied_index() > 0 && matches!(self.node.ensure_serving(), Err(BarrierError::NotReady(_)))
+    pub(super) fn is_auth_state_current(&self) -> bool {
+        self.node.shared().is_auth_state_current()
+    }
+
+    pub(super) async fn wait_for_auth_state(&self, deadline: Instant, needs_quorum: bool) -> Result<(), Refused> {
+        Ok(self.node.shared().wait_for_auth_state(deadline, needs_quorum).await?)
     }
 
     /// Returns the caller's user name according to the local state.

@@ -71,18 +71,25 @@ impl Api {
         self.0.access.look(caller, Request::Oneself).is_ok()
     }
 
-    /// Checks that the caller may read the log filter.
-    pub fn may_see_log(&self, caller: &Caller) -> Result<(), Refused> {
+    /// Checks the permission to read or change the log filter.
+    pub fn authorize_log_filter(&self, caller: &Caller) -> Result<(), Refused> {
         self.0.access.look(caller, Request::Log).map(drop)
     }
 
-    /// Checks that the caller may change the log filter. Fails during log replay, because a later entry may enable authentication.
-    pub fn may_change_log(&self, caller: &Caller) -> Result<(), Refused> {
-        let access = &self.0.access;
-        if *caller != Caller::Local && !access.has_users() && access.is_replaying() {
-            return Err(Refusal::NotReady("this member is replaying its log and cannot check credentials yet".to_owned()).into());
+    /// Returns whether a request can skip [`wait_for_auth_state`](Self::wait_for_auth_state).
+    pub fn is_auth_state_current(&self) -> bool {
+        self.0.access.is_auth_state_current()
+    }
+
+    /// Waits for pending authentication changes (rule 31). The API layer calls this before it authenticates a request.
+    pub async fn wait_for_auth_state(&self, context: &Context<'_>) -> Result<(), Refused> {
+        if context.caller == Caller::Local {
+            return Ok(());
         }
-        access.look(caller, Request::Log).map(drop)
+        self.0
+            .access
+            .wait_for_auth_state(context.deadline, !context.consistency.serializable)
+            .await
     }
 
     /// Returns the authentication status. Requires no credentials.

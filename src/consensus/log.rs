@@ -83,6 +83,10 @@ impl LogCache {
         self.entries.back().map_or(self.start.index, |entry| entry.index)
     }
 
+    pub(super) fn cached_after(&self, index: u64) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.entries.iter().skip((index + 1).saturating_sub(self.first_cached()) as usize)
+    }
+
     pub(super) fn first_cached(&self) -> u64 {
         self.entries.front().map_or(self.start.index + 1, |entry| entry.index)
     }
@@ -163,8 +167,7 @@ impl LogCache {
 
     /// Whether a configuration change is among the cached entries in (after, upto].
     pub(super) fn changes_conf_within(&self, after: u64, upto: u64) -> bool {
-        let skipped = (after + 1).saturating_sub(self.first_cached()) as usize;
-        let mut entries = self.entries.iter().skip(skipped).take_while(|entry| entry.index <= upto);
+        let mut entries = self.cached_after(after).take_while(|entry| entry.index <= upto);
         entries.any(|entry| entry.get_entry_type() != EntryType::EntryNormal)
     }
 

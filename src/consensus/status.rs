@@ -1,5 +1,6 @@
 //! Read-only status of the consensus layer.
 
+use raft::eraftpb::Entry;
 use raft::{ProgressState, StateRole};
 
 use super::Consensus;
@@ -76,6 +77,11 @@ pub struct View {
 }
 
 impl Consensus {
+    /// Returns the entries of the log that are not applied, including uncommitted entries.
+    pub fn unapplied_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+        self.node.store().cached_after(self.applied_index)
+    }
+
     /// Returns the current consensus state.
     pub fn view(&self) -> View {
         let raft = &self.node.raft;

@@ -147,6 +147,11 @@ impl Front {
     async fn serve(&self, name: &str, bounds: Bounds, messages: Stream<Bytes>) -> Result<Answer, Status> {
         let front = self;
         let call = &front.call(bounds);
+        if !front.api.is_auth_state_current() && !name.starts_with("grpc.health.") {
+            Box::pin(front.api.wait_for_auth_state(&call.context()))
+                .await
+                .map_err(error::refused)?;
+        }
         if front.api.has_users() && !OPEN.contains(&name) {
             // The credentials are always a token, so authentication returns the same caller.
             front.api.sign_in(&call.context()).await.map_err(error::refused)?;

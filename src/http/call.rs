@@ -87,6 +87,19 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
+    /// Waits for pending authentication changes if the response depends on them.
+    pub(super) async fn wait_for_auth_state(&mut self) -> Result<(), ApiError> {
+        let is_serializable = self.params.is("consistency", b"serializable");
+        let is_public = self.route.is_open(&self.parts.method) && !matches!(self.route, Route::Auth | Route::Login);
+        // A linearizable watch is authorized after its read barrier. A browser does not reconnect an event stream after a 503.
+        if is_public || (self.route == Route::Watch && !is_serializable) {
+            return Ok(());
+        }
+        let mut context = self.context()?;
+        context.consistency.serializable = is_serializable || matches!(self.route, Route::Status | Route::Metrics | Route::DebugLog);
+        Ok(self.app.api.wait_for_auth_state(&context).await?)
+    }
+
     /// Returns the context of a read, including `?consistency=` and `?min_revision=`.
     pub(super) fn read_context(&mut self) -> Result<Context<'a>, ApiError> {
         let mut context = self.context()?;

@@ -301,6 +301,9 @@ async fn dispatch(app: &Arc<App>, parts: &Parts, body: &mut RequestBody, target:
         caller: app.caller_of(parts),
     };
     let call = &mut call;
+    if !app.api.is_auth_state_current() {
+        Box::pin(call.wait_for_auth_state()).await?;
+    }
     if app.api.has_users() && !route.is_open(&parts.method) {
         call.sign_in().await?;
         if call.caller == Caller::Anybody {

@@ -193,7 +193,7 @@ pub(super) async fn set_log_filter(call: &mut Call<'_>) -> Reply {
             "the log filter is empty: use, for example, `info` or `info,metcd::http=debug`".to_owned(),
         ));
     }
-    call.app.api.may_change_log(&call.caller)?;
+    call.app.api.authorize_log_filter(&call.caller)?;
     let log = log_control(call)?;
     log.set_filter(filter)
         .map_err(|why| invalid(format!("invalid log filter: {why}")))?;
@@ -202,7 +202,7 @@ pub(super) async fn set_log_filter(call: &mut Call<'_>) -> Reply {
 }
 
 fn log_control<'a>(call: &Call<'a>) -> Result<&'a LogHandle, ApiError> {
-    call.app.api.may_see_log(&call.caller)?;
+    call.app.api.authorize_log_filter(&call.caller)?;
     call.app.log.as_deref().ok_or_else(|| Problem::UnknownRoute(None).into())
 }
 

@@ -2,7 +2,7 @@
 
 use raft::eraftpb::{Entry, Message};
 
-use super::{LeaderError, LeaderReply, LeaderRequest};
+use super::{AuthBarrier, LeaderError, LeaderReply, LeaderRequest};
 use crate::consensus::Persist;
 use crate::consensus::log::FetchWish;
 use crate::datadir::advertised::Told;
@@ -22,6 +22,8 @@ pub enum Job<F> {
     },
     /// A job for the log queue.
     Log(LogJob),
+    /// Delays new requests until the state has passed an authentication change. Precedes the job that appends the change.
+    SetAuthBarrier(AuthBarrier),
     /// A job for the state machine queue.
     Apply(ApplyJob<F>),
     /// A job for the checkpoint queue, which runs concurrently with the other queues.

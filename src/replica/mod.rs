@@ -11,6 +11,7 @@
 
 pub mod admission;
 pub mod applier;
+mod auth_barrier;
 mod calls;
 mod change;
 mod checkpoint_schedule;
@@ -29,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, HardState, Message};
 
+pub use auth_barrier::AuthBarrier;
 pub use job::{ApplyJob, CheckpointJob, Fatal, Job, LogJob, Verdict};
 pub use request::{LeaderError, LeaderReply, LeaderRequest, NewMember};
 pub use steady::SteadyClock;
@@ -333,6 +335,8 @@ impl<F> Replica<F> {
         self.is_commit_unannounced = commit_unannounced;
         self.send(messages);
         for unit in persist {
+            let barrier = AuthBarrier::last_in(unit.entries.iter()).filter(|_| !mutant!(NoAuthBarrierAtAppend));
+            self.jobs.extend(barrier.map(Job::SetAuthBarrier));
             self.persist(unit);
         }
         if !apply.is_empty() {
@@ -374,6 +378,12 @@ impl<F> Replica<F> {
     /// Takes the unwritten commit index for a graceful shutdown.
     pub fn take_lazy_hard_state(&mut self) -> Option<HardState> {
         self.core.take_lazy_hard_state()
+    }
+
+    /// Returns the last authentication change in the recovered log that is not applied. [`Job::SetAuthBarrier`] reports later changes.
+    pub fn initial_auth_barrier(&self) -> AuthBarrier {
+        let barrier = AuthBarrier::last_in(self.core.unapplied_entries());
+        barrier.filter(|_| !mutant!(NoAuthBarrierAtStart)).unwrap_or_default()
     }
 
     /// Returns the consensus layer for inspection.

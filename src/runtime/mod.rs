@@ -12,6 +12,7 @@
 //! are limited by [`crate::consensus::Options::max_unapplied_bytes`].
 
 mod apply;
+mod auth_gate;
 mod checkpoints;
 mod clock;
 mod cluster_check;
@@ -189,6 +190,7 @@ pub fn start(
     options: Options,
     (events, runtime): (UnboundedReceiver<Event>, &Handle),
 ) -> std::io::Result<Threads> {
+    shared.auth_gate.set_barrier(replica.initial_auth_barrier());
     let (log_tx, log_rx) = channel();
     let (apply_tx, apply_rx) = channel();
     let (checkpoint_tx, checkpoint_rx) = channel();
@@ -416,6 +418,7 @@ impl Runtime {
             Job::Send(messages) => self.transport.send(messages),
             Job::SendSnapshot { message, view } => self.send_snapshot(message, *view),
             Job::Log(job) => self.to_log(LogWork::Job(job)),
+            Job::SetAuthBarrier(barrier) => self.shared.auth_gate.set_barrier(barrier),
             Job::Apply(job) => self.to_apply(ApplyWork::Job(job, Instant::now())),
             Job::Checkpoint(job) => self.to_checkpoints(CheckpointWork::Job(job)),
             Job::ConfirmRead { token, index } => self.shared.reads.confirm(token, index),

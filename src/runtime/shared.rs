@@ -11,6 +11,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+use super::auth_gate::AuthGate;
 use super::clock::Clock;
 use super::cluster_check::ClusterCheck;
 use super::lifecycle::{Lifecycle, Phase};
@@ -51,6 +52,7 @@ pub struct Shared {
     pub(crate) cluster_check: ClusterCheck,
     pub(crate) waiting: Waiting,
     pub(crate) reads: ReadGate,
+    pub(super) auth_gate: AuthGate,
     /// Updated on each tick and on a change of leader or configuration.
     published: RwLock<Arc<Published>>,
     /// (term, leader ID), with ID 0 if no leader is known.
@@ -169,6 +171,7 @@ impl Shared {
                 max: parts.max_waiting,
             },
             reads: ReadGate::default(),
+            auth_gate: AuthGate::default(),
             published: RwLock::new(Arc::new(published)),
             leadership: watch::Sender::new(leadership),
             readiness: Readiness {

@@ -208,6 +208,8 @@ async fn start(
         peer_url: config.advertise.peer_url.as_str().into(),
     };
     let applied_index = found.state.applied().index;
+    // Index 1 is the initial snapshot of a new cluster.
+    let is_restart = found.image.recovered.last_index > 1;
     let committed_index = found.committed_index;
     let first_token = first_admin::read_root_token(&config.auth).map_err(ServerError::Config)?;
 
@@ -217,6 +219,9 @@ async fn start(
     let peer_stats = Arc::new(ServeStats::of_peers(&security));
     let protocol = start_protocol(&config, data_dir, &identity, &name, found, unknown_peers_tx, security)?;
     let (shared, transport) = (protocol.shared, protocol.transport);
+    if is_restart {
+        shared.clone().catch_up_after_restart(election_timeout(&config));
+    }
     let node = Node::new(shared.clone(), transport.clone());
     let peer_service = Arc::new(peers::Service::new(node.clone(), protocol.intake, data_dir.snapshot_dir()));
     let peer_app = PeerServer::new(peer_service, identity.clone(), transport_limits(&config), Some(transport.clone()));

@@ -24,6 +24,7 @@ mod wrong_clock;
 
 mod addresses;
 mod anywhere;
+mod auth_after_restart;
 mod behind_proxies;
 mod chaos;
 mod compaction;

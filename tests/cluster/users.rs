@@ -17,7 +17,7 @@ const BEHIND: u64 = 3;
 type Case<'a> = (&'a str, &'a str, Value, u16);
 
 /// Sends a request. `who` is empty, a token or `name:password`.
-async fn ask(cluster: &Cluster, id: u64, who: &str, request: &str, body: &Value) -> (u16, Value) {
+pub async fn ask(cluster: &Cluster, id: u64, who: &str, request: &str, body: &Value) -> (u16, Value) {
     let (method, path) = request.split_once(' ').unwrap();
     let method: Method = method.parse().unwrap();
     let mut sent = cluster.http.request(method, format!("{}{path}", cluster.url(id)));
@@ -40,13 +40,13 @@ async fn ask(cluster: &Cluster, id: u64, who: &str, request: &str, body: &Value)
 }
 
 /// Sends an administrative request to member 1.
-async fn admin(cluster: &Cluster, root: &str, request: &str, body: Value) -> Value {
+pub async fn admin(cluster: &Cluster, root: &str, request: &str, body: Value) -> Value {
     let (status, answer) = ask(cluster, 1, root, request, &body).await;
     assert!((200..300).contains(&status), "{request}: {status} {answer}");
     answer
 }
 
-async fn token(cluster: &Cluster, root: &str, user: &str) -> String {
+pub async fn token(cluster: &Cluster, root: &str, user: &str) -> String {
     let made = admin(cluster, root, "POST /v1/auth/tokens", json!({ "user": user })).await;
     made["token"].as_str().unwrap().to_owned()
 }

@@ -67,6 +67,7 @@ fn invariants_hold_under_all_faults() {
         ("states compared", stats.compared),
         ("clusters upgraded", stats.upgraded),
         ("writes without permission", stats.denied),
+        ("delays for authentication changes", stats.auth_delays),
         ("retries on another member", stats.retries_elsewhere),
         ("retries in a later term", stats.retries_in_later_terms),
     ];

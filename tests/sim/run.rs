@@ -101,6 +101,9 @@ fn unfinished(world: &World) -> Option<String> {
         let Some(follower) = machine.process.as_ref() else {
             return Some(format!("n{id} is not running"));
         };
+        if follower.awaits_auth_change() {
+            return Some(format!("n{id} waits for an authentication change"));
+        }
         // Obsolete snapshots must be removed.
         if machine.snapshots.len() > 2 {
             return Some(format!("n{id} keeps the snapshots {:?}", machine.snapshots.keys()));

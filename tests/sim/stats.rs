@@ -37,6 +37,8 @@ pub struct Stats {
     pub upgraded: u64,
     /// Writes rejected after their permission was revoked.
     pub denied: u64,
+    /// Steps after which a member delayed requests because of an authentication change.
+    pub auth_delays: u64,
     pub faults: BTreeMap<FaultKind, u64>,
 }
 
@@ -68,6 +70,7 @@ impl Stats {
         self.compared += other.compared;
         self.upgraded += other.upgraded;
         self.denied += other.denied;
+        self.auth_delays += other.auth_delays;
         for (&kind, count) in &other.replays {
             *self.replays.entry(kind).or_default() += count;
         }

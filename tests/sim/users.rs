@@ -3,7 +3,9 @@
 //!
 //! All other clients act as `anonymous`, which has full access.
 
-use metcd::state::auth::command::{Access, AuthChange, AuthCommand, CallerId, CreateToken, Permission, PutRole, PutUser, RoleNames};
+use metcd::state::auth::command::{
+    Access, AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, Permission, PutRole, PutUser, RoleNames,
+};
 use metcd::state::auth::{AuthRefusal, hash_of};
 use metcd::state::command::{Body, Command, Conditions, KeySpan, Put};
 use metcd::state::outcome::{Outcome, Refusal, Success};
@@ -147,6 +149,36 @@ impl Users {
 }
 
 impl World {
+    /// Proposes a random change for the oracle of the authentication state. The result is ignored.
+    fn change_auth_randomly(&mut self) {
+        let name = "temporary".to_owned();
+        let change = match self.rng.range(0, 7) {
+            0 => AuthChange::Enable(self.rng.chance(500)),
+            1 => AuthChange::PutUser(PutUser {
+                name,
+                ..PutUser::default()
+            }),
+            2 => AuthChange::DeleteUser(DeleteNamed { name, conditions: None }),
+            3 => AuthChange::PutRole(PutRole {
+                name,
+                permissions: all_keys("t"),
+                conditions: None,
+            }),
+            4 => AuthChange::DeleteRole(DeleteNamed { name, conditions: None }),
+            5 => AuthChange::CreateToken(CreateToken {
+                user: NAMES[2].to_owned(),
+                hash: hash_of("x").to_vec().into(),
+                ..CreateToken::default()
+            }),
+            _ => AuthChange::DeleteToken(self.users.tokens[1] + self.rng.range(0, 4)),
+        };
+        let caller = CallerId {
+            is_local: true,
+            ..CallerId::default()
+        };
+        self.ask_as(ADMINISTRATOR, caller, Body::Auth(AuthCommand { change: Some(change) }));
+    }
+
     /// Sends the next request of each of the two users, unless a request is pending.
     pub fn users_act(&mut self) {
         if self.is_healed {
@@ -154,6 +186,9 @@ impl World {
         }
         let at = self.now + self.rng.range(100 * MS, 2 * SECOND);
         self.schedule(at, Event::Users);
+        if self.users.step >= SETUP && self.settings.seed.is_multiple_of(2) {
+            return self.change_auth_randomly();
+        }
         if self.users.asks.is_none() {
             let change = Some(self.users.change());
             let caller = CallerId {

@@ -143,6 +143,7 @@ impl Process {
             self.execute_job(world, job);
         }
         self.publish_leadership(world);
+        self.check_auth_state(world);
         self.serve_reads(world);
     }
 
@@ -178,9 +179,11 @@ impl Process {
                 world.begin_stream(self.slot, self.boot, message, *view);
             }
             Job::Log(job) => self.queue_log(world, job),
+            Job::SetAuthBarrier(barrier) => self.auth_barrier = barrier,
             Job::Apply(job) => {
                 if let ApplyJob::Entries(entries) = &job {
                     world.oracle.raft.note_committed(self.id, entries);
+                    world.oracle.auth.note_committed(entries);
                 }
                 self.queue_apply(world, job);
             }

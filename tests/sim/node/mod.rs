@@ -16,7 +16,7 @@ use metcd::consensus::proposals::Proposal;
 use metcd::consensus::{PeerProgress, View};
 use metcd::replica::admission::Admissions;
 use metcd::replica::applier::Applier;
-use metcd::replica::{self, ApplyJob, CheckpointJob, LogJob, Replica, SteadyClock};
+use metcd::replica::{self, ApplyJob, AuthBarrier, CheckpointJob, LogJob, Replica, SteadyClock};
 use metcd::state::StateReader;
 use metcd::store::MemoryStore;
 use metcd::wal::LogStart;
@@ -107,6 +107,7 @@ pub struct Process {
     next_token: u64,
     waiting: Vec<(u64, Waiter)>,
     serve_from: u64,
+    auth_barrier: AuthBarrier,
     is_installing: bool,
 
     /// Watches all state changes for the oracles.

@@ -27,6 +27,20 @@ const RELAYED: u64 = 1 << 62;
 const ADMIN: u64 = 1 << 61;
 
 impl Process {
+    /// Passes the authentication state to the oracle if a request that arrives now would be served.
+    pub(super) fn check_auth_state(&self, world: &mut World) {
+        if self.awaits_auth_change() {
+            world.stats.auth_delays += 1;
+        } else if let Err(fault) = world.oracle.auth.check_serving(self.id, &self.reader, self.replica.consensus()) {
+            world.violation(fault);
+        }
+    }
+
+    /// Returns whether requests wait for an authentication change.
+    pub fn awaits_auth_change(&self) -> bool {
+        !self.auth_barrier.is_passed(&self.reader)
+    }
+
     /// Handles a client request.
     pub fn request(&mut self, world: &mut World, call: u64, request: Request) {
         if let Request::Write(command, timeout) = request {

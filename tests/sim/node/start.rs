@@ -146,6 +146,7 @@ impl Process {
             id: machine.member,
             boot: machine.boot,
             level,
+            auth_barrier: replica.initial_auth_barrier(),
             replica,
             applier: Applier::new(state, machine.member, boot),
             reader: reader.clone(),

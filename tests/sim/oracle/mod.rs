@@ -1,5 +1,6 @@
 //! Invariant checks. Each oracle is small and independent of the implementation.
 
+pub mod auth;
 pub mod deletes;
 pub mod history;
 pub mod lease;
@@ -15,6 +16,7 @@ use crate::plan::Micros;
 /// All oracles of a run.
 #[derive(Default)]
 pub struct Oracle {
+    pub auth: auth::AuthOracle,
     pub raft: raft::RaftOracle,
     pub state: state::StateOracle,
     pub history: history::History,

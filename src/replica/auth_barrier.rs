@@ -1,0 +1,106 @@
+//! Finds authentication changes in the log before they are applied (rule 31).
+//!
+//! A change can be acknowledged as soon as a quorum has stored it. A member of that quorum learns the commit index later, and loses it in a
+//! crash. The member must therefore treat each authentication change in its log as possibly acknowledged.
+
+use prost::Message as _;
+use raft::eraftpb::{Entry, EntryType};
+
+use crate::state::StateReader;
+use crate::state::auth::command::{AuthChange, AuthCommand};
+
+/// The log position of an authentication change. Requests that arrive after the change was appended wait until the state has passed it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct AuthBarrier {
+    /// The index of the entry, or 0 if there is no change.
+    pub index: u64,
+    term: u64,
+}
+
+impl AuthBarrier {
+    /// Returns the position of the last authentication change in `entries`.
+    pub(super) fn last_in<'a>(mut entries: impl DoubleEndedIterator<Item = &'a Entry>) -> Option<AuthBarrier> {
+        entries.rfind(|entry| changes_auth(entry)).map(|entry| AuthBarrier {
+            index: entry.index,
+            term: entry.term,
+        })
+    }
+
+    /// Returns whether this change and all earlier changes are applied or permanently overwritten.
+    ///
+    /// Terms never decrease along the log. After an entry of a later term is committed, no remaining entry of this term can be committed.
+    pub fn is_passed(self, state: &StateReader) -> bool {
+        state.applied_index() >= self.index || state.applied().term > self.term
+    }
+}
+
+/// A subset of the fields of `EntryPayload`. The decoder skips all other commands without an allocation.
+#[derive(prost::Message)]
+struct AuthProbe {
+    /// Protobuf merges the elements of a repeated field if the field is declared as a single message.
+    #[prost(message, optional, tag = "5")]
+    commands: Option<MergedCommands>,
+}
+
+#[derive(prost::Message)]
+struct MergedCommands {
+    #[prost(message, repeated, tag = "21")]
+    auth: Vec<AuthCommand>,
+}
+
+fn changes_auth(entry: &Entry) -> bool {
+    // The state machine reports an entry that cannot be decoded.
+    let commands = || AuthProbe::decode(&entry.data[..]).ok()?.commands;
+    entry.get_entry_type() == EntryType::EntryNormal && commands().is_some_and(|commands| !commands.auth.iter().all(is_login_activity))
+}
+
+/// Logins and their renewals are frequent and change no permission.
+fn is_login_activity(command: &AuthCommand) -> bool {
+    matches!(&command.change, Some(AuthChange::RenewToken(_)))
+        || matches!(&command.change, Some(AuthChange::CreateToken(token)) if token.is_login)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::auth::command::CreateToken;
+    use crate::state::command::{Body, Command, EntryPayload, Put};
+
+    fn entry(index: u64, bodies: Vec<Body>) -> Entry {
+        let command = |body| Command {
+            body: Some(body),
+            ..Command::default()
+        };
+        let payload = EntryPayload {
+            commands: bodies.into_iter().map(command).collect(),
+            ..EntryPayload::default()
+        };
+        Entry {
+            index,
+            term: 2,
+            data: payload.encode_to_vec().into(),
+            ..Entry::default()
+        }
+    }
+
+    #[test]
+    fn rule_31_the_barrier_is_the_last_change_that_is_not_a_login() {
+        let auth = |change| Body::Auth(AuthCommand { change: Some(change) });
+        let put = || Body::Put(Put::default());
+        let login = || {
+            auth(AuthChange::CreateToken(CreateToken {
+                is_login: true,
+                ..CreateToken::default()
+            }))
+        };
+        let log = [
+            entry(5, vec![auth(AuthChange::Enable(true))]),
+            entry(6, vec![put(), auth(AuthChange::DeleteToken(1)), login(), put()]),
+            entry(7, vec![login(), auth(AuthChange::RenewToken(2)), put()]),
+            entry(8, vec![]),
+        ];
+        assert_eq!(AuthBarrier::last_in(log[..1].iter()), Some(AuthBarrier { index: 5, term: 2 }));
+        assert_eq!(AuthBarrier::last_in(log.iter()), Some(AuthBarrier { index: 6, term: 2 }));
+        assert_eq!(AuthBarrier::last_in(log[2..].iter()), None);
+    }
+}

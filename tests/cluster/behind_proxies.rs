@@ -1,17 +1,23 @@
-//! Members behind what stands before them elsewhere: as it is shipped, and as docs/proxies.md says.
+//! Members behind nginx, HAProxy and Varnish, with default configurations and with the examples of docs/load-balancers.md.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::Duration;
 
+use axum::body::Body;
+use futures_util::{StreamExt as _, stream};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::json;
 
 use crate::gateway::Gateway;
-use crate::harness::{Cluster, SOON, Setup, client, eventually};
+use crate::harness::{Cluster, SOON, Setup, client, eventually, free_port};
 
-const PAGE: &str = include_str!("../../docs/proxies.md");
+const PAGE: &str = include_str!("../../docs/load-balancers.md");
 
-/// The configuration of this language in the page, before the members of this cluster.
-fn documented(language: &str, cluster: &Cluster) -> String {
+/// Returns the documented configuration with the addresses of this cluster.
+fn documented(language: &str, cluster: &Cluster, grpc_port: u16) -> String {
     let begin = format!("```{language}\n");
     let text = PAGE.split(&begin).nth(1).unwrap_or_else(|| panic!("no {language} in the page"));
     let mut text = text.split("```").next().unwrap().to_owned();
@@ -24,39 +30,43 @@ fn documented(language: &str, cluster: &Cluster) -> String {
         let word = listening.split(' ').next().unwrap();
         text = text.replace(listening, &format!("{word} 127.0.0.1:{{port}}"));
     }
-    text
+    text.replace("listen 2379", &format!("listen 127.0.0.1:{grpc_port}"))
+        .replace("bind :2379", &format!("bind 127.0.0.1:{grpc_port}"))
 }
 
-/// A request with its target as it is written, and the status of its answer.
+/// Sends a request without normalizing its target and returns the status.
 fn raw(port: u16, method: &str, target: &str, body: &str) -> u16 {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
     stream.set_read_timeout(Some(SOON)).unwrap();
     let length = body.len();
     let head = format!("{method} {target} HTTP/1.1\r\nHost: 127.0.0.1:{port}\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n");
     stream.write_all((head + body).as_bytes()).unwrap();
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).unwrap();
-    let answer = String::from_utf8_lossy(&answer);
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
-    status.unwrap_or_else(|| panic!("{method} {target}: {answer}"))
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    let response = String::from_utf8_lossy(&response);
+    let status = response.split(' ').nth(1).and_then(|status| status.parse().ok());
+    status.unwrap_or_else(|| panic!("{method} {target}: {response}"))
 }
 
-/// Reads a stream until this was in it; nothing is sent meanwhile that could push it out of a buffer.
-async fn read_until(answer: &mut reqwest::Response, wanted: &str) {
+/// Reads a stream until it contains `wanted`. Times out if the proxy buffers the stream.
+async fn read_until(response: &mut reqwest::Response, wanted: &str) {
     let mut text = String::new();
     let reading = async {
         while !text.contains(wanted) {
-            let piece = answer.chunk().await.unwrap().unwrap_or_else(|| panic!("it ended before {wanted}"));
-            text.push_str(&String::from_utf8_lossy(&piece));
+            let chunk = response
+                .chunk()
+                .await
+                .unwrap()
+                .unwrap_or_else(|| panic!("the stream closed before {wanted}"));
+            text.push_str(&String::from_utf8_lossy(&chunk));
         }
     };
-    assert!(tokio::time::timeout(SOON, reading).await.is_ok(), "{wanted} does not come");
+    assert!(tokio::time::timeout(SOON, reading).await.is_ok(), "{wanted} was not received");
 }
 
-/// What a proxy may get wrong.
-async fn serves_as_the_members_do(cluster: &mut Cluster, gateway: &Gateway) {
+async fn assert_transparent(cluster: &mut Cluster, gateway: &Gateway) {
     let url = gateway.url();
-    // Keys that a path is folded to are other keys.
+    // Path normalization would merge these keys.
     for target in ["/a//b", "/a/b", "/x/../y", "/y", "//a", "/a%2Fc", "/p+q", "/%2541", "/%ff"] {
         assert_eq!(raw(gateway.port, "PUT", target, target), 201, "{target}");
     }
@@ -64,12 +74,12 @@ async fn serves_as_the_members_do(cluster: &mut Cluster, gateway: &Gateway) {
         assert_eq!(raw(cluster.nodes[0].client_port, "DELETE", target, ""), 204, "{target}");
         assert_eq!(raw(gateway.port, "GET", target, ""), 404, "{target}");
     }
-    // More than a mebibyte, which the members take.
+    // The body exceeds nginx's default limit of 1 MiB.
     let half = "x".repeat(700 << 10);
     let txn = json!({"then": [{"put": {"key": "one", "value": half}}, {"put": {"key": "two", "value": half}}]});
-    let answer = client().post(format!("{url}/v1/txn")).json(&txn).send().await.unwrap();
-    assert_eq!(answer.status(), 200);
-    // A page that the proxy serves writes.
+    let response = client().post(format!("{url}/v1/txn")).json(&txn).send().await.unwrap();
+    assert_eq!(response.status(), 200);
+    // Same-origin writes from a browser are accepted.
     let page = client().put(format!("{url}/page")).header("origin", &url).send().await.unwrap();
     assert_eq!(page.status(), 201);
 
@@ -84,13 +94,12 @@ async fn serves_as_the_members_do(cluster: &mut Cluster, gateway: &Gateway) {
     read_until(&mut watch, "\"now\"").await;
     drop(watch);
 
-    // One member fewer.
     cluster.node(1).kill();
     cluster.leader_of(&[2, 3]).await;
-    eventually("writes through the proxy to be answered again", SOON, async || {
+    eventually("writes through the proxy to succeed again", SOON, async || {
         for number in 0..9 {
-            let answer = client().put(format!("{url}/after{number}")).body("x").send().await.ok()?;
-            answer.status().is_success().then_some(())?;
+            let response = client().put(format!("{url}/after{number}")).body("x").send().await.ok()?;
+            response.status().is_success().then_some(())?;
         }
         Some(())
     })
@@ -102,34 +111,34 @@ async fn serves_as_the_members_do(cluster: &mut Cluster, gateway: &Gateway) {
 #[tokio::test]
 async fn nginx_as_documented_serves_three_members() {
     let mut cluster = Cluster::start(Setup::default()).await;
-    let Some(gateway) = Gateway::nginx(&documented("nginx", &cluster)) else {
+    let Some(gateway) = Gateway::nginx(&documented("nginx", &cluster, free_port())) else {
         return;
     };
-    serves_as_the_members_do(&mut cluster, &gateway).await;
+    assert_transparent(&mut cluster, &gateway).await;
 }
 
 #[tokio::test]
 async fn haproxy_as_documented_serves_three_members() {
     let mut cluster = Cluster::start(Setup::default()).await;
-    let Some(gateway) = Gateway::haproxy(&documented("haproxy", &cluster)) else {
+    let Some(gateway) = Gateway::haproxy(&documented("haproxy", &cluster, free_port())) else {
         return;
     };
-    serves_as_the_members_do(&mut cluster, &gateway).await;
+    assert_transparent(&mut cluster, &gateway).await;
 }
 
-/// nginx repeats a PUT on the next member when one stands still. That one applies its copy when it goes on.
+/// If a member is paused, nginx retries a PUT on the next member. The paused member processes its copy when it resumes.
 #[tokio::test]
-async fn an_old_value_does_not_come_back_through_nginx_as_documented() {
+async fn nginx_retry_does_not_overwrite_a_newer_value() {
     let mut cluster = Cluster::start(Setup::default()).await;
-    let config = documented("nginx", &cluster);
+    let config = documented("nginx", &cluster, free_port());
     assert!(config.contains("proxy_read_timeout 75s"), "{config}");
-    // Long enough for members that do not stand still, on a busy machine too.
+    // Long enough for running members on a busy machine.
     let Some(gateway) = Gateway::nginx(&config.replace("proxy_read_timeout 75s", "proxy_read_timeout 10s")) else {
         return;
     };
     let (leader, ids) = (cluster.leader().await, cluster.ids());
     let slow = ids.into_iter().find(|&id| id != leader).unwrap();
-    let asked = async |cluster: &Cluster| {
+    let handled = async |cluster: &Cluster| {
         let metrics = client()
             .get(format!("{}/metrics", cluster.url(slow)))
             .send()
@@ -143,23 +152,23 @@ async fn an_old_value_does_not_come_back_through_nginx_as_documented() {
             .filter(|line| line.starts_with("metcd_http_requests_total{route=\"/{key}\""));
         Some(of_puts.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum::<u64>())
     };
-    let before = asked(&cluster).await.unwrap();
+    let before = handled(&cluster).await.unwrap();
     cluster.node(slow).pause();
-    // Round and round: one of them is sent to each member.
+    // Round robin sends one request to each member.
     for number in 0..3 {
-        let answer = client()
+        let response = client()
             .put(format!("{}/a", gateway.url()))
             .body(format!("old{number}"))
             .send()
             .await
             .unwrap();
-        assert!(answer.status().is_success(), "{answer:?}");
+        assert!(response.status().is_success(), "{response:?}");
     }
     cluster.put(leader, "a", "new").await.unwrap();
     cluster.node(slow).resume();
     cluster.ready(slow).await;
-    eventually("the slow member to answer what it was sent", SOON, async || {
-        (asked(&cluster).await? > before).then_some(())
+    eventually("the slow member to process its request", SOON, async || {
+        (handled(&cluster).await? > before).then_some(())
     })
     .await;
     assert_eq!(cluster.get(leader, "a").await, (200, "new".to_owned()));
@@ -167,7 +176,7 @@ async fn an_old_value_does_not_come_back_through_nginx_as_documented() {
 
 /// A distribution's nginx with one line: `proxy_pass`.
 #[tokio::test]
-async fn streams_come_through_nginx_as_it_is_shipped() {
+async fn default_nginx_does_not_buffer_streams() {
     let cluster = Cluster::start(Setup::of(1)).await;
     let site = format!(
         "server {{ listen 127.0.0.1:{{port}}; location / {{ proxy_pass {}; }} }}",
@@ -179,7 +188,7 @@ async fn streams_come_through_nginx_as_it_is_shipped() {
             .get(format!("{}/v1/watch?key=a", gateway.url()))
             .timeout(SOON * 10)
             .header("accept", accept);
-        let mut watch = tokio::time::timeout(SOON, watch.send()).await.expect("a head").unwrap();
+        let mut watch = tokio::time::timeout(SOON, watch.send()).await.expect("response headers").unwrap();
         read_until(&mut watch, open).await;
         cluster.put(1, "a", accept).await.unwrap();
         read_until(&mut watch, accept).await;
@@ -187,15 +196,15 @@ async fn streams_come_through_nginx_as_it_is_shipped() {
 }
 
 #[tokio::test]
-async fn varnish_as_it_is_shipped_shows_what_is_there() {
+async fn default_varnish_serves_current_values() {
     let cluster = Cluster::start(Setup::of(1)).await;
     let Some(gateway) = Gateway::varnish(cluster.nodes[0].client_port) else {
         return;
     };
     let get = async |query: &str, accept: &str| {
         let request = client().get(format!("{}/a{query}", gateway.url())).header("accept", accept);
-        let answer = request.send().await.unwrap();
-        (answer.status().as_u16(), answer.text().await.unwrap())
+        let response = request.send().await.unwrap();
+        (response.status().as_u16(), response.text().await.unwrap())
     };
     assert_eq!(get("", "*/*").await.0, 404);
     for value in ["one", "two"] {
@@ -203,13 +212,13 @@ async fn varnish_as_it_is_shipped_shows_what_is_there() {
         assert_eq!(get("", "*/*").await, (200, value.to_owned()));
         assert!(get("", "application/json").await.1.contains("mod_revision"));
     }
-    // It strips conditions, and cannot place a 304 without one.
+    // Varnish removes conditional headers and cannot handle a 304 for an unconditional request.
     assert_eq!(get("?wait=50ms&after=3", "*/*").await, (200, "two".to_owned()));
     let (waited, ()) = tokio::join!(get("?wait=20s&after=3", "*/*"), async {
         cluster.put(1, "a", "three").await.unwrap();
     });
     assert_eq!(waited, (200, "three".to_owned()));
-    // One who watches does not hold up another.
+    // Request coalescing must not block the second watch.
     let mut watches = Vec::new();
     for _ in 0..2 {
         let mut watch = client()
@@ -221,4 +230,70 @@ async fn varnish_as_it_is_shipped_shows_what_is_there() {
         read_until(&mut watch, "event: open").await;
         watches.push(watch);
     }
+}
+
+/// Starts a gRPC call with one message on a new connection. A `streaming` call keeps its request body open.
+async fn grpc(port: u16, method: &str, message: &[u8], streaming: bool) -> Incoming {
+    let connect = async || tokio::net::TcpStream::connect(("127.0.0.1", port)).await.ok();
+    let socket = TokioIo::new(eventually("the gRPC port to open", SOON, connect).await);
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), socket).await.unwrap();
+    tokio::spawn(connection);
+    let frame = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
+    let body = if streaming {
+        Body::from_stream(stream::iter([std::io::Result::Ok(frame)]).chain(stream::pending()))
+    } else {
+        Body::from(frame)
+    };
+    let request = http::Request::post(format!("http://127.0.0.1:{port}/etcdserverpb.{method}"))
+        .header("content-type", "application/grpc")
+        .header("te", "trailers");
+    let response = tokio::time::timeout(SOON, sender.send_request(request.body(body).unwrap()))
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(response.status(), 200, "{method}");
+    response.into_body()
+}
+
+async fn next_data(body: &mut Incoming) -> bytes::Bytes {
+    let frame = tokio::time::timeout(SOON, body.frame()).await.expect("a frame in time");
+    frame.expect("an open stream").unwrap().into_data().expect("data")
+}
+
+async fn assert_idle_watch_survives(gateway: Option<Gateway>, port: u16, key: u8, idle: Duration) {
+    let Some(_gateway) = gateway else { return };
+    // WatchRequest { create_request: { key } }
+    let mut watch = grpc(port, "Watch/Watch", &[0x0a, 3, 0x0a, 1, key], true).await;
+    let mut received = next_data(&mut watch).await.to_vec();
+    tokio::time::sleep(idle).await;
+    // PutRequest { key, value: "event" }
+    let put = grpc(port, "KV/Put", &[&[0x0a, 1, key, 0x12, 5][..], b"event"].concat(), false).await;
+    assert_eq!(put.collect().await.unwrap().trailers().expect("trailers")["grpc-status"], "0");
+    while !String::from_utf8_lossy(&received).contains("event") {
+        received.extend(next_data(&mut watch).await);
+    }
+}
+
+/// Runs both proxies with `inherited` in place of the timeouts that their gRPC sections have to override.
+async fn assert_proxies_carry_grpc(inherited: &str, idle: Duration) {
+    let cluster = Cluster::start(Setup::default()).await;
+    let (nginx_port, haproxy_port) = (free_port(), free_port());
+    let defaults = ["client_body", "grpc_read", "grpc_send"].map(|name| format!("{name}_timeout {inherited};\n"));
+    let nginx = Gateway::nginx(&(defaults.concat() + &documented("nginx", &cluster, nginx_port)));
+    let haproxy = Gateway::haproxy(&documented("haproxy", &cluster, haproxy_port).replace("75s", inherited));
+    tokio::join!(
+        assert_idle_watch_survives(nginx, nginx_port, b'n', idle),
+        assert_idle_watch_survives(haproxy, haproxy_port, b'h', idle)
+    );
+}
+
+#[tokio::test]
+async fn idle_grpc_watches_outlast_the_default_proxy_timeouts() {
+    assert_proxies_carry_grpc("1s", Duration::from_secs(3)).await;
+}
+
+#[tokio::test]
+#[ignore = "takes 130 s"]
+async fn grpc_watches_survive_two_idle_minutes() {
+    assert_proxies_carry_grpc("60s", Duration::from_secs(130)).await;
 }

@@ -1,0 +1,146 @@
+//! Executes the shell blocks of every page.
+
+use std::io::Write as _;
+
+use crate::page::{Element, Page, repository};
+use crate::shell;
+
+#[derive(Default)]
+struct Step {
+    line: usize,
+    command: String,
+    /// Lines that the output must contain. `…` matches any text.
+    expected: Vec<String>,
+    background: bool,
+}
+
+impl Step {
+    fn new(line: usize, command: &str) -> Step {
+        Step {
+            line,
+            command: command.to_owned(),
+            ..Step::default()
+        }
+    }
+
+    fn script(&self, page: &str) -> String {
+        let Step { line, command, .. } = self;
+        let (suffix, wait, extension) = if self.background {
+            (" &", "eventually ", "log")
+        } else {
+            ("", "", "out")
+        };
+        let mut lines = vec![format!(
+            "step={page}:{line} output=line{line}.{extension}\n{{\n{command}{suffix}\n}} >$output 2>&1"
+        )];
+        lines.extend(self.expected.iter().map(|line| format!("{wait}printed '{}'", pattern(line))));
+        if self.expected.is_empty() {
+            lines.push("printed_no_error".to_owned());
+        }
+        lines.join("\n") + "\n"
+    }
+}
+
+/// Converts an expected line to a shell pattern for use between single quotes.
+fn pattern(line: &str) -> String {
+    let escape = |c: char| match c {
+        '\'' => r"'\''".to_owned(),
+        c if r"\[(*?".contains(c) => format!(r"\{c}"),
+        c => c.to_string(),
+    };
+    let parts: Vec<String> = line.split('…').map(|part| part.trim().chars().map(escape).collect()).collect();
+    parts.join("*")
+}
+
+/// In a `console` block, `$ ` starts a command and `> ` continues it. Other lines are output.
+fn console_steps(first_line: usize, text: &str) -> Vec<Step> {
+    let mut steps = Vec::new();
+    for (number, line) in (first_line..).zip(text.lines()) {
+        if let Some(command) = line.strip_prefix("$ ") {
+            steps.push(Step::new(number, command));
+            continue;
+        }
+        let step = steps.last_mut().expect("a console block starts with a command");
+        match line.strip_prefix("> ") {
+            Some(more) => step.command.extend(["\n", more]),
+            None => step.expected.push(line.to_owned()),
+        }
+    }
+    steps
+}
+
+/// Writes to stderr directly, because the test harness hides the output of passing tests.
+fn report_not_tested(page: &Page, line: usize, reason: &str) {
+    writeln!(std::io::stderr(), "!!! NOT TESTED: the commands at {}:{line}: {reason}", page.name).unwrap();
+}
+
+fn steps(page: &Page) -> Vec<Step> {
+    let mut steps = Vec::new();
+    let mut marker = ("", "");
+    for &(line, ref element) in &page.elements {
+        let previous = std::mem::take(&mut marker);
+        match element {
+            Element::Prose(_) => {}
+            Element::Comment(comment) => match comment.split_once(": ").unwrap_or((comment, "")) {
+                ("test", command) => steps.push(Step::new(line, command)),
+                ("needs", program) if !shell::is_installed(program) => {
+                    report_not_tested(page, line, &format!("the rest of the page needs {program}"));
+                    break;
+                }
+                other => marker = other,
+            },
+            Element::Block { language, text } => match (previous, language.as_str()) {
+                (("not run", reason), _) if !reason.is_empty() => report_not_tested(page, line, reason),
+                (("tested by", path), _) => assert!(repository().join(path).exists(), "{}:{line}: {path}", page.name),
+                (("file", path), _) => steps.push(Step::new(line, &format!("cat >{path} <<'END'\n{text}\nEND"))),
+                ((marker, _), "console" | "sh" | "bash" | "shell") => {
+                    steps.extend(if language == "console" {
+                        console_steps(line + 1, text)
+                    } else {
+                        vec![Step::new(line, text)]
+                    });
+                    steps.last_mut().unwrap().background = marker == "background";
+                }
+                _ => {}
+            },
+        }
+    }
+    steps
+}
+
+fn run(page: &Page) -> Result<(), String> {
+    let script: String = steps(page).iter().map(|step| step.script(&page.name)).collect();
+    if script.is_empty() { Ok(()) } else { shell::run(&script) }
+}
+
+#[test]
+fn commands_of_every_page_succeed() {
+    let filter = std::env::var("PAGE").unwrap_or_default();
+    let pages: Vec<_> = Page::all().into_iter().filter(|page| page.name.contains(&filter)).collect();
+    assert!(!pages.is_empty(), "no page matches PAGE={filter}");
+    let failures: Vec<_> = pages.iter().filter_map(|page| run(page).err()).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn failed_commands_and_wrong_output_are_detected() {
+    for (text, passes) in [
+        ("```sh\nfalse\ntrue\n```", false),
+        ("1. Step\n\n   ```sh\n   false | cat\n   ```", false),
+        ("<!-- test: false -->", false),
+        ("```console\n$ echo abc\na?c\n```", false),
+        ("```console\n$ echo abc\nab\n```", false),
+        ("<!-- test: single_member -->\n```sh\ncurl localhost:3379/absent\n```", false),
+        ("```console\n$ echo \"{a'\n> [bcd]\"\n{a'\n[b…]\n```", true),
+    ] {
+        let result = run(&Page::parse("example", text));
+        assert_eq!(result.is_ok(), passes, "{text}\n{result:?}");
+    }
+}
+
+#[test]
+fn cluster_script_starts_no_member_if_a_port_is_in_use() {
+    let text = "<!-- test: single_member -->\n```console\n$ scripts/cluster up || echo failed\n…is already in use…\nfailed\n\
+                $ test ! -e cluster/node2.pid\n```";
+    run(&Page::parse("example", text)).unwrap();
+}

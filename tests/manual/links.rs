@@ -1,0 +1,71 @@
+//! Links, anchors and file names in the manual.
+
+use std::path::Path;
+
+use crate::page::{Page, code_spans, read, repository};
+
+/// Returns the anchors that GitHub derives from the headings.
+fn anchors(page: &Page) -> Vec<String> {
+    let anchor = |heading: &str| {
+        let words = heading.trim_start_matches(['#', ' ']).to_lowercase().replace(' ', "-");
+        words.replace(|c: char| !c.is_alphanumeric() && c != '-' && c != '_', "")
+    };
+    page.prose().lines().filter(|line| line.starts_with('#')).map(anchor).collect()
+}
+
+fn broken_links(page: &Page) -> Vec<String> {
+    let resolves = |link: &str| {
+        let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+        let path = Path::new(&page.name);
+        let path = if file.is_empty() {
+            path.to_owned()
+        } else {
+            path.with_file_name(file)
+        };
+        repository().join(&path).exists() && (anchor.is_empty() || anchors(&Page::open(path)).iter().any(|other| other == anchor))
+    };
+    let prose = page.prose();
+    let links = prose.split("](").skip(1).filter_map(|rest| rest.split(')').next());
+    links
+        .filter(|link| !link.contains("://") && !resolves(link))
+        .map(|link| format!("{}: {link}", page.name))
+        .collect()
+}
+
+#[test]
+fn links_and_anchors_resolve() {
+    let broken: Vec<_> = Page::all()
+        .iter()
+        .chain([&Page::open("ARCHITECTURE.md")])
+        .flat_map(broken_links)
+        .collect();
+    assert!(broken.is_empty(), "{broken:#?}");
+}
+
+#[test]
+fn missing_files_and_anchors_are_detected() {
+    let page = Page::parse("docs/cli.md", "[a](absent.md) [b](#absent) [c](../README.md#metcd)");
+    assert_eq!(broken_links(&page), ["docs/cli.md: absent.md", "docs/cli.md: #absent"]);
+}
+
+#[test]
+fn named_repository_files_exist() {
+    for page in Page::all() {
+        for word in code_spans(&page.prose()).flat_map(str::split_whitespace) {
+            if ["scripts/", "tests/", "src/", "packaging/"]
+                .iter()
+                .any(|directory| word.starts_with(directory))
+            {
+                assert!(repository().join(word).exists(), "{}: {word}", page.name);
+            }
+        }
+    }
+}
+
+#[test]
+fn readme_links_to_every_page() {
+    let readme = read("README.md");
+    for page in Page::all().iter().filter(|page| page.name != "README.md") {
+        assert!(readme.contains(&format!("]({})", page.name)), "{}", page.name);
+    }
+}

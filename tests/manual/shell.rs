@@ -1,0 +1,69 @@
+//! Runs a script in a temporary directory, with free loopback ports in place of the documented addresses.
+
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::page::{read, repository};
+use crate::ports::free_ports;
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_metcd");
+/// A page takes seconds. The limit stops a command that hangs.
+const LIMIT_SECONDS: &str = "300";
+
+/// Gives each documented pair of a client and a peer address its own ports, so that a command for the wrong member fails.
+fn with_free_ports(script: &str) -> String {
+    let machines = (1..=9).map(|n| (format!("10.0.0.{n}"), 3379));
+    let local = [3379, 4379, 5379, 7379].map(|port| ("127.0.0.1".to_owned(), port));
+    let mut script = script.replace("localhost:", "127.0.0.1:");
+    for (host, client) in machines.chain(local).chain([("10.0.1.1".to_owned(), 2379)]) {
+        for (documented, free) in (client..).zip(free_ports::<2>()) {
+            script = script.replace(&format!("{host}:{documented}"), &format!("127.0.0.1:{free}"));
+        }
+    }
+    assert!(!script.contains("10.0."), "an address has no replacement:\n{script}");
+    script
+}
+
+/// Returns the search path: the `metcd` wrapper, the etcd programs that scripts/compat has built, and the system's path.
+fn search_path() -> String {
+    let target = Path::new(PROGRAM).ancestors().nth(2).unwrap();
+    let system = std::env::var("PATH").unwrap();
+    format!(
+        "{}/tests/manual/bin:{}/etcd-tools:{system}",
+        repository().display(),
+        target.display()
+    )
+}
+
+pub fn is_installed(program: &str) -> bool {
+    std::env::split_paths(&search_path()).any(|directory| directory.join(program).is_file())
+}
+
+/// Runs `script` after prelude.sh. The error contains the output of the failed step.
+pub fn run(script: &str) -> Result<(), String> {
+    let directory = tempfile::tempdir().unwrap();
+    let home = directory.path();
+    symlink(repository().join("scripts"), home.join("scripts")).unwrap();
+    let script = with_free_ports(&(read("tests/manual/prelude.sh") + script));
+    std::fs::write(home.join("page.sh"), script.replace("/etc/metcd", "etc/metcd")).unwrap();
+    let report = std::fs::File::create(home.join("report")).unwrap();
+    let status = Command::new("timeout")
+        .args(["--kill-after=30", LIMIT_SECONDS, "bash", "page.sh"])
+        .current_dir(home)
+        .env_clear()
+        .env("PATH", search_path())
+        .env("HOME", home)
+        .env("METCD_BIN", PROGRAM)
+        .stdin(Stdio::null())
+        .stdout(report.try_clone().unwrap())
+        .stderr(report)
+        .status()
+        .unwrap();
+    let report = std::fs::read(home.join("report")).unwrap();
+    if status.success() {
+        Ok(())
+    } else {
+        Err(format!("{status}\n{}", String::from_utf8_lossy(&report)))
+    }
+}

@@ -68,9 +68,9 @@ pub struct Node {
 }
 
 /// Cancels a command that is still queued when its caller stops waiting.
-struct GivenUp<'a>(&'a Gate);
+struct CancelOnDrop<'a>(&'a Gate);
 
-impl Drop for GivenUp<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         self.0.cancel();
     }
@@ -129,7 +129,7 @@ impl Node {
         if self.shared.waiting.count.load(Ordering::Relaxed) > self.shared.waiting.max + reserve {
             return Err(ProposeError::Overloaded);
         }
-        let _given_up = GivenUp(&gate);
+        let _cancel_on_drop = CancelOnDrop(&gate);
         let command = Command {
             seq: 0,
             idempotency,

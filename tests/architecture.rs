@@ -1,10 +1,11 @@
-//! ARCHITECTURE.md promises a test for each of its rules. Its rooms import each other in one direction. What the program relies on in its own build must be there, and a release has no known bugs.
+//! Structural checks: each rule of ARCHITECTURE.md has a test, modules are layered, required build settings are present, and a release
+//! build cannot contain mutants.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The text of every source file below `directory`.
+/// Appends the contents of all Rust files under `directory` to `text`.
 fn sources(directory: &Path, text: &mut String) {
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -32,9 +33,9 @@ fn each_of_the_thirty_rules_has_tests_that_are_named_after_it() {
     }
 }
 
-/// The rooms: the modules of `src`, from the ground up. Each may import those before it, so that there is no circle, and each can be read without
-/// those that use it.
-const ROOMS: &[&str] = &[
+/// The modules of `src`, lowest layer first. A module can import only earlier modules, so there are no cycles and each module can be read
+/// without its users.
+const MODULES: &[&str] = &[
     "mutants",
     "text",
     "member_url",
@@ -65,7 +66,7 @@ const ROOMS: &[&str] = &[
     "fuzzing",
 ];
 
-/// The rooms that the shipped code of each room names.
+/// Returns the modules that the production code of each module imports.
 fn imports() -> BTreeMap<String, BTreeSet<String>> {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut found = BTreeMap::new();
@@ -86,17 +87,17 @@ fn imports() -> BTreeMap<String, BTreeSet<String>> {
         if path.ancestors().any(|part| only_tests.contains(&part.with_extension(""))) {
             continue;
         }
-        let room = path.strip_prefix(&source).unwrap().iter().next().unwrap();
-        let room = Path::new(room).file_stem().unwrap().to_str().unwrap().to_owned();
-        let named = rooms_named(&code).into_iter().filter(|named| *named != room);
-        found.entry(room.clone()).or_insert_with(BTreeSet::new).extend(named);
+        let module = path.strip_prefix(&source).unwrap().iter().next().unwrap();
+        let module = Path::new(module).file_stem().unwrap().to_str().unwrap().to_owned();
+        let named = imported_modules(&code).into_iter().filter(|named| *named != module);
+        found.entry(module.clone()).or_insert_with(BTreeSet::new).extend(named);
     }
-    // Declares the others.
+    // The crate root only declares modules.
     found.remove("lib");
     found
 }
 
-/// The code of a file without comments and tests. Modules that only tests have are noted by their path without an extension.
+/// Returns a file's code without comments and tests. Adds the extensionless paths of test-only modules to `only_tests`.
 fn shipped(path: &Path, only_tests: &mut BTreeSet<PathBuf>) -> String {
     let text = std::fs::read_to_string(path).unwrap();
     let is_root = ["lib", "mod"].contains(&path.file_stem().unwrap().to_str().unwrap());
@@ -123,8 +124,8 @@ fn shipped(path: &Path, only_tests: &mut BTreeSet<PathBuf>) -> String {
     code
 }
 
-/// What follows each `crate::`, also in braces.
-fn rooms_named(code: &str) -> BTreeSet<String> {
+/// Returns the first path segment after each `crate::`, including grouped imports.
+fn imported_modules(code: &str) -> BTreeSet<String> {
     let first_name = |path: &str| path.chars().take_while(|&c| c.is_alphanumeric() || c == '_').collect::<String>();
     let mut named = BTreeSet::new();
     for path in code.split("crate::").skip(1) {
@@ -151,24 +152,28 @@ fn rooms_named(code: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn rooms_import_only_what_is_below_them() {
+fn modules_import_only_lower_layers() {
     let imports = imports();
-    let unplaced: Vec<&str> = imports.keys().map(String::as_str).filter(|room| !ROOMS.contains(room)).collect();
-    assert!(unplaced.is_empty(), "{unplaced:?} have no place in ROOMS");
-    for (at, room) in ROOMS.iter().enumerate() {
+    let unplaced: Vec<&str> = imports
+        .keys()
+        .map(String::as_str)
+        .filter(|module| !MODULES.contains(module))
+        .collect();
+    assert!(unplaced.is_empty(), "{unplaced:?} are missing from the list of modules");
+    for (at, module) in MODULES.iter().enumerate() {
         let upward: Vec<&String> = imports
-            .get(*room)
+            .get(*module)
             .into_iter()
             .flatten()
-            .filter(|named| !ROOMS[..at].contains(&named.as_str()))
+            .filter(|named| !MODULES[..at].contains(&named.as_str()))
             .collect();
-        assert!(upward.is_empty(), "{room} imports {upward:?}, which is not below it");
+        assert!(upward.is_empty(), "{module} imports {upward:?}, which is not below it");
     }
 }
 
-/// A front parses and answers. What it wants done, or to know, it asks the api for.
+/// The HTTP layer only parses requests and formats responses. It accesses the member through `api`.
 #[test]
-fn a_front_reaches_the_member_through_the_api_alone() {
+fn http_accesses_the_member_only_through_the_api() {
     let imports = imports();
     for inside in [
         "store",
@@ -186,19 +191,22 @@ fn a_front_reaches_the_member_through_the_api_alone() {
     }
 }
 
-/// A panic in one thread leaves the others with what it was at half done: raft-rs and the engines panic where nothing may go on (rule 5).
+/// raft-rs and the engines panic on unrecoverable errors. Unwinding would expose partial updates to other threads (rule 5).
 #[test]
-fn a_panic_ends_the_program_that_is_shipped() {
+fn release_build_aborts_on_panic() {
     let manifest = include_str!("../Cargo.toml").parse::<toml::Table>().unwrap();
     let profiles = manifest["profile"].as_table().unwrap();
     assert_eq!(profiles["release"]["panic"].as_str(), Some("abort"));
     for (name, profile) in profiles.iter().filter(|(name, _)| *name != "release") {
         let inherits_it = profile.get("inherits").is_some_and(|of| of.as_str() == Some("release"));
-        assert!(!inherits_it || profile.get("panic").is_none(), "profile {name} takes it back");
+        assert!(
+            !inherits_it || profile.get("panic").is_none(),
+            "profile {name} overrides the panic strategy"
+        );
     }
 }
 
-/// Compiles `src/mutants.rs`, which needs nothing else, with the feature and without; what the compiler complains of, or nothing.
+/// Compiles the standalone file `src/mutants.rs` with `options`. Returns the compiler output on failure.
 fn compile_mutants(options: &[&str]) -> Option<String> {
     let directory = tempfile::tempdir().expect("a directory");
     let output = Command::new(Path::new(env!("CARGO")).with_file_name("rustc"))
@@ -223,15 +231,15 @@ fn compile_mutants(options: &[&str]) -> Option<String> {
 }
 
 #[test]
-fn a_release_cannot_contain_the_known_bugs() {
+fn release_build_cannot_contain_mutants() {
     let with_bugs = r#"feature="mutants""#;
-    let complaint = compile_mutants(&["-O", "--cfg", with_bugs]).expect("an optimised build without assertions refuses them");
+    let complaint = compile_mutants(&["-O", "--cfg", with_bugs]).expect("an optimized build without assertions rejects the feature");
     assert!(complaint.contains("must not be used in a release build"), "{complaint}");
-    // It is that which is refused, and not the file.
+    // Other combinations compile.
     assert_eq!(compile_mutants(&["-O"]), None);
     assert_eq!(compile_mutants(&["-O", "-C", "debug-assertions=on", "--cfg", with_bugs]), None);
 
-    // The refusal is part of every build of the library, a release has no assertions, and nothing asks for the feature unasked.
+    // The guard is part of every library build, the release profile has no debug assertions, and no other feature enables mutants.
     let lib = include_str!("../src/lib.rs");
     assert!(lib.contains("\n#[macro_use]\npub mod mutants;\n"));
     let manifest: toml::Table = include_str!("../Cargo.toml").parse().expect("a manifest");
@@ -240,7 +248,7 @@ fn a_release_cannot_contain_the_known_bugs() {
         let needs = needs.as_array().expect("a list");
         assert!(
             needs.iter().all(|need| need.as_str() != Some("mutants")),
-            "{feature} asks for the known bugs"
+            "{feature} enables mutants"
         );
     }
 }

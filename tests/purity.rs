@@ -1,6 +1,5 @@
-//! The line between the protocol and the world: the pure modules see no socket, clock, disk, thread, global randomness or unordered
-//! map. The simulator runs them from one seed, so a single leak makes a failure that cannot be repeated. And nothing at all, pure or not,
-//! knows the time of day, unless it is listed here with its reason.
+//! Checks that pure modules use no sockets, clocks, disks, threads, global randomness or unordered maps. Any such use would make simulation
+//! failures irreproducible. Also checks that only the files listed here read the wall clock.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +7,7 @@ use std::path::{Path, PathBuf};
 /// Files and directories under `src/` that are pure.
 const PURE: &[&str] = &["consensus", "state", "store/memory", "replica", "recovery/log.rs"];
 
-/// What must not appear there, and why.
+/// Names that are forbidden in pure modules, with the reason.
 const FORBIDDEN: &[(&str, &str)] = &[
     ("Instant::now", "a clock: time comes in as an input"),
     ("SystemTime", "a clock: time comes in as an input"),
@@ -32,7 +31,7 @@ const FORBIDDEN: &[(&str, &str)] = &[
     ("RandomState", "its order differs from run to run"),
 ];
 
-/// What tells the time of day. Nothing that decides may know it: a machine's clock may be wrong by years, and jump.
+/// Sources of wall-clock time. No decision may depend on them, because the clock can be wrong by years or jump.
 const WALL_CLOCKS: &[&str] = &[
     "SystemTime",
     "UNIX_EPOCH",
@@ -44,22 +43,22 @@ const WALL_CLOCKS: &[&str] = &[
     "CLOCK_REALTIME",
     "gettimeofday",
     "libc::time(",
-    // Of a file, by the same clock.
+    // File timestamps use the same clock.
     ".modified()",
     ".accessed()",
     ".created()",
 ];
 
-/// Who may know it, and what for.
-const MAY_TELL_THE_TIME: &[(&str, &str)] = &[
-    ("telemetry/files.rs", "the names of log files, and when a new one is due"),
-    ("serve/date.rs", "the Date of an answer"),
+/// Files that are allowed to read the wall clock, with the purpose.
+const WALL_CLOCK_USERS: &[(&str, &str)] = &[
+    ("telemetry/files.rs", "log file names and rotation"),
+    ("serve/date.rs", "the Date header"),
     ("cli/client/holder.rs", "the acquisition time of a lock, for messages"),
-    ("tls/time.rs", "when certificates begin and end"),
-    ("runtime/time_of_day.rs", "when people changed what, as they are told"),
+    ("tls/time.rs", "certificate validity"),
+    ("runtime/time_of_day.rs", "informational timestamps of changes"),
 ];
 
-/// A line that must have one of these names although the module is pure says so, with the reason: `// pure: the name of a type only`.
+/// Marker that exempts a line in a pure module, followed by the reason: `// pure: the name of a type only`.
 const EXEMPTION: &str = "// pure: ";
 
 fn rust_files(path: &Path, files: &mut Vec<PathBuf>) {
@@ -71,7 +70,7 @@ fn rust_files(path: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// The part of a file that is compiled into the program: tests at the end may use what they like.
+/// Returns the numbered lines of production code, without comments and trailing tests.
 fn shipped(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let is_code = |line: &str| !line.trim_start().starts_with("//");
     let numbered = text.lines().enumerate().map(|(at, line)| (at + 1, line));
@@ -98,7 +97,7 @@ fn pure_modules_see_no_clock_disk_socket_thread_randomness_or_unordered_map() {
     for pure in PURE {
         assert!(
             files.iter().any(|file| file.starts_with(source.join(pure))),
-            "src/{pure} is not there"
+            "src/{pure} does not exist"
         );
     }
     let found: Vec<String> = files
@@ -108,7 +107,7 @@ fn pure_modules_see_no_clock_disk_socket_thread_randomness_or_unordered_map() {
     assert!(found.is_empty(), "\n{}", found.join("\n"));
 }
 
-/// Tests are looked at, too: what they are given of the time of day, a function that they call takes.
+/// Finds wall clock uses. Tests are included, because a test that reads the wall clock implies a function that accepts it.
 fn wall_clocks(file: &Path, text: &str) -> Vec<String> {
     let is_code = |line: &str| !line.trim_start().starts_with("//");
     let lines = text.lines().enumerate().filter(|(_, line)| is_code(line));
@@ -120,21 +119,25 @@ fn wall_clocks(file: &Path, text: &str) -> Vec<String> {
 }
 
 #[test]
-fn nothing_that_decides_knows_the_time_of_day() {
+fn only_listed_files_read_the_wall_clock() {
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     rust_files(&source, &mut files);
     assert!(files.len() > 100, "{files:?}");
     let (excused, others): (Vec<PathBuf>, Vec<PathBuf>) = files
         .into_iter()
-        .partition(|file| MAY_TELL_THE_TIME.iter().any(|(excused, _)| *file == source.join(excused)));
+        .partition(|file| WALL_CLOCK_USERS.iter().any(|(excused, _)| *file == source.join(excused)));
     let read = |file: &PathBuf| fs::read_to_string(file).expect("read");
     let found: Vec<String> = others.iter().flat_map(|file| wall_clocks(file, &read(file))).collect();
-    assert!(found.is_empty(), "\na wall clock, which may be wrong:\n{}", found.join("\n"));
-    // An excuse that is not needed any more hides the next one.
-    assert_eq!(excused.len(), MAY_TELL_THE_TIME.len(), "{MAY_TELL_THE_TIME:?}");
+    assert!(found.is_empty(), "\nunexpected use of the wall clock:\n{}", found.join("\n"));
+    // An unused exemption would hide a future violation.
+    assert_eq!(excused.len(), WALL_CLOCK_USERS.len(), "{WALL_CLOCK_USERS:?}");
     for file in excused {
-        assert!(!wall_clocks(&file, &read(&file)).is_empty(), "{} needs no excuse", file.display());
+        assert!(
+            !wall_clocks(&file, &read(&file)).is_empty(),
+            "{} needs no exemption",
+            file.display()
+        );
     }
 }
 
@@ -145,7 +148,7 @@ fn a_wall_clock_is_found_in_code_and_tests_and_not_in_comments() {
 }
 
 #[test]
-fn the_check_finds_a_leak_and_heeds_comments_tests_and_exemptions() {
+fn check_finds_violations_and_skips_comments_tests_and_exemptions() {
     let text = "// HashMap\nuse std::collections::HashMap;\nlet x = HashSet::new(); // pure: never iterated\n#[cfg(test)]\nmod tests { fn f() { std::fs::read(\"x\"); } }\n";
     let found = violations(Path::new("x.rs"), text);
     assert_eq!(found, ["x.rs:2: HashMap: its order differs from run to run: use BTreeMap"]);

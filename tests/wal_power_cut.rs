@@ -1,25 +1,25 @@
-//! Power cuts: nothing that a log, or a cluster, acknowledged, or a store made durable, may be missing afterwards, whatever the disk had not
-//! flushed. A store that does not promise as much may be empty, but never anything else.
+//! Power failure tests. Data that a log or cluster acknowledged, or that a store made durable, must survive the loss of all unflushed
+//! writes. A store that is not crash-safe may also be empty.
 //!
-//! A child process appends and compacts as fast as it can, on an ext4 on a [`disk`] that knows what was flushed. At random moments the disk is
-//! copied as a power cut would leave it; the copy is mounted, the log in it is opened by another process and compared with
-//! what the acknowledged operations must have made. Every fourth time the child is killed and goes on from the copy.
+//! A child process appends and compacts continuously on an ext4 file system on a [`disk`] that tracks flushes. At random times, the disk is
+//! copied as a power failure would leave it. Another process opens the log on the mounted copy and checks it against the acknowledged
+//! operations. After every fourth copy, the child is killed and restarted from that copy.
 //!
-//! The same log on a disk that refuses writes for a moment, [`failing`].
+//! [`failing`] runs the same workload with temporary write errors.
 //!
-//! Controls without sync, of a log, a store and a cluster, show that the same harness sees losses. Needs root, FUSE and loop devices; elsewhere a weaker test with
-//! `kill -9` runs instead and says so.
+//! Control runs without syncs show that the harness detects losses in a log, a store and a cluster. The tests need root, FUSE and loop
+//! devices. Otherwise they print a notice and run a weaker test with `kill -9`.
 //!
-//! `scripts/power-cut --engine sled --cuts 500` runs it for long.
+//! For a long run, use `scripts/power-cut --engine sled --cuts 500`.
 
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
-    reason = "processes of this test report to each other so, and the figures are printed"
+    reason = "the test's processes communicate over stdout and print statistics"
 )]
 #![allow(
     clippy::disallowed_methods,
-    reason = "random moments are waited for; children end with a code that says what they found"
+    reason = "the test sleeps for random times, and child processes report through exit codes"
 )]
 
 use std::{
@@ -52,25 +52,25 @@ mod workload;
 use disk::{Disk, Mounted};
 
 const DISK_BYTES: u64 = 320 * 1024 * 1024;
-/// Of three members.
+/// Disk size for three members.
 const CLUSTER_DISK_BYTES: u64 = 768 * 1024 * 1024;
 const KILL_EVERY: u64 = 4;
 /// Exit code of a runner that could not set up its disk.
 const NO_DISK: i32 = 77;
-/// Exit code of a runner that found something missing.
+/// Exit code of a runner that detected data loss.
 const LOST: i32 = 78;
-/// For whatever a process is to do soon.
+/// Deadline for a child process to make progress.
 const TIMEOUT: Duration = Duration::from_secs(120);
 const ROLE: &str = "METCD_POWER_CUT_ROLE";
 
-/// Tests may not run beside each other: they would share the loop devices and, worse, the processor.
+/// Serializes the tests, which would otherwise compete for loop devices and CPU time.
 static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
 
-/// A generator whose sequence the seed decides.
+/// A seeded random number generator.
 pub struct Random(pub u64);
 
 impl Random {
-    /// The next number.
+    /// Returns the next number.
     pub fn draw(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -79,20 +79,20 @@ impl Random {
         z ^ (z >> 31)
     }
 
-    /// A number below `bound`.
+    /// Returns a number below `bound`.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.draw() % bound
     }
 }
 
-/// What a process of this test is to do; handed down in one environment variable.
+/// Instructions for a child process, passed in one environment variable.
 #[derive(Clone)]
 struct Task {
     role: &'static str,
     engine: String,
     dir: PathBuf,
     seed: u64,
-    /// Cuts of a runner, the acknowledged operation of a verifier.
+    /// Number of power failures for a runner, or the last acknowledged operation for a verifier.
     number: u64,
     sync: bool,
 }
@@ -112,7 +112,7 @@ impl Task {
         })
     }
 
-    /// This test binary again, with the task; `before` is put in front of it.
+    /// Returns a command that runs this test binary with the task, prefixed with `before`.
     fn command(&self, before: &[&str]) -> Command {
         let exe = env::current_exe().unwrap();
         let mut words: Vec<String> = before.iter().map(|word| (*word).to_owned()).collect();
@@ -156,7 +156,7 @@ fn task_of_a_child_process() {
     }
 }
 
-/// A child that appends, and what it acknowledged.
+/// An appending child process and its last acknowledged operation.
 struct Appender {
     child: Child,
     acknowledged: Arc<AtomicU64>,
@@ -165,7 +165,7 @@ struct Appender {
 
 impl Appender {
     fn start(task: &Task, dir: &Path) -> Self {
-        // On a disk that is to fail, its last words are no news.
+        // Hide the expected error output on a failing disk.
         let may_say_why = task.role != "fail";
         let task = Task {
             role: "append",
@@ -200,10 +200,10 @@ impl Appender {
 
     /// Waits until `op` is acknowledged, so that every cut sees new operations.
     fn wait_for(&mut self, op: u64) {
-        assert!(self.reaches(op), "the appending process ended");
+        assert!(self.reaches(op), "the appending process exited");
     }
 
-    /// Waits until `op` is acknowledged; false if it ends before.
+    /// Waits until `op` is acknowledged. Returns `false` if the process exits first.
     fn reaches(&mut self, op: u64) -> bool {
         let deadline = Instant::now() + TIMEOUT;
         while self.acknowledged() < op {
@@ -216,7 +216,7 @@ impl Appender {
         true
     }
 
-    /// Waits for its end; false if it goes on.
+    /// Waits for the process to exit. Returns `false` on timeout.
     fn ends_within(&mut self, timeout: Duration) -> bool {
         let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
@@ -230,15 +230,15 @@ impl Appender {
 }
 
 impl Appender {
-    /// Ends it, and whatever it has started.
+    /// Kills the process and its children.
     fn end(&mut self) {
-        // Nobody hears the child when it is killed: what it started is in its process group.
+        // A killed process cannot stop its children, so kill the process group.
         let group = format!("-{}", self.child.id());
         let _ = Command::new("kill").args(["-KILL", "--", &group]).stderr(Stdio::null()).status();
         let _ = self.child.wait();
     }
 
-    /// Ends it; all that it acknowledged.
+    /// Kills the process and returns its last acknowledged operation.
     fn end_and_count(mut self) -> u64 {
         self.end();
         if let Some(reader) = self.reader.take() {
@@ -259,15 +259,15 @@ impl Drop for Appender {
 struct Tally {
     cuts: u64,
     operations: u64,
-    /// Everything acknowledged was there.
+    /// All acknowledged data was present.
     whole: u64,
-    /// A store that does not survive crashes was open, and noticed it.
+    /// A store that is not crash-safe detected the unclean shutdown and was discarded.
     empty: u64,
-    /// The log noticed a loss and would not open.
+    /// The log detected a loss and failed to open.
     refused: u64,
-    /// Something was missing and nobody noticed.
+    /// Data was lost without an error.
     silent: u64,
-    /// Whole because the journal brought back what sled had lost or never got.
+    /// The journal restored entries that were missing in sled.
     restored: u64,
     unflushed_writes: u64,
     flushes: u64,
@@ -290,7 +290,7 @@ impl Tally {
     }
 }
 
-/// Opens the log in `dir` in a process of its own. One that dies counts as refused: the server would not have started.
+/// Checks the log in `dir` in a separate process. A crash counts as `refused`, because the server would not have started.
 fn verify(task: &Task, dir: &Path, acknowledged: u64, tally: &mut Tally) -> String {
     let task = Task {
         role: "verify",
@@ -305,11 +305,11 @@ fn verify(task: &Task, dir: &Path, acknowledged: u64, tally: &mut Tally) -> Stri
         .lines()
         .find(|line| ["whole", "empty", "refused", "silent"].iter().any(|word| line.starts_with(word)));
     let verdict = verdict.map_or_else(
-        || format!("refused: the process died: {}", String::from_utf8_lossy(&output.stderr).trim()),
+        || format!("refused: the process crashed: {}", String::from_utf8_lossy(&output.stderr).trim()),
         str::to_owned,
     );
     if !verdict.starts_with("whole") && !verdict.starts_with("empty") {
-        // What the log's engine had to say when it was opened.
+        // Show the engine's recovery messages.
         print!("{out}");
     }
     verdict
@@ -336,7 +336,7 @@ impl Live {
 
 /// The runner: cuts the power `task.number` times. Returns its exit code: 0, [`LOST`] or [`NO_DISK`].
 fn run(task: &Task) -> i32 {
-    // A cluster has its ports, and cannot run twice.
+    // A cluster has fixed ports, so it must stop before each verification.
     let is_cluster = cluster::engines(&task.engine).is_some();
     let (disk_bytes, kill_every, millis) = match is_cluster {
         true => (CLUSTER_DISK_BYTES, 1, 2_000),
@@ -389,7 +389,7 @@ fn run(task: &Task) -> i32 {
     if tally.refused + tally.silent > 0 { LOST } else { 0 }
 }
 
-/// How a run in a mount namespace of its own ended.
+/// Result of a run in a private mount namespace.
 #[derive(Debug, PartialEq)]
 enum Outcome {
     NothingLost,
@@ -416,7 +416,7 @@ fn in_a_runner(role: &'static str, engine: &str, default_cuts: u64, sync: bool) 
         number: number_from_env("METCD_POWER_CUT_CUTS", default_cuts),
         sync,
     };
-    // Mounts in it vanish with the last process.
+    // The namespace's mounts are removed when its last process exits.
     let ran = task
         .command(&["unshare", "--mount", "--propagation", "private"])
         .stderr(Stdio::inherit())
@@ -431,14 +431,14 @@ fn in_a_runner(role: &'static str, engine: &str, default_cuts: u64, sync: bool) 
         Some(0) => Outcome::NothingLost,
         Some(LOST) => Outcome::Lost,
         Some(NO_DISK) => Outcome::NoDisk(out),
-        // unshare itself.
+        // unshare failed.
         Some(1) => Outcome::NoDisk("unshare is not allowed".to_owned()),
-        _ => panic!("the runner ended with {}", output.status),
+        _ => panic!("the runner exited with {}", output.status),
     }
 }
 
 fn survives(engine: &str) {
-    // A cluster takes its time to start.
+    // Use fewer rounds for a cluster, which starts slowly.
     let cuts = if cluster::engines(engine).is_some() { 2 } else { 8 };
     match cut_power(engine, cuts, true) {
         Outcome::NothingLost => {}
@@ -447,15 +447,14 @@ fn survives(engine: &str) {
     }
 }
 
-/// Past the test harness, which shows nothing of a test that passes.
-fn say_loudly(what: &str) {
-    // A closed stderr hears nothing.
+/// Writes to stderr directly, because the test harness hides the output of passing tests.
+fn print_notice(what: &str) {
     let _ = writeln!(io::stderr(), "!!! {what}");
 }
 
-/// The weaker test for machines on which no disk can be made.
+/// Fallback test for machines that cannot create the simulated disk.
 fn survives_kills(engine: &str, why: &str) {
-    say_loudly(&format!(
+    print_notice(&format!(
         "NOT TESTED: POWER CUTS OF {engine}. This needs root, /dev/fuse, loop devices, mkfs.ext4 and unshare. Here: {why}\n\
          !!! Instead: kill -9, and one fdatasync or more counted for each append."
     ));
@@ -552,31 +551,31 @@ fn cluster_rocksdb_rocksdb_loses_nothing_in_a_power_cut() {
 }
 
 #[test]
-fn sled_goes_on_after_a_failed_write_without_what_the_disk_never_got() {
-    stands_on_the_disk("sled");
+fn sled_discards_unwritten_pages_after_a_write_error() {
+    survives_write_errors("sled");
 }
 
 #[test]
-fn sled_small_journal_goes_on_after_a_failed_write_without_what_the_disk_never_got() {
-    stands_on_the_disk("sled-small-journal");
+fn sled_small_journal_discards_unwritten_pages_after_a_write_error() {
+    survives_write_errors("sled-small-journal");
 }
 
 #[test]
-fn raft_engine_goes_on_after_a_failed_write_without_what_the_disk_never_got() {
-    stands_on_the_disk("raft-engine");
+fn raft_engine_discards_unwritten_pages_after_a_write_error() {
+    survives_write_errors("raft-engine");
 }
 
 #[cfg(feature = "rocksdb")]
 #[test]
-fn rocksdb_goes_on_after_a_failed_write_without_what_the_disk_never_got() {
-    stands_on_the_disk("rocksdb");
+fn rocksdb_discards_unwritten_pages_after_a_write_error() {
+    survives_write_errors("rocksdb");
 }
 
-fn stands_on_the_disk(engine: &str) {
+fn survives_write_errors(engine: &str) {
     match in_a_runner("fail", engine, 4, true) {
         Outcome::NothingLost => {}
-        Outcome::Lost => panic!("{engine} went on from what only the kernel's memory held"),
-        Outcome::NoDisk(why) => say_loudly(&format!("NOT TESTED: WRITES THAT FAIL, of {engine}. {why}")),
+        Outcome::Lost => panic!("{engine} relied on data that was only in the page cache"),
+        Outcome::NoDisk(why) => print_notice(&format!("NOT TESTED: WRITE ERRORS with {engine}. {why}")),
     }
 }
 
@@ -602,11 +601,11 @@ fn without_sync_this_test_sees_losses_of_a_store() {
 }
 
 fn sees_losses(engine: &str) {
-    // Of a cluster, each cut takes something; and each takes its time.
+    // A cluster loses data in every round, and its rounds are slow.
     let cuts = if cluster::engines(engine).is_some() { 2 } else { 6 };
     match cut_power(engine, cuts, false) {
         Outcome::Lost => {}
         Outcome::NothingLost => panic!("nothing was lost without a single sync: the test proves nothing"),
-        Outcome::NoDisk(why) => say_loudly(&format!("NOT TESTED: whether the power-cut test sees losses. {why}")),
+        Outcome::NoDisk(why) => print_notice(&format!("NOT TESTED: whether the power-cut test sees losses. {why}")),
     }
 }

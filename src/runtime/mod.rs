@@ -74,7 +74,7 @@ use crate::wal::Wal;
 /// Maximum number of events processed before jobs are executed. Bounds the latency of the first event.
 const MAX_EVENTS_PER_ROUND: usize = 4096;
 /// Maximum number of missed ticks replayed after a process pause. More ticks would start needless elections.
-const MAX_TICKS_MADE_UP: u32 = 3;
+const MAX_REPLAYED_TICKS: u32 = 3;
 /// Maximum delay before followers without forwarded commands are sent a new commit index.
 const ANNOUNCE_AFTER: Duration = Duration::from_millis(2);
 /// A peer that initiated no request in this interval may be unable to reach this member. A non-voter checks its membership every second.
@@ -348,7 +348,7 @@ impl Runtime {
         let mut made = 0;
         while Instant::now() >= self.next_tick {
             self.next_tick += self.options.tick;
-            made = (made + 1).min(MAX_TICKS_MADE_UP);
+            made = (made + 1).min(MAX_REPLAYED_TICKS);
         }
         if made == 0 {
             return;
@@ -407,13 +407,13 @@ impl Runtime {
         let is_unannounced = self.replica.is_commit_unannounced();
         self.announce_at = is_unannounced.then(|| self.announce_at.unwrap_or_else(|| Instant::now() + ANNOUNCE_AFTER));
         for job in jobs.drain(..) {
-            self.carry_out(job);
+            self.execute(job);
         }
         self.jobs = jobs;
         self.publish_leadership();
     }
 
-    fn carry_out(&mut self, job: Job<PathBuf>) {
+    fn execute(&mut self, job: Job<PathBuf>) {
         match job {
             Job::Send(messages) => self.transport.send(messages),
             Job::SendSnapshot { message, view } => self.send_snapshot(message, *view),

@@ -126,7 +126,7 @@ impl Transport {
         runtime: Handle,
         security: Security,
     ) -> reqwest::Result<Transport> {
-        let resolver = Resolver::of_the_system(runtime.clone());
+        let resolver = Resolver::system(runtime.clone());
         Ok(Transport(Arc::new(Inner {
             side_client: Client::new(&limits, 2, resolver.clone(), security.clone())?,
             security,
@@ -301,7 +301,7 @@ impl Transport {
     }
 
     /// Acquires one of [`MAX_CALLS`] permits and returns it with the remaining time.
-    async fn place_for_call(&self, deadline: Duration) -> Option<(SemaphorePermit<'_>, Duration)> {
+    async fn acquire_call_permit(&self, deadline: Duration) -> Option<(SemaphorePermit<'_>, Duration)> {
         if let Ok(place) = self.0.calls.try_acquire() {
             return Some((place, deadline));
         }
@@ -316,7 +316,7 @@ impl Transport {
         let Some(peer) = self.0.peers.read().get(&to).cloned() else {
             return Err(LeaderError::NoLeader);
         };
-        let (_place, deadline) = self.place_for_call(deadline).await.ok_or(LeaderError::NoLeader)?;
+        let (_place, deadline) = self.acquire_call_permit(deadline).await.ok_or(LeaderError::NoLeader)?;
         let url = url_of(&peer.destination.places.base(), "raft/call").map_err(|_| LeaderError::NoLeader)?;
         let client = &self.0.side_client;
         let request = client

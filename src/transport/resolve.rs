@@ -41,7 +41,7 @@ struct Known {
 
 impl Resolver {
     /// Uses the system resolver on blocking threads of `runtime`.
-    pub(super) fn of_the_system(runtime: Handle) -> Resolver {
+    pub(super) fn system(runtime: Handle) -> Resolver {
         Resolver::new(runtime, |name| Ok((name, 0).to_socket_addrs()?.collect()))
     }
 

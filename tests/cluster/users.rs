@@ -211,7 +211,7 @@ async fn joining_member_serves_no_request_before_it_has_the_auth_state() {
         (status, answer["detail"].as_str().unwrap_or_default().to_owned())
     };
     eventually("the joining member to wait for the auth state", SOON, async || {
-        status().await.1.contains("does not know them yet").then_some(())
+        status().await.1.contains("has not loaded the users yet").then_some(())
     })
     .await;
     cluster.links.heal();

@@ -37,10 +37,12 @@ async fn assert_rejected_after_crash(cluster: &mut Cluster, credentials: &str, e
         (status == expected || body.to_string().contains("authentication change")).then_some(())
     })
     .await;
-    let range = json!({ "key": "c2VjcmV0", "serializable": true });
+    let range = cluster.http.post(format!("{}/v3/kv/range", cluster.url(1)));
+    let range = range.header("authorization", credentials).header("grpc-timeout", "1S");
+    let range = range.json(&json!({ "key": "c2VjcmV0", "serializable": true }));
     let responses = join_all(requests.iter().map(|(request, body)| ask(cluster, 1, credentials, request, body)));
-    let (responses, (etcd_status, _)) = tokio::join!(responses, ask(cluster, 1, credentials, "POST /v3/kv/range", &range));
-    assert!(etcd_status >= 400, "{etcd_status}");
+    let (responses, range) = tokio::join!(responses, range.send());
+    assert!(!range.unwrap().status().is_success());
     for ((request, _), (status, body)) in requests.iter().zip(responses) {
         assert!(status == expected || body["code"] == "not_ready", "{request}: {status} {body}");
     }

@@ -301,6 +301,8 @@ pub(super) fn verdict(error: &io::Error) -> Option<TrustError> {
 
 #[cfg(test)]
 mod tests {
+    use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+
     use tokio::io::duplex;
     use tokio_rustls::rustls::ServerConfig;
     use tokio_rustls::{TlsAcceptor, TlsConnector};

@@ -480,7 +480,7 @@ const CASES: &[Case] = &[
         |stage| stage.fails(1, &["config", "show", "--set", "raft.tik=1s"], "raft.tick"),
     ),
     ("serve", serve, |stage| {
-        stage.fails(1, &["serve", "--set", "raft.tik=1s"], "raft.tick");
+        stage.fails(2, &["serve", "--set", "raft.tik=1s"], "raft.tick");
     }),
     (
         "wal dump",

@@ -205,6 +205,9 @@ where
         let inner = self.0.clone();
         if etcd::is_grpc(&parts) {
             return Box::pin(async move {
+                if etcd::is_health_check(&parts) {
+                    return Ok(etcd::check_health(&parts.headers, Body::new(body), inner.request_timeout).await);
+                }
                 match timeout(inner.request_timeout, inner.api.wait()).await {
                     Ok(Some(api)) => api.clone().call(Request::from_parts(parts, body)).await,
                     Ok(None) | Err(_) => Ok(etcd::unavailable()),

@@ -170,12 +170,14 @@ where
 /// Serves a gRPC call. The HTTP status is always 200, because gRPC has a separate status.
 async fn serve_grpc(app: &App, request: Request<Body>) -> Response {
     let has_users = app.api.has_users();
+    app.connections.set_authentication(has_users);
     let is_about_users = is_about_users(request.uri().path());
     if !app.config.log.access_log && !has_users && !is_about_users {
         return app.etcd.grpc(request).await;
     }
     let (arrived, received) = (Instant::now(), request.body().size_hint().lower());
     let (parts, body) = request.into_parts();
+    protect_connection(app, has_users, &parts, || etcd::caller_of(&parts.headers));
     let response = app.etcd.grpc(Request::from_parts(parts.clone(), body)).await;
     if is_about_users {
         app.connections.tell_addresses();
@@ -194,6 +196,14 @@ fn is_about_users(path: &str) -> bool {
     ["/v1/auth", "/v3/auth/", "/v3beta/auth/", "/etcdserverpb.Auth/"]
         .iter()
         .any(|known| path.starts_with(known))
+}
+
+/// Protects the connection of an authenticated caller from eviction at the connection limit.
+fn protect_connection(app: &App, has_users: bool, parts: &Parts, caller: impl FnOnce() -> Caller) {
+    app.connections.set_authentication(has_users);
+    if has_users && let Some(remote) = parts.extensions.get::<Remote>() {
+        remote.slot.protect(|| app.api.name_of(&caller()));
+    }
 }
 
 async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
@@ -217,6 +227,7 @@ async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
     });
     // An oversized or undecodable path counts as an invalid key.
     let route = target.as_ref().map_or(Route::ShortKey, |target| target.route);
+    protect_connection(app, had_users, &parts, || app.caller_at(route, &parts));
     let (cors, reply) = match (app.guard.check(&parts, had_users), target) {
         (Err(refused), _) => (None, Err(refused)),
         (Ok(cors), Err(invalid)) => (cors, Err(invalid)),
@@ -246,6 +257,8 @@ async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
         app.connections.tell_addresses();
     }
     if had_users || app.api.has_users() {
+        // A password is known only after it was verified.
+        protect_connection(app, app.api.has_users(), &parts, || app.caller_at(route, &parts));
         audit::note(app, route, &parts, &response, &trace);
     }
     if app.config.log.access_log {

@@ -33,6 +33,7 @@ mod directories;
 mod failover;
 mod figures;
 mod full_disk;
+mod grpc;
 mod hashes;
 mod membership;
 mod mixed;

@@ -1,20 +1,16 @@
 //! The `Lease` service. `LeaseKeepAlive` and `LeaseTimeToLive` report a missing lease in the response instead of failing.
 
-use futures_util::{StreamExt as _, stream};
+mod keep_alive;
 
 use super::call::Call;
 use super::header::signed;
-use super::message::Stream;
 use super::proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
-    LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use super::status::{Code, Status};
 use super::{Front, error};
 use crate::api::{LeaseGrant, MAX_TTL, Refusal};
-
-/// Concurrent renewals per stream. Each renewal waits for the leader.
-const RENEWALS: usize = 64;
 
 impl Front {
     pub(super) async fn lease_grant(&self, call: &Call, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
@@ -42,27 +38,6 @@ impl Front {
         Ok(LeaseRevokeResponse {
             header: self.header(applied.revision),
         })
-    }
-
-    /// Returns one response per request, in request order.
-    pub(super) fn lease_keep_alive(&self, requests: Stream<LeaseKeepAliveRequest>) -> Stream<LeaseKeepAliveResponse> {
-        let front = self.clone();
-        let renewals = requests.map(move |request| {
-            let front = front.clone();
-            async move { front.renew(request?.id).await }
-        });
-        let state = (renewals.buffered(RENEWALS).boxed(), self.clone(), true);
-        let responses = stream::unfold(Some(state), |state| async move {
-            let (mut responses, front, is_idle) = state?;
-            let response = tokio::select! {
-                biased;
-                response = responses.next() => response?,
-                status = front.idle(), if is_idle => return Some((Err(status), None)),
-            };
-            let is_idle = is_idle && !response.as_ref().is_ok_and(|response| response.ttl > 0);
-            Some((response, Some((responses, front, is_idle))))
-        });
-        responses.boxed()
     }
 
     pub(super) async fn lease_time_to_live(&self, call: &Call, request: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Status> {
@@ -97,20 +72,6 @@ impl Front {
             header: self.header(leases.revision),
             leases: ids.collect(),
         })
-    }
-}
-
-impl Front {
-    async fn renew(&self, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-        let call = self.call_now();
-        // Read the revision first: a successful renewal proves that the lease had not expired at this revision.
-        let header = self.header(self.api.revision());
-        let ttl = match self.api.keep_lease_alive(&call.context(), id.cast_unsigned(), None).await {
-            Ok(ttl_ms) => seconds(ttl_ms),
-            Err(refused) if matches!(refused.refusal, Refusal::LeaseNotFound { .. }) => 0,
-            Err(refused) => return Err(error::refused(refused)),
-        };
-        Ok(LeaseKeepAliveResponse { header, id, ttl })
     }
 }
 

@@ -36,6 +36,9 @@ const CALL_SLACK: Duration = Duration::from_millis(100);
 /// Maximum number of concurrent relayed requests, each of which uses a connection. Further requests wait, so that many lease renewals
 /// through a follower cannot exhaust the file descriptors of either member.
 const MAX_CALLS: usize = 64;
+/// Idle connections that are kept for relayed requests. Renewals complete in bursts, so a small pool would cost most of them a new
+/// connection and TLS handshake.
+const MAX_IDLE_CALLS: usize = MAX_CALLS / 2;
 /// Maximum response size for [`Transport::call`] and [`Transport::fetch_members`].
 const MAX_ANSWER_BYTES: usize = 4 << 20;
 
@@ -128,7 +131,7 @@ impl Transport {
     ) -> reqwest::Result<Transport> {
         let resolver = Resolver::system(runtime.clone());
         Ok(Transport(Arc::new(Inner {
-            side_client: Client::new(&limits, 2, resolver.clone(), security.clone())?,
+            side_client: Client::new(&limits, MAX_IDLE_CALLS, resolver.clone(), security.clone())?,
             security,
             calls: Semaphore::new(MAX_CALLS),
             identity,

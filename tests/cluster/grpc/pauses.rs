@@ -75,3 +75,37 @@ async fn empty_data_frames_are_ignored() {
     client.send(stream, WATCH_A);
     client.expect_messages(stream, 1);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_keep_alives_during_an_election_get_responses_in_order() {
+    #[derive(prost::Message)]
+    struct KeepAliveResponse {
+        #[prost(int64, tag = "2")]
+        id: i64,
+        #[prost(int64, tag = "3")]
+        ttl: i64,
+    }
+    let lease_exists = |message: &Vec<u8>| {
+        let response: KeepAliveResponse = prost::Message::decode(&message[..]).unwrap();
+        (response.id, response.ttl > 0)
+    };
+    let (mut cluster, mut client) = start(Setup::of(3)).await;
+    cluster.have_lead(1, 2).await;
+    assert_eq!(client.call(GRANT, GRANT_7).status, OK);
+    cluster.node(2).kill();
+    let stream = client.open(KEEP_ALIVE);
+    for _ in 0..10_000 {
+        client.send(stream, RENEW_7);
+        client.send(stream, b"\x08\x09");
+    }
+    client.expect_messages(stream, 20_000);
+
+    // A later request must not reuse an earlier renewal.
+    assert_eq!(client.call("/etcdserverpb.Lease/LeaseRevoke", RENEW_7).status, OK);
+    client.send(stream, RENEW_7);
+    client.frame(DATA, END_STREAM, stream, b"");
+    let response = client.wait(stream, |_| false);
+    assert_eq!(response.status, OK);
+    let expected = [(7, true), (9, false)].repeat(10_000).into_iter().chain([(7, false)]);
+    assert!(response.messages.iter().map(lease_exists).eq(expected));
+}

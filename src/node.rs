@@ -56,6 +56,8 @@ pub struct NodeStatus {
     pub quarantined: Option<String>,
     /// A conflict between the cluster of this member and its configuration or peers, with the remedy.
     pub cluster_conflict: Option<String>,
+    /// Identifies this start of the member.
+    pub boot: u64,
     /// Replication progress of each member. Empty except on the leader.
     pub peers: Vec<PeerProgress>,
 }
@@ -330,6 +332,7 @@ impl Node {
             not_ready_reason,
             quarantined: self.shared.quarantine(),
             cluster_conflict,
+            boot: self.shared.boot,
             peers: published.peers.clone(),
         }
     }

@@ -99,7 +99,10 @@ impl Api {
             .look(&Caller::Local, Request::Leases)
             .map_err(|refused| refused.refusal)?;
         let life = &node.shared().life;
-        if !life.is_running() || life.is_draining() {
+        if life.is_running() && life.is_draining() {
+            return Err(Refusal::NotReady("about to shut down (server.drain)".to_owned()));
+        }
+        if !life.is_running() {
             return Err(Refusal::NotReady("shutting down".to_owned()));
         }
         node.ensure_serving().map_err(|error| Refused::from(error).refusal)

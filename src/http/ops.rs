@@ -71,6 +71,7 @@ pub(super) fn status(call: &mut Call<'_>) -> Reply {
         "not_ready_reason": node.not_ready_reason,
         "quarantined": node.quarantined,
         "cluster_conflict": node.cluster_conflict,
+        "boot_id": node.boot,
         "proposals_pending": node.proposals_pending,
         "leases": status.leases,
         "watchers": status.watchers,

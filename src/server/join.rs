@@ -76,7 +76,7 @@ async fn check_one_cluster(urls: &[String], client: &Client) -> Result<(), Serve
         return Ok(());
     }
     let ids = join_all(urls.iter().map(|url| probe::endpoint(client, url))).await;
-    let clusters: BTreeMap<u64, &String> = ids.into_iter().zip(urls).filter_map(|(id, url)| Some((id.ok()??, url))).collect();
+    let clusters: BTreeMap<u64, &String> = ids.into_iter().zip(urls).filter_map(|(id, url)| Some((id.ok()??.0, url))).collect();
     if clusters.len() < 2 {
         return Ok(());
     }
@@ -199,7 +199,7 @@ fn describe_mismatch(id: u64, peer: u64, remote: Option<probe::Remote>) -> Strin
     }
 }
 
-/// Checks that no other data directory has used `id`. The error continues a sentence about the peer.
+/// Checks that no other data directory has used `id`. The caller puts the name of the peer before the error.
 fn check_is_new(table: &serde_json::Value, id: u64, own_incarnation: u64) -> Result<(), String> {
     let table = MemberTable::deserialize(table).map_err(|error| format!("returned an invalid member list ({error})"))?;
     if table.removed.contains(&id) {

@@ -458,7 +458,7 @@ fn election_timeout(config: &Config) -> Duration {
 }
 
 fn transport_limits(config: &Config) -> TransportLimits {
-    // One append and one entry at once: an entry holds at least one request, whatever its size.
+    // A body must fit one append plus one entry, which contains at least one request of any allowed size.
     // The floor covers the largest value and etcd request that any member can be configured to accept (32 MiB), plus its batch.
     let max_entry_bytes = (2 * config.limits.max_request_bytes).max(36 << 20);
     let max_body_bytes = (max_entry_bytes + config.raft.max_message_bytes + (1 << 20)) as usize;

@@ -49,7 +49,7 @@ pub(super) struct Running {
     pub peer_thread: PeerThread,
 }
 
-/// Serves normally while `/readyz` fails, so that load balancers remove this member. Returns the reason if the member fails meanwhile.
+/// Serves normally while `/readyz` fails, so that load balancers remove this member. Returns the reason if the member fails during the drain.
 pub(super) async fn drain(shared: &Shared, time: Duration) -> Option<Fatal> {
     if time.is_zero() {
         return None;
@@ -80,7 +80,7 @@ pub(super) async fn shut_down(running: Running, mut client_server: JoinHandle<()
     let drained = async {
         others.transfer_leadership(&node).await;
         log_join((&mut client_server).await);
-        // This member may have become the leader meanwhile.
+        // This member may have become the leader during the wait.
         others.transfer_leadership(&node).await;
     };
     let is_quorum_lost = tokio::select! {

@@ -300,7 +300,10 @@ async fn old_members_do_not_serve_next_to_a_recovered_cluster() {
 
 #[tokio::test]
 async fn recovery_of_one_member_does_not_stop_a_healthy_majority() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).set("log.level=info,metcd::server=debug")).await;
+    for id in [2, 3] {
+        logs(&mut cluster, id, "cluster check passed").await;
+    }
     recover(&mut cluster, 1);
     cluster.node(1).start();
     is_blocked(&mut cluster, 1, "does not belong to the cluster").await;
@@ -323,4 +326,31 @@ async fn unrelated_cluster_at_outdated_addresses_is_only_a_warning() {
     cluster.node(1).start();
     serves_with_a_warning(&mut cluster, 1).await;
     assert!(cluster.put(2, "k", "v").await.unwrap().is_success());
+}
+
+/// The default configuration has this effect on two hosts.
+#[tokio::test]
+async fn single_members_with_the_same_cluster_id_are_different_clusters() {
+    let mut cluster = Cluster::prepare(Setup::of(2)).await;
+    let peer_url = cluster.node(1).peer_url.clone();
+    for (flag, value) in [("--id", "1"), ("--advertise-peer-url", &peer_url)] {
+        cluster.node(2).drop_args(flag);
+        cluster.node(2).add_args(&[flag, value]);
+    }
+    // The second start of member 2 rules out equal boot IDs.
+    for id in [1, 2, 2] {
+        standalone(&mut cluster, id, "v").await;
+    }
+    assert_eq!(cluster.status(1).await["cluster_id"], cluster.status(2).await["cluster_id"]);
+    let status = metcd(&["status", "--timeout", "60s", "--endpoints", &cluster.urls().join(",")]);
+    assert!(status.contains("different clusters"), "{status}");
+    join(&mut cluster, 2, 1);
+    assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
+    logs(&mut cluster, 2, "cannot change its cluster").await;
+
+    // Another name of this member is not another cluster.
+    let alias = cluster.url(1).replace("127.0.0.1", "localhost");
+    cluster.node(1).add_args(&["--join", &alias]);
+    start_with(&mut cluster, 1, &[]);
+    cluster.ready(1).await;
 }

@@ -1,5 +1,6 @@
 //! SIGHUP, and the warning about a listener without authentication.
 
+use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use crate::harness::{Cluster, SOON, Setup, eventually, free_port};
@@ -92,4 +93,47 @@ async fn config_check_warns_about_a_public_tls_listener_without_a_root_token() {
         let output = metcd(&["config", "check", file.to_str().unwrap()]);
         assert_eq!(output.contains("metcd auth enable"), warns, "{output}");
     }
+}
+
+struct KillOnDrop(std::process::Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// The member runs in an empty network namespace, so that no open port is exposed.
+#[tokio::test]
+async fn public_tls_listener_without_authentication_is_logged() {
+    if !Command::new("unshare")
+        .args(["-rn", "true"])
+        .status()
+        .is_ok_and(|status| status.success())
+    {
+        // Bypasses the output capture of the test harness.
+        writeln!(
+            std::io::stderr(),
+            "!!! NOT TESTED: the warning about a public listener requires `unshare -rn`"
+        )
+        .unwrap();
+        return;
+    }
+    let cluster = Cluster::prepare(Setup::of(0)).await;
+    let log = cluster.dir().join("log");
+    let _member = KillOnDrop(
+        Command::new("unshare")
+            .args(["-rn", env!("CARGO_BIN_EXE_metcd"), "serve", "--listen-client", "0.0.0.0:3379"])
+            .args(["--advertise-client-url", "https://127.0.0.1:3379"])
+            .args(["--set", "tls.client.cert=cert.pem", "--set", "tls.client.key=key.pem"])
+            .current_dir(certificates(&cluster, "tls"))
+            .stderr(std::fs::File::create(&log).unwrap())
+            .spawn()
+            .unwrap(),
+    );
+    eventually("the warning", SOON, async || {
+        read(&log).contains("authentication is disabled").then_some(())
+    })
+    .await;
 }

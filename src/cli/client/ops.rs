@@ -93,6 +93,7 @@ pub(super) async fn status(session: &Session) -> Result<(), CliError> {
 
 /// Prints the cluster conflicts that members report, and compares the cluster IDs of all endpoints.
 fn warn_of_conflicts(seen: &[Seen]) {
+    let mut processes = BTreeMap::new();
     let mut clusters = BTreeMap::<&str, Vec<&str>>::new();
     for seen in seen {
         let Ok(status) = &seen.status else { continue };
@@ -102,6 +103,16 @@ fn warn_of_conflicts(seen: &[Seen]) {
         // A joining member reports ID 0 until it has received a snapshot.
         if let Some(id) = status["cluster_id"].as_str().filter(|id| id.bytes().any(|digit| digit != b'0')) {
             clusters.entry(id).or_default().push(&seen.url);
+            // Single members with the default peer URL have the same cluster ID on every host.
+            let boot = &status["boot_id"];
+            if let Some((url, other_boot)) = processes.insert((id, status["id"].as_u64()), (&seen.url, boot))
+                && other_boot != boot
+            {
+                output::warn(&format!(
+                    "warning: {url} and {} are separate servers with the same member ID and belong to different clusters: restart one of them with an empty data directory and --join",
+                    seen.url
+                ));
+            }
         }
     }
     if clusters.len() > 1 {

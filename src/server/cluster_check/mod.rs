@@ -20,7 +20,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{election_timeout, join};
-use crate::client::Client;
+use crate::client::{Client, Member};
 use crate::config::Config;
 use crate::datadir::origin::Origin;
 use crate::replica::Fatal;
@@ -49,6 +49,7 @@ pub async fn start(config: Arc<Config>, cluster_id: u64, committed_index: u64, s
         seen: Observations::default(),
         denied_urls: BTreeSet::new(),
         has_served: false,
+        has_api: false,
         started: Instant::now(),
     };
     checker.publish(CheckState::Starting, None);
@@ -78,11 +79,14 @@ struct Checker {
     /// Join URLs that rejected the credentials. Further probes would only fill their audit log.
     denied_urls: BTreeSet<String>,
     has_served: bool,
+    /// False during the check at startup, when this process cannot respond to its own probes.
+    has_api: bool,
     started: Instant,
 }
 
 impl Checker {
     async fn run(mut self) {
+        self.has_api = true;
         loop {
             self.check().await;
             sleep(if self.has_served { SERVING_INTERVAL } else { STARTING_INTERVAL }).await;
@@ -112,7 +116,10 @@ impl Checker {
         self.probe_endpoints().await;
         let (action, conflict) = self.local().conflict(&self.seen).unzip();
         let is_blocked = matches!(action, Some(Action::Block | Action::Exit));
-        self.has_served |= !is_blocked && self.shared.leader().is_some();
+        if !self.has_served && !is_blocked && self.shared.leader().is_some() {
+            tracing::debug!("cluster check passed");
+            self.has_served = true;
+        }
         let state = match (is_blocked, self.has_served) {
             (true, _) => CheckState::Blocked,
             (false, true) => CheckState::Serving,
@@ -137,7 +144,7 @@ impl Checker {
     fn announce(&self, conflict: Option<(Action, &str)>) {
         let data_dir = self.config.node.data_dir.display();
         let peers = self.seen.peers.iter().map(|((_, url), remote)| (url, &remote.cluster_id));
-        let foreign = peers.chain(&self.seen.endpoints).filter(|(_, id)| **id != self.cluster_id);
+        let foreign = peers.filter(|(_, id)| **id != self.cluster_id).chain(&self.seen.foreign_endpoints);
         let urls = foreign.map(|(url, _)| url.as_str()).collect::<Vec<_>>().join(",");
         match conflict {
             None => tracing::info!("the cluster conflict is no longer detected"),
@@ -167,18 +174,22 @@ impl Checker {
 
     async fn probe_endpoints(&mut self) {
         let Some(client) = &self.client else { return };
-        let has_conflict = self.seen.endpoints.values().any(|id| *id != self.cluster_id);
+        let has_conflict = !self.seen.foreign_endpoints.is_empty();
         if self.has_served && !has_conflict && self.origin.join.as_ref() == Some(&self.config.cluster.join) {
             return;
         }
         let urls = self.config.cluster.join.iter().filter(|url| !self.denied_urls.contains(*url));
         let urls: Vec<String> = urls.cloned().collect();
         let results = join_all(urls.iter().map(|url| probe::endpoint(client, url))).await;
-        self.seen.endpoints.clear();
+        self.seen.foreign_endpoints.clear();
+        self.seen.has_own_endpoint = false;
         for (url, result) in urls.into_iter().zip(results) {
             match result {
-                Ok(Some(cluster_id)) => {
-                    self.seen.endpoints.insert(url, cluster_id);
+                Ok(Some((cluster_id, members))) if cluster_id == self.cluster_id && !self.is_twin(&members) => {
+                    self.seen.has_own_endpoint = true
+                }
+                Ok(Some((cluster_id, _))) => {
+                    self.seen.foreign_endpoints.insert(url, cluster_id);
                 }
                 Err(error) if error.problem().is_some_and(|problem| matches!(problem.status, 401 | 403)) => {
                     self.denied_urls.insert(url);
@@ -186,6 +197,16 @@ impl Checker {
                 Ok(None) | Err(_) => {}
             }
         }
+    }
+
+    /// Single members with the default peer URL have the same cluster ID on every host. Returns whether this member list comes from such a
+    /// cluster instead of this process.
+    fn is_twin(&self, members: &[Member]) -> bool {
+        let local = self.local();
+        let is_own = |member: &Member| {
+            member.client_url == self.config.advertise.client_url || local.members.iter().any(|own| own.client_url == member.client_url)
+        };
+        local.is_standalone() && self.shared.serving().is_ok() && !(self.has_api && members.iter().any(is_own))
     }
 
     /// Records confirmed join URLs, so that their later reuse by another cluster does not stop this member.

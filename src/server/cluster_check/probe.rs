@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, Member};
 use crate::runtime::{CheckReport, CheckState};
 use crate::state::command::MemberRecord;
 use crate::transport::{FetchError, Transport};
@@ -56,9 +56,10 @@ fn other_cluster(detail: &str, own_cluster: u64) -> Option<u64> {
     ids.rfind(|id| *id != own_cluster)
 }
 
-/// Returns the ID of the cluster at a client URL, or `None` if that member has no state yet. Requires no quorum.
-pub async fn endpoint(client: &Client, url: &str) -> Result<Option<u64>, ClientError> {
+/// Returns the ID and the members of the cluster at a client URL, or `None` if that member has no state yet. Requires no quorum.
+pub async fn endpoint(client: &Client, url: &str) -> Result<Option<(u64, Vec<Member>)>, ClientError> {
     let client = client.with_endpoints([url])?.with_serializable_reads(true).with_timeout(TIMEOUT);
-    let cluster_id = client.members().await?.cluster_id;
-    Ok(u64::from_str_radix(&cluster_id, 16).ok().filter(|id| *id != 0))
+    let cluster = client.members().await?;
+    let id = u64::from_str_radix(&cluster.cluster_id, 16).ok().filter(|id| *id != 0);
+    Ok(id.map(|id| (id, cluster.members)))
 }

@@ -24,8 +24,10 @@ pub enum Action {
 pub struct Observations {
     /// By the expected member ID and the peer URL.
     pub peers: BTreeMap<(u64, String), Remote>,
-    /// The cluster ID by URL of `cluster.join`.
-    pub endpoints: BTreeMap<String, u64>,
+    /// The URLs of `cluster.join` that lead to other clusters, with their cluster IDs.
+    pub foreign_endpoints: BTreeMap<String, u64>,
+    /// A URL of `cluster.join` leads to this cluster.
+    pub has_own_endpoint: bool,
 }
 
 /// The local facts.
@@ -49,8 +51,9 @@ impl Local<'_> {
         let peers = self
             .foreign_peers(seen)
             .map(|(id, remote)| format!("cluster {:016x} at the address of member {id}", remote.cluster_id));
-        let endpoints = self
-            .foreign_endpoints(seen)
+        let endpoints = seen
+            .foreign_endpoints
+            .iter()
             .map(|(_, id)| format!("cluster {id:016x} at a --join URL"));
         let found: BTreeSet<String> = peers.chain(endpoints).collect();
         if found.is_empty() {
@@ -79,7 +82,7 @@ impl Local<'_> {
             "the members were created from different member lists or backups, or an address was reused. Compare them with `metcd status`. Then \
              restore all members from one backup with one --member list, or restart the wrong members with an empty data directory and \
              --join, or correct the address"
-        } else if self.foreign_endpoints(seen).next().is_some() {
+        } else if !seen.foreign_endpoints.is_empty() {
             "correct or remove --join (cluster.join)"
         } else {
             return None;
@@ -96,7 +99,7 @@ impl Local<'_> {
                     .to_owned(),
             );
         }
-        if self.is_standalone() && self.new_join_urls().next().is_some() && !self.is_join_confirmed(seen) {
+        if !self.has_served && self.is_standalone() && self.new_join_urls().next().is_some() && !self.is_join_confirmed(seen) {
             return Some(format!(
                 "cluster.join is set, but the data directory contains a single-member cluster. To keep the data, remove --join. To join, {REJOIN}"
             ));
@@ -119,7 +122,7 @@ impl Local<'_> {
         ))
     }
 
-    /// Returns whether the configuration alone suggests a blocking conflict.
+    /// Returns whether the configuration suggests a blocking conflict.
     pub fn is_suspect(&self) -> bool {
         !self.members.is_empty() && (self.lacks_listed_majority() || self.new_join_urls().next().is_some())
     }
@@ -137,7 +140,7 @@ impl Local<'_> {
     pub fn is_join_confirmed(&self, seen: &Observations) -> bool {
         let own_url = &self.config.advertise.client_url;
         let has_own_url = self.config.cluster.join.iter().any(|url| is_same_url(url, own_url));
-        (has_own_url || !seen.endpoints.is_empty()) && self.foreign_endpoints(seen).next().is_none()
+        (has_own_url || seen.has_own_endpoint) && seen.foreign_endpoints.is_empty()
     }
 
     /// Omits removed members, whose addresses may be reused. The default list has the URL of this member with ID 1.
@@ -158,16 +161,12 @@ impl Local<'_> {
         peers.filter(|(_, remote)| remote.cluster_id != self.cluster_id)
     }
 
-    fn foreign_endpoints<'s>(&self, seen: &'s Observations) -> impl Iterator<Item = (&'s String, &'s u64)> {
-        seen.endpoints.iter().filter(|(_, id)| **id != self.cluster_id)
-    }
-
     fn is_member(&self, id: u64) -> bool {
         self.members.iter().any(|member| member.id == id)
     }
 
     /// This member has never had a peer, so a configuration with peers cannot be a leftover.
-    fn is_standalone(&self) -> bool {
+    pub fn is_standalone(&self) -> bool {
         self.members.len() == 1 && self.is_member(self.id) && self.removed.is_empty() && self.origin.recovered_from.is_none()
     }
 
@@ -188,8 +187,8 @@ impl Local<'_> {
 
     /// Only a newly configured URL counts: the URL that this member joined through may have been reused since.
     fn joins_other_cluster(&self, seen: &Observations) -> bool {
-        let leads_here = self.members.len() > 1 && seen.endpoints.values().any(|id| *id == self.cluster_id);
-        let mut foreign = self.foreign_endpoints(seen);
+        let leads_here = self.members.len() > 1 && seen.has_own_endpoint;
+        let mut foreign = seen.foreign_endpoints.iter();
         !self.has_served && !leads_here && foreign.any(|(url, _)| self.new_join_urls().any(|new| new == url))
     }
 

@@ -66,11 +66,9 @@ const MODULES: &[&str] = &[
     "fuzzing",
 ];
 
-/// Returns the modules that the production code of each module imports.
-fn imports() -> BTreeMap<String, BTreeSet<String>> {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut found = BTreeMap::new();
-    let mut directories = vec![source.clone()];
+/// Returns the production code of each file under `source`.
+fn shipped_files(source: &Path) -> Vec<(PathBuf, String)> {
+    let mut directories = vec![source.to_owned()];
     let (mut files, mut only_tests) = (Vec::new(), BTreeSet::new());
     while let Some(directory) = directories.pop() {
         for entry in std::fs::read_dir(directory).unwrap() {
@@ -83,13 +81,18 @@ fn imports() -> BTreeMap<String, BTreeSet<String>> {
             }
         }
     }
-    for (path, code) in files {
-        if path.ancestors().any(|part| only_tests.contains(&part.with_extension(""))) {
-            continue;
-        }
+    files.retain(|(path, _)| !path.ancestors().any(|part| only_tests.contains(&part.with_extension(""))));
+    files
+}
+
+/// Returns the modules that the production code of each module imports.
+fn imports() -> BTreeMap<String, BTreeSet<String>> {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut found = BTreeMap::new();
+    for (path, code) in shipped_files(&source) {
         let module = path.strip_prefix(&source).unwrap().iter().next().unwrap();
         let module = Path::new(module).file_stem().unwrap().to_str().unwrap().to_owned();
-        let named = imported_modules(&code).into_iter().filter(|named| *named != module);
+        let named = imported_modules(&code, "crate::").into_iter().filter(|named| *named != module);
         found.entry(module.clone()).or_insert_with(BTreeSet::new).extend(named);
     }
     // The crate root only declares modules.
@@ -124,11 +127,11 @@ fn shipped(path: &Path, only_tests: &mut BTreeSet<PathBuf>) -> String {
     code
 }
 
-/// Returns the first path segment after each `crate::`, including grouped imports.
-fn imported_modules(code: &str) -> BTreeSet<String> {
+/// Returns the first path segment after each `prefix`, including grouped imports.
+fn imported_modules(code: &str, prefix: &str) -> BTreeSet<String> {
     let first_name = |path: &str| path.chars().take_while(|&c| c.is_alphanumeric() || c == '_').collect::<String>();
     let mut named = BTreeSet::new();
-    for path in code.split("crate::").skip(1) {
+    for path in code.split(prefix).skip(1) {
         let Some(group) = path.strip_prefix('{') else {
             named.insert(first_name(path));
             continue;
@@ -169,6 +172,49 @@ fn modules_import_only_lower_layers() {
             .collect();
         assert!(upward.is_empty(), "{module} imports {upward:?}, which is not below it");
     }
+}
+
+/// The groups of `src/state`, lowest layer first. `mod` stands for the items and re-exports of `state/mod.rs`.
+const STATE_GROUPS: &[&str] = &[
+    "error", "log", "auth", "tables", "mvcc", "core", "watch", "shared", "read", "apply", "snapshot", "mod", "fuzzing",
+];
+
+/// The files of `src/state` that import a higher group.
+const STATE_UPWARD_IMPORTS: &[(&str, &str)] = &[
+    // The permission for a lease depends on its attached keys.
+    ("auth/judge.rs", "tables"),
+    // Users are loaded like the other tables.
+    ("auth/mod.rs", "tables"),
+    // These methods of `StateReader` need private fields of `auth`.
+    ("auth/reader.rs", "read"),
+    ("auth/reader.rs", "tables"),
+    ("auth/share.rs", "read"),
+    // Adds methods to `State`.
+    ("snapshot/new_cluster.rs", "mod"),
+    // A watcher reads the published state, which owns the hub.
+    ("watch/mod.rs", "shared"),
+];
+
+#[test]
+fn state_groups_import_only_lower_layers() {
+    let state = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/state");
+    let layer = |name: &str| STATE_GROUPS.iter().position(|group| *group == name);
+    let mut upward = BTreeSet::new();
+    for (path, code) in shipped_files(&state) {
+        let file = path.strip_prefix(&state).unwrap().to_str().unwrap();
+        let own = layer(file.split(['/', '.']).next().unwrap()).unwrap_or_else(|| panic!("state/{file} is in no group"));
+        let depth = file.trim_end_matches("/mod.rs").split('/').count();
+        for prefix in ["crate::state::", &"super::".repeat(depth)] {
+            for name in imported_modules(&code, prefix) {
+                let imported = layer(&name).or(layer("mod")).unwrap();
+                if imported > own {
+                    upward.insert((file.to_owned(), STATE_GROUPS[imported]));
+                }
+            }
+        }
+    }
+    let upward: Vec<_> = upward.iter().map(|(file, group)| (file.as_str(), *group)).collect();
+    assert_eq!(upward, STATE_UPWARD_IMPORTS);
 }
 
 /// The HTTP layer only parses requests and formats responses. It accesses the member through `api`.

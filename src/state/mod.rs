@@ -3,50 +3,30 @@
 //!
 //! The apply thread owns [`State`]. [`StateReader`] is a cheap, shared read handle.
 //!
-//! Suggested reading order:
-//! - [`command`], [`level`], `apply`, [`outcome`]: commands, feature levels, execution and results
-//! - `key`, `row`, `kv`, `rows`: MVCC storage layout
-//! - `blocks`, `counts`: key counts
-//! - `keyspace`, `txn`: reads at a revision and transaction evaluation
-//! - `session`, `idempotency`, `lease`, `member`: the smaller tables
-//! - [`reader`], [`watch`]: reads and watches
-//! - `gc`, `view`, `run`: garbage collection, snapshots and batching
+//! The groups, lowest layer first. `tests/architecture.rs` lists the few imports from a higher layer.
+//! - `error`: local failures
+//! - `log`: [commands](command), [feature levels](level) and [results](outcome)
+//! - [`auth`]: users, roles and tokens
+//! - `tables`: sessions, idempotency records, leases, members and the meta record
+//! - `mvcc`: keys and their history
+//! - `core`: the in-memory tables as one value
+//! - [`watch`]: event delivery
+//! - `shared`: the state that is published to readers
+//! - `read`: [reads](reader)
+//! - `apply`: command execution
+//! - `snapshot`: the state as a sequence of records
 
 mod apply;
 pub mod auth;
-mod blocks;
-pub mod command;
-mod counts;
-mod digest;
-pub mod divergence;
-pub mod folders;
+mod core;
+mod error;
 pub(crate) mod fuzzing;
-mod gc;
-pub mod history;
-mod hub;
-mod idempotency;
-mod key;
-mod keyspace;
-mod kv;
-pub mod lease;
-pub mod level;
-mod member;
-mod meta;
-mod migrate;
-mod new_cluster;
-pub mod outcome;
-mod range;
-pub mod reader;
-mod record;
-mod row;
-mod rows;
-mod run;
-mod session;
+mod log;
+mod mvcc;
+mod read;
 mod shared;
+mod snapshot;
 mod tables;
-mod tally;
-mod txn;
-mod view;
 pub mod watch;
 
 use std::sync::Arc;
@@ -57,82 +37,27 @@ use protobuf::Message as ProtobufMessage;
 use raft::eraftpb::ConfChangeSingle;
 use raft::eraftpb::{ConfChange, ConfChangeV2, ConfState, Entry, EntryType};
 
-use crate::store::{KvStore, StoreError};
-use apply::{Batch, Core, Gathered};
-use auth::AccountChange;
-use command::{FEATURE_LEVEL, HashReport, MemberRecord, MemberRole, MembershipChange};
-use counts::Counts;
-use divergence::{Due, HASH_REPORT_INTERVAL};
-use gc::Cursor;
-pub use lease::LeaseChange;
-use meta::ConfRecord;
-pub use new_cluster::LiveVersions;
-use outcome::{ConflictCode, Outcome, Refusal, Success};
-pub use reader::{Pin, StateReader};
-pub use run::run_length;
-use shared::{Published, Shared};
-pub use tally::ContentTally;
-pub use view::{Record, SnapshotView};
-
-/// Identifies a proposal, so that its result can be delivered to the caller.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ProposalId {
-    /// ID of the proposing member.
-    pub member: u64,
-    /// Boot ID of that member.
-    pub boot: u64,
-    /// Sequence within the boot.
-    pub seq: u64,
-}
-
-/// Log position of the state machine.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Applied {
-    /// Index of the last applied entry.
-    pub index: u64,
-    /// Its term.
-    pub term: u64,
-    /// The configuration after it.
-    pub conf_state: ConfState,
-}
-
-/// A local state machine failure. If it occurs during apply, the member stops.
-#[derive(Debug, thiserror::Error)]
-pub enum StateError {
-    /// The engine failed.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// A record or log entry cannot be decoded or is inconsistent with the state.
-    #[error("state: {0}")]
-    Corrupt(String),
-    /// A snapshot replaced the state during a read. The read can be retried.
-    #[error("state: replaced by a snapshot during the read")]
-    Replaced,
-    /// An entry needs a newer feature level than this build has.
-    #[error("state: entry {index} needs feature level {level}, this build has {own}: upgrade this member")]
-    TooNew {
-        /// Index of the entry.
-        index: u64,
-        /// The level it needs.
-        level: u32,
-        /// This build's level.
-        own: u32,
-    },
-    /// The cluster, or the store, has a newer feature level than this build.
-    #[error("the state has feature level {level}, but this build supports up to {own}: start the release that wrote it, or a newer one")]
-    NewerState {
-        /// The state's level.
-        level: u32,
-        /// This build's level.
-        own: u32,
-    },
-    /// An entry has unknown fields, although its feature level is supported.
-    #[error("state: entry {index} has unknown fields written by a newer release: upgrade this member")]
-    UnknownFields {
-        /// Index of the entry.
-        index: u64,
-    },
-}
+use self::apply::{Batch, Gathered};
+use self::auth::AccountChange;
+use self::core::Core;
+pub use self::error::StateError;
+use self::log::command::{FEATURE_LEVEL, HashReport, MemberRecord, MemberRole, MembershipChange};
+use self::log::outcome::{ConflictCode, Outcome, Refusal, Success};
+pub use self::log::run::run_length;
+pub use self::log::{Applied, ProposalId, command, level, outcome};
+use self::mvcc::counts::Counts;
+use self::mvcc::gc::Cursor;
+pub use self::read::reader::{Pin, StateReader};
+pub use self::read::{folders, history, reader};
+use self::shared::{Published, Shared};
+pub use self::snapshot::new_cluster::LiveVersions;
+pub use self::snapshot::tally::ContentTally;
+pub use self::snapshot::view::{Record, SnapshotView};
+use self::tables::divergence::Due;
+pub use self::tables::lease::LeaseChange;
+use self::tables::meta::ConfRecord;
+pub use self::tables::{divergence, lease};
+use crate::store::KvStore;
 
 /// Result of validating a configuration entry.
 #[derive(Debug, Clone, PartialEq)]
@@ -457,7 +382,7 @@ impl State {
         std::mem::take(&mut self.account_changes)
     }
 
-    /// Returns the local hash report, once per [`HASH_REPORT_INTERVAL`] applied entries. Propose it until
+    /// Returns the local hash report, once per [`divergence::HASH_REPORT_INTERVAL`] applied entries. Propose it until
     /// [`StateReader::lacks_hash_report`] returns false. An unreplicated report is returned again after a restart.
     pub fn take_hash_report(&mut self, own_id: u64) -> Option<HashReport> {
         let Due { index, hash } = self.hash_report.take()?;
@@ -466,36 +391,6 @@ impl State {
             index,
             hash: Bytes::copy_from_slice(&hash.to_be_bytes()),
         })
-    }
-}
-
-impl Core {
-    /// Advances the applied position. Returns the hash report if one is due.
-    fn pass(&mut self, entry: &Entry) -> Option<Due> {
-        (self.meta.applied_index, self.meta.applied_term) = (entry.index, entry.term);
-        entry.index.is_multiple_of(HASH_REPORT_INTERVAL).then(|| Due {
-            index: entry.index,
-            hash: self.meta.fingerprint(),
-        })
-    }
-
-    /// Updates the member table to match the new configuration.
-    fn change_members(&mut self, change: &MembershipChange) {
-        for member in &change.add {
-            self.members.insert(member::entering(member, change));
-        }
-        for id in &change.promote {
-            if let Some(member) = self.members.present.get(id).cloned() {
-                self.members.insert(MemberRecord {
-                    wanted_role: MemberRole::Voter as i32,
-                    ..member
-                });
-            }
-        }
-        for id in self.members.retain(&self.meta.conf) {
-            self.sessions.remove(id);
-        }
-        self.raise_feature_level();
     }
 }
 

@@ -8,16 +8,16 @@ use parking_lot::{Mutex, RwLock};
 use raft::eraftpb::ConfState;
 use tokio::sync::watch;
 
-use super::StateError;
-use super::apply::RowEvent;
 use super::auth::{Auth, AuthMeta};
-use super::counts::Counts;
-use super::divergence::Reports;
-use super::hub::Hub;
-use super::idempotency;
-use super::lease::Leases;
-use super::member::Members;
-use super::meta::{MetaRecord, Samples};
+use super::error::StateError;
+use super::mvcc::counts::Counts;
+use super::mvcc::row::RowEvent;
+use super::tables::divergence::Reports;
+use super::tables::idempotency;
+use super::tables::lease::Leases;
+use super::tables::member::Members;
+use super::tables::meta::{MetaRecord, Samples};
+use super::watch::hub::Hub;
 use crate::store::KvStore;
 
 /// Shared by the state, its readers, watchers and pins.

@@ -3,11 +3,11 @@
 use std::ops::{Bound, ControlFlow};
 
 use super::Batch;
-use crate::state::StateError;
-use crate::state::key::{row_key, split_row_key};
-use crate::state::meta::MetaRecord;
-use crate::state::outcome::{Refusal, Success};
-use crate::state::row::Row;
+use crate::state::error::StateError;
+use crate::state::log::outcome::{Refusal, Success};
+use crate::state::mvcc::key::{row_key, split_row_key};
+use crate::state::mvcc::row::Row;
+use crate::state::tables::meta::MetaRecord;
 use crate::store::{KvStore, Order, Table};
 
 impl Batch<'_> {

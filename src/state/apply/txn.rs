@@ -1,11 +1,11 @@
 //! Atomic execution of transactions. All limits are checked before the first operation runs.
 
-use super::super::StateError;
-use super::super::command::{Body, Command, DeleteRange, Put, Txn};
-use super::super::keyspace::Keyspace;
-use super::super::outcome::{Outcome, Refusal, Success, TxnResponse};
-use super::super::txn::{self, Bounds, Path, Step, Stop};
 use super::Batch;
+use crate::state::error::StateError;
+use crate::state::log::command::{Body, Command, DeleteRange, Put, Txn};
+use crate::state::log::outcome::{Outcome, Refusal, Success, TxnResponse};
+use crate::state::mvcc::keyspace::Keyspace;
+use crate::state::mvcc::txn::{self, Bounds, Path, Step, Stop};
 
 impl Batch<'_> {
     pub(super) fn txn(&mut self, txn: &Txn) -> Result<Result<Success, Refusal>, StateError> {

@@ -1,99 +1,23 @@
-//! Execution of the commands in [`super::command`].
+//! Execution of the commands in [`crate::state::log::auth_command`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::command::{Access, AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, PutRole, PutUser};
 use super::judge::Who;
-use super::needs::{BuiltIn, End, Need, Span};
 use super::{ANONYMOUS, Auth, ROLE, RoleRecord, TOKEN, TokenRecord, USER, UserRecord, encoded, record_key};
-use crate::state::apply::hold_at;
-use crate::state::command::{Conditions, KeySpan};
-use crate::state::level::THIRD;
-use crate::state::outcome::{Refusal, Success};
+use crate::state::log::auth_command::{AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, PutRole, PutUser};
+use crate::state::log::auth_outcome::{AuthDone, AuthRefusal};
+use crate::state::log::command::{Conditions, hold_at};
+use crate::state::log::level::THIRD;
+use crate::state::log::needs::BuiltIn;
+use crate::state::log::outcome::{Refusal, Success};
 
 /// Maximum number of tokens per user.
 const MAX_TOKENS: usize = 1000;
 /// Minimum interval between renewals of a token. Each renewal is a log entry.
 const RENEWED_AFTER_MS: u64 = 300_000;
-
-/// The result of a change to users, roles or tokens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AuthDone {
-    /// The auth revision after the change.
-    pub revision: u64,
-    /// A user or role was created.
-    pub created: bool,
-    /// The ID of the created or renewed token, or 0.
-    pub token: u64,
-}
-
-/// Errors of authentication, authorization and user management. A permission error names only the requested resource.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AuthRefusal {
-    /// Authentication is enabled and the request has no credentials (401).
-    NoCredentials,
-    /// The token or password is invalid (401).
-    WrongCredentials,
-    /// The caller lacks a permission (403).
-    Denied(Needed),
-    /// The user does not exist (404).
-    NoSuchUser(String),
-    /// The role does not exist (404).
-    NoSuchRole(String),
-    /// The token does not exist (404).
-    NoSuchToken(u64),
-    /// A condition on a user or role failed (412).
-    Changed {
-        /// The auth revision of its last change, or `None` if it does not exist.
-        current: Option<u64>,
-    },
-    /// No administrator with permanent credentials would remain (409).
-    LastAdmin,
-    /// The change is invalid (400). Contains the message.
-    Invalid(&'static str),
-}
-
-/// A [`Need`] that is not met.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Needed {
-    /// A permission on a key range.
-    Keys(Access, KeySpan),
-    /// A built-in role.
-    Role(BuiltIn),
-    /// Ownership of the account or token.
-    Owner,
-}
-
-impl From<Need<'_>> for Needed {
-    fn from(need: Need<'_>) -> Needed {
-        match need {
-            Need::Keys(access, span) => Needed::Keys(access, owned(&span)),
-            Need::Role(role) => Needed::Role(role),
-            Need::SignedIn | Need::Account(_) | Need::Token(_) | Need::Lease(..) => Needed::Owner,
-        }
-    }
-}
-
-fn owned(span: &Span<'_>) -> KeySpan {
-    let start = Bytes::copy_from_slice(span.start);
-    match span.end {
-        End::Single => KeySpan::single(span.start),
-        End::Before(end) => KeySpan {
-            start,
-            end: Some(Bytes::copy_from_slice(end)),
-        },
-        End::Open => KeySpan { start, end: None },
-    }
-}
-
-impl From<AuthRefusal> for Refusal {
-    fn from(refusal: AuthRefusal) -> Refusal {
-        Refusal::Auth(refusal)
-    }
-}
 
 /// The context in which a command is applied.
 #[derive(Debug, Clone, Copy)]
@@ -462,7 +386,7 @@ impl Auth {
         }
         let root = PutUser {
             name: BuiltIn::Root.name().to_owned(),
-            roles: Some(super::command::RoleNames {
+            roles: Some(crate::state::log::auth_command::RoleNames {
                 names: vec![BuiltIn::Root.name().to_owned()],
             }),
             ..PutUser::default()

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::change::{AuthRefusal, Needed};
-use super::command::CallerId;
 use super::credentials::Proof;
-use super::needs::{self, BuiltIn, Need};
 use super::{ANONYMOUS, Auth, AuthMeta, Credentials, User};
-use crate::state::command::Body;
-use crate::state::lease::Leases;
-use crate::state::outcome::Refusal;
+use crate::state::log::auth_command::CallerId;
+use crate::state::log::auth_outcome::{AuthRefusal, Needed};
+use crate::state::log::command::Body;
+use crate::state::log::needs::{self, BuiltIn, Need};
+use crate::state::log::outcome::Refusal;
+use crate::state::tables::lease::Leases;
 
 /// An authenticated caller.
 pub(super) enum Who<'a> {

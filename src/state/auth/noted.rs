@@ -1,7 +1,7 @@
 //! Audit events for changes of users, roles and tokens. They are derived from the changed records, so no command can omit them.
 
-use super::command::CallerId;
 use super::{Auth, ROLE, USER};
+use crate::state::log::auth_command::CallerId;
 use crate::telemetry::AUDIT_TARGET;
 
 /// A change of a user, role or token, or of the authentication status.

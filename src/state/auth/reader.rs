@@ -1,15 +1,15 @@
 //! Read access to the authentication state: permission checks and listings.
 
-use super::change::AuthRefusal;
-use super::command::{Access, CallerId, Permission};
 use super::credentials::Proof;
 use super::judge::Who;
-use super::needs::{BuiltIn, Need};
 use super::{Credentials, User};
-use crate::state::command::KeySpan;
-use crate::state::idempotency::{is_answer_to, own_key};
-use crate::state::outcome::Refusal;
-use crate::state::reader::StateReader;
+use crate::state::log::auth_command::{Access, CallerId, Permission};
+use crate::state::log::auth_outcome::AuthRefusal;
+use crate::state::log::command::KeySpan;
+use crate::state::log::needs::{BuiltIn, Need};
+use crate::state::log::outcome::Refusal;
+use crate::state::read::reader::StateReader;
+use crate::state::tables::idempotency::{is_answer_to, own_key};
 use crate::store::Table;
 
 /// A user, without its password hash.

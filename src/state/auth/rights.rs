@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use super::command::{Access, Permission};
-use super::needs::{End, Span};
-use crate::state::command::KeySpan;
+use crate::state::log::auth_command::{Access, Permission};
+use crate::state::log::command::KeySpan;
+use crate::state::log::needs::{End, Span};
 
 /// The smallest key. Keys are never empty, so an empty start is normalized to this key.
 const FIRST_KEY: &[u8] = b"\0";

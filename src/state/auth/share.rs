@@ -4,10 +4,10 @@
 //! resource available to the other users. Total use is bounded by 1.5 times the limit, plus the guarantee of each administrator.
 
 use super::Auth;
-use super::command::CallerId;
 use super::judge::Who;
-use super::needs::BuiltIn;
-use crate::state::reader::StateReader;
+use crate::state::log::auth_command::CallerId;
+use crate::state::log::needs::BuiltIn;
+use crate::state::read::reader::StateReader;
 
 /// Lower bound of the shares of administrators and unprivileged users, for small limits.
 pub const MIN_SHARE: u64 = 16;

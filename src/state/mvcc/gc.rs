@@ -1,0 +1,171 @@
+//! Incremental garbage collection of compacted history.
+//!
+//! A cursor scans the history once in revision order. Each change supersedes the previous version of its key, so scanning up to the
+//! compacted revision finds all obsolete versions. The changes of the compacted revision are retained for watches that start there, and the
+//! next compaction revisits them. Garbage collection is invisible to readers.
+
+use std::ops::{Bound, ControlFlow};
+
+use super::key::{ROW_KEY_LEN, descending, escaped, last_of, row_key, split_index_key, split_row_key};
+use super::row::{Row, Version};
+use crate::state::error::StateError;
+use crate::store::{KvStore, Order, Table, WriteBatch};
+
+/// Key of the cursor in [`Table::Meta`]. Local, not replicated. Snapshots carry a cursor with no pending work.
+pub(in crate::state) const CURSOR_KEY: &[u8] = b"garbage";
+
+/// Progress of garbage collection in the local store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::state) struct Cursor {
+    /// Key of the last scanned row.
+    at: [u8; ROW_KEY_LEN],
+}
+
+/// The fields of a row that garbage collection needs.
+struct Candidate {
+    revision: u64,
+    position: u32,
+    key: Vec<u8>,
+    /// The row created its key. Any earlier versions ended with a tombstone that the cursor has already passed.
+    is_first: bool,
+}
+
+impl Cursor {
+    /// Nothing at or below this revision is garbage.
+    pub(in crate::state) fn clean_until(revision: u64) -> Cursor {
+        Cursor {
+            at: row_key(revision, u32::MAX),
+        }
+    }
+
+    pub(in crate::state) fn load(store: &dyn KvStore) -> Result<Cursor, StateError> {
+        match store.get(Table::Meta, CURSOR_KEY)? {
+            None => Ok(Cursor { at: row_key(0, 0) }),
+            Some(record) => match record[..].try_into() {
+                Ok(at) => Ok(Cursor { at }),
+                Err(_) => Err(StateError::Corrupt("the garbage cursor cannot be decoded".into())),
+            },
+        }
+    }
+
+    pub(in crate::state) fn encode(&self) -> Vec<u8> {
+        self.at.to_vec()
+    }
+
+    /// Scans up to `budget` rows up to revision `limit` and deletes obsolete versions. Retains the changes from revision `oldest_changes`
+    /// on. Returns whether work remains.
+    pub(in crate::state) fn step(
+        &mut self,
+        store: &dyn KvStore,
+        limit: u64,
+        oldest_changes: u64,
+        budget: usize,
+    ) -> Result<bool, StateError> {
+        let end = row_key(limit, u32::MAX);
+        if self.at >= end {
+            return Ok(false);
+        }
+        if let Some((revision, u32::MAX)) = split_row_key(&self.at) {
+            // Revisit the last revision of the previous run, whose changes may have been retained.
+            self.at = row_key(revision.saturating_sub(1), u32::MAX);
+        }
+        let candidates = self.candidates(store, &end, budget)?;
+        let is_finished = candidates.len() < budget;
+        let mut batch = WriteBatch::default();
+        for (at, candidate) in candidates.iter().enumerate() {
+            if candidate.is_first && candidate.position == 0 {
+                // The key has no older versions, so the row is obsolete only if the same revision overwrites it. This avoids index lookups
+                // for insert-only workloads.
+                let is_alone = candidates.get(at + 1).is_some_and(|next| next.revision != candidate.revision);
+                if is_alone {
+                    continue;
+                }
+            }
+            collect(store, candidate, candidate.revision >= oldest_changes, &mut batch)?;
+        }
+        self.at = match candidates.last() {
+            Some(last) if !is_finished => row_key(last.revision, last.position),
+            _ => end,
+        };
+        batch.put(Table::Meta, CURSOR_KEY, self.encode());
+        store.write(batch)?;
+        Ok(!is_finished)
+    }
+
+    fn candidates(&self, store: &dyn KvStore, end: &[u8], budget: usize) -> Result<Vec<Candidate>, StateError> {
+        let mut candidates = Vec::new();
+        let mut error = None;
+        store.scan(
+            Table::Revision,
+            (Bound::Excluded(&self.at), Bound::Included(end)),
+            Order::Asc,
+            &mut |key, record| {
+                let row = split_row_key(key).and_then(|at| Some((at, Row::decode(at.0, record)?)));
+                let Some(((revision, position), row)) = row else {
+                    error = Some(StateError::Corrupt("a row of the history cannot be decoded".into()));
+                    return ControlFlow::Break(());
+                };
+                candidates.push(Candidate {
+                    revision,
+                    position,
+                    key: row.key.to_vec(),
+                    is_first: row.version == 1 && !row.is_tombstone,
+                });
+                if candidates.len() >= budget {
+                    ControlFlow::Break(())
+                } else {
+                    ControlFlow::Continue(())
+                }
+            },
+        )?;
+        error.map_or(Ok(candidates), Err)
+    }
+}
+
+/// Deletes the versions that this change superseded. Unless `is_kept` is set, also deletes the change itself if it is a tombstone or was
+/// overwritten within its revision.
+fn collect(store: &dyn KvStore, candidate: &Candidate, is_kept: bool, batch: &mut WriteBatch) -> Result<(), StateError> {
+    let Candidate {
+        revision, position, key, ..
+    } = candidate;
+    let user = escaped(key);
+    let end = last_of(&user);
+    let mut from = user.clone();
+    from.extend_from_slice(&descending(*revision));
+    let mut versions = Vec::new();
+    let mut is_damaged = false;
+    store.scan(
+        Table::Index,
+        (Bound::Included(&from), Bound::Included(&end)),
+        Order::Asc,
+        &mut |index_key, record| match split_index_key(index_key).and_then(|(_, made)| Version::decode_index(made, record)) {
+            Some(version) => {
+                versions.push(version);
+                ControlFlow::Continue(())
+            }
+            None => {
+                is_damaged = true;
+                ControlFlow::Break(())
+            }
+        },
+    )?;
+    if is_damaged {
+        return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
+    }
+    let own = versions.first().filter(|version| version.revision == *revision);
+    if own.is_none_or(|own| own.position != *position) {
+        // Overwritten within its revision. The overwriting row deletes the older versions.
+        if !is_kept {
+            batch.delete(Table::Revision, row_key(*revision, *position));
+        }
+        return Ok(());
+    }
+    let keeps_own = own.is_some_and(|own| is_kept || !own.is_tombstone);
+    for version in versions.iter().skip(usize::from(keeps_own)) {
+        let mut index_key = user.clone();
+        index_key.extend_from_slice(&descending(version.revision));
+        batch.delete(Table::Index, index_key);
+        batch.delete(Table::Revision, row_key(version.revision, version.position));
+    }
+    Ok(())
+}

@@ -1,0 +1,274 @@
+//! View of the keys at one revision: the store, overlaid with the unwritten changes of the current batch.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::counts::Counts;
+use super::key::IndexSpan;
+use super::kv::{self, AsOf};
+use super::row::{Row, RowEvent, Version, key_value, missing_row, share};
+use crate::state::error::StateError;
+use crate::state::log::command::{KeySpan, RevisionFilter, SortBy};
+use crate::state::log::outcome::KeyValue;
+use crate::store::KvStore;
+
+/// Keys per step of a full scan.
+const STEP: usize = 1000;
+
+/// The newest version of a key that a batch has written.
+pub(in crate::state) struct Pending {
+    pub(in crate::state) version: Version,
+    pub(in crate::state) row: Arc<[u8]>,
+    /// Whether the key was live before this batch.
+    pub(in crate::state) is_live_in_store: bool,
+}
+
+/// The pending changes of a batch, by key.
+pub(in crate::state) type Changed = BTreeMap<Bytes, Pending>;
+
+/// The newest version of a live key.
+pub(in crate::state) struct Current {
+    pub(in crate::state) version: Version,
+    /// The row, if already loaded.
+    row: Option<Arc<[u8]>>,
+}
+
+/// The keys at one revision.
+#[derive(Clone, Copy)]
+pub(in crate::state) struct Keyspace<'a> {
+    pub(in crate::state) store: &'a dyn KvStore,
+    /// Key counts of the store, without pending changes.
+    pub(in crate::state) counts: &'a Counts,
+    /// Stored versions after this revision are ignored.
+    pub(in crate::state) at: u64,
+    /// Pending changes by key.
+    pub(in crate::state) changed: &'a Changed,
+    /// Pending changes in revision order, for reads at earlier revisions.
+    pub(in crate::state) events: &'a [RowEvent],
+}
+
+/// Filter, order and limit of a range read.
+pub(in crate::state) struct Choice {
+    pub(in crate::state) sort_by: SortBy,
+    pub(in crate::state) descending: bool,
+    pub(in crate::state) filter: Option<RevisionFilter>,
+    pub(in crate::state) limit: usize,
+}
+
+/// The selected keys.
+pub(in crate::state) struct Chosen {
+    pub(in crate::state) keys: Vec<(Bytes, Current)>,
+    /// Number of keys in the range before filtering.
+    pub(in crate::state) count: u64,
+    /// Whether the limit truncated the result.
+    pub(in crate::state) more: bool,
+}
+
+impl<'a> Keyspace<'a> {
+    /// Returns the current version of a key, if it exists. Overwrites `scratch`.
+    pub(in crate::state) fn current(&self, key: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Current>, StateError> {
+        if let Some(pending) = self.changed.get(key) {
+            return Ok((!pending.version.is_tombstone).then(|| pending.current()));
+        }
+        let version = kv::newest(self.store, key, self.at, scratch)?;
+        Ok(version
+            .filter(|version| !version.is_tombstone)
+            .map(|version| Current { version, row: None }))
+    }
+
+    pub(in crate::state) fn load(&self, current: &Current) -> Result<KeyValue, StateError> {
+        key_value(current.version.revision, &share(self.row(current)?))
+    }
+
+    fn row(&self, current: &Current) -> Result<Arc<[u8]>, StateError> {
+        match &current.row {
+            Some(row) => Ok(row.clone()),
+            None => kv::row_of(self.store, &current.version)?.ok_or_else(|| missing_row(&current.version)),
+        }
+    }
+
+    fn changed_in(&self, span: &KeySpan) -> impl Iterator<Item = (&'a Bytes, &'a Pending)> + use<'a> {
+        let changed = self.changed;
+        let end = span.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
+        let is_empty = span.end.as_ref().is_some_and(|end| *end <= span.start);
+        let range = (!is_empty).then(|| changed.range::<[u8], _>((Bound::Included(&span.start[..]), end)));
+        range.into_iter().flatten()
+    }
+
+    /// Counts the live keys in `span`.
+    pub(in crate::state) fn count(&self, span: &KeySpan) -> Result<u64, StateError> {
+        self.count_within(span, u64::MAX)
+    }
+
+    /// Counts the live keys, and may stop once the count exceeds `max`. For determinism, whether the result exceeds `max` must not depend
+    /// on batch boundaries.
+    pub(in crate::state) fn count_within(&self, span: &KeySpan, max: u64) -> Result<u64, StateError> {
+        let replaced = self.changed_in(span).filter(|(_, pending)| pending.is_live_in_store).count() as u64;
+        let pending = self.changed_in(span).filter(|(_, pending)| !pending.version.is_tombstone).count() as u64;
+        let in_store = self.counts.count_within(self.store, span, self.at, max.saturating_add(replaced))?;
+        Ok(in_store - replaced + pending)
+    }
+
+    /// The first `limit` live keys of the span in order.
+    pub(in crate::state) fn list(&self, span: &KeySpan, is_descending: bool, limit: usize) -> Result<Vec<(Bytes, Current)>, StateError> {
+        // Stored versions of changed keys are stale, so read one extra key per change.
+        let from_store = limit.saturating_add(self.changed_in(span).count());
+        let index = AsOf {
+            store: self.store,
+            at: self.at,
+            counts: Some(self.counts),
+        };
+        let hits = kv::list(index, IndexSpan::new(span, None, is_descending), is_descending, from_store)?;
+        let untouched = hits.into_iter().filter(|hit| !self.changed.contains_key(&hit.key[..]));
+        let mut keys: Vec<(Bytes, Current)> = untouched
+            .map(|hit| {
+                (
+                    Bytes::from(hit.key),
+                    Current {
+                        version: hit.version,
+                        row: None,
+                    },
+                )
+            })
+            .collect();
+        let pending = self.changed_in(span).filter(|(_, pending)| !pending.version.is_tombstone);
+        keys.extend(pending.map(|(key, pending)| (key.clone(), pending.current())));
+        keys.sort_unstable_by(|(a, _), (b, _)| if is_descending { b.cmp(a) } else { a.cmp(b) });
+        keys.truncate(limit);
+        Ok(keys)
+    }
+
+    /// Selects keys from `span`.
+    pub(in crate::state) fn choose(&self, span: &KeySpan, choice: &Choice) -> Result<Chosen, StateError> {
+        if choice.sort_by == SortBy::Key && choice.filter.is_none() {
+            let keys = self.list(span, choice.descending, choice.limit)?;
+            let is_all = keys.len() < choice.limit;
+            let count = if is_all { keys.len() as u64 } else { self.count(span)? };
+            let more = count > keys.len() as u64;
+            return Ok(Chosen { keys, count, more });
+        }
+        self.choose_among_all(span, choice)
+    }
+
+    /// Scans the entire range with memory proportional to the limit.
+    fn choose_among_all(&self, span: &KeySpan, choice: &Choice) -> Result<Chosen, StateError> {
+        let (mut keys, mut count, mut more) = (Vec::new(), 0, false);
+        let mut rest = span.clone();
+        loop {
+            let step = self.list(&rest, false, STEP)?;
+            let is_last = step.len() < STEP;
+            if let Some((last, _)) = step.last() {
+                rest.start = [last, &b"\0"[..]].concat().into();
+            }
+            count += step.len() as u64;
+            let wanted = |(_, current): &(Bytes, Current)| choice.filter.is_none_or(|filter| filter.passes(&current.version));
+            keys.extend(step.into_iter().filter(wanted));
+            if is_last || keys.len() / 2 > choice.limit.max(STEP) {
+                self.sort(&mut keys, choice)?;
+                more |= keys.len() > choice.limit;
+                keys.truncate(choice.limit);
+            }
+            if is_last {
+                return Ok(Chosen { keys, count, more });
+            }
+        }
+    }
+
+    /// Stable sort. Ties remain in key order.
+    fn sort(&self, keys: &mut [(Bytes, Current)], choice: &Choice) -> Result<(), StateError> {
+        let number: fn(&Version) -> u64 = match choice.sort_by {
+            SortBy::Key if choice.descending => {
+                keys.sort_unstable_by(|(a, _), (b, _)| b.cmp(a));
+                return Ok(());
+            }
+            SortBy::Key => return Ok(()),
+            SortBy::Value => return self.sort_by_value(keys, choice.descending),
+            SortBy::Version => |version| version.version,
+            SortBy::CreateRevision => |version| version.create_revision,
+            SortBy::ModRevision => |version| version.revision,
+        };
+        if choice.descending {
+            keys.sort_by_key(|(_, current)| Reverse(number(&current.version)));
+        } else {
+            keys.sort_by_key(|(_, current)| number(&current.version));
+        }
+        Ok(())
+    }
+
+    fn sort_by_value(&self, keys: &mut [(Bytes, Current)], is_descending: bool) -> Result<(), StateError> {
+        for (_, current) in keys.iter_mut() {
+            current.row = Some(self.row(current)?);
+        }
+        // Decoding errors are reported later, when the response is built.
+        let value = |current: &Current| {
+            let row = current.row.as_deref().and_then(|row| Row::decode(current.version.revision, row));
+            row.map_or(&[][..], |row| row.value).to_vec()
+        };
+        if is_descending {
+            keys.sort_by_cached_key(|(_, current)| Reverse(value(current)));
+        } else {
+            keys.sort_by_cached_key(|(_, current)| value(current));
+        }
+        Ok(())
+    }
+
+    /// Calls `look` with the keys at `revision`, or with the current keys for `None`. The revision must not be compacted or in the future.
+    pub(in crate::state) fn at<T>(
+        &self,
+        revision: Option<u64>,
+        look: impl FnOnce(Keyspace<'_>) -> Result<T, StateError>,
+    ) -> Result<T, StateError> {
+        let Some(at) = revision else { return look(*self) };
+        let changed = changed_until(self.events, at)?;
+        look(Keyspace {
+            at,
+            changed: &changed,
+            ..*self
+        })
+    }
+}
+
+impl Pending {
+    fn current(&self) -> Current {
+        Current {
+            version: self.version,
+            row: Some(self.row.clone()),
+        }
+    }
+}
+
+/// Returns the pending changes up to revision `at`.
+fn changed_until(events: &[RowEvent], at: u64) -> Result<Changed, StateError> {
+    let mut changed = Changed::new();
+    for (revision, row) in events.iter().take_while(|(revision, _)| *revision <= at) {
+        let record = share(row.clone());
+        let decoded = Row::checked(*revision, &record)?;
+        let version = decoded.version_at(*revision);
+        match changed.get_mut(decoded.key) {
+            Some(pending) => (pending.version, pending.row) = (version, row.clone()),
+            None => {
+                let pending = Pending {
+                    version,
+                    row: row.clone(),
+                    // A deletion or an update implies that the key was live.
+                    is_live_in_store: version.is_tombstone || version.version > 1,
+                };
+                changed.insert(Bytes::copy_from_slice(decoded.key), pending);
+            }
+        }
+    }
+    Ok(changed)
+}
+
+impl RevisionFilter {
+    fn passes(&self, version: &Version) -> bool {
+        let within = |revision: u64, min: Option<u64>, max: Option<u64>| {
+            min.is_none_or(|min| revision >= min) && max.is_none_or(|max| revision <= max)
+        };
+        within(version.revision, self.min_mod, self.max_mod) && within(version.create_revision, self.min_create, self.max_create)
+    }
+}

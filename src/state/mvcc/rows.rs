@@ -1,0 +1,71 @@
+//! Forward scans of the history.
+
+use std::ops::{Bound, ControlFlow};
+
+use super::key::{row_key, split_row_key};
+use super::row::Row;
+use crate::state::error::StateError;
+use crate::store::{KvStore, Order, Table};
+
+/// Limits per store scan. They bound the time for which an engine lock is held.
+const STEP_ROWS: usize = 1000;
+const STEP_BYTES: usize = 256 << 10;
+/// Cost model: reading a row costs one index key, plus one for each multiple of this size.
+const BYTES_PER_KEY: u64 = 256;
+
+/// Calls `visit` with each row and its length for the revisions `(after, until]`, in order. Returns `false` if `visit` breaks. `visit` must
+/// not call the store.
+pub(in crate::state) fn walk(
+    store: &dyn KvStore,
+    (after, until): (u64, u64),
+    visit: &mut dyn FnMut(&Row<'_>, usize) -> ControlFlow<()>,
+) -> Result<bool, StateError> {
+    let mut from = row_key(after, u32::MAX);
+    let end = row_key(until, u32::MAX);
+    loop {
+        let (mut rows, mut bytes, mut resume, mut is_whole) = (0, 0, None, Ok(true));
+        let range = (Bound::Excluded(&from[..]), Bound::Included(&end[..]));
+        store.scan(Table::Revision, range, Order::Asc, &mut |at, record| {
+            let row = split_row_key(at).and_then(|(revision, _)| Row::decode(revision, record));
+            let Some(row) = row else {
+                is_whole = Err(StateError::Corrupt("a row of the history cannot be decoded".into()));
+                return ControlFlow::Break(());
+            };
+            if visit(&row, record.len()).is_break() {
+                is_whole = Ok(false);
+                return ControlFlow::Break(());
+            }
+            (rows, bytes) = (rows + 1, bytes + record.len());
+            if rows >= STEP_ROWS || bytes >= STEP_BYTES {
+                resume = at.try_into().ok();
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        })?;
+        match (is_whole?, resume) {
+            (true, Some(last)) => from = last,
+            (is_whole, _) => return Ok(is_whole),
+        }
+    }
+}
+
+/// Like [`walk`], but stops and returns `false` when the cost exceeds that of reading `budget` index keys.
+pub(in crate::state) fn walk_within(
+    store: &dyn KvStore,
+    between: (u64, u64),
+    mut budget: u64,
+    visit: &mut dyn FnMut(&Row<'_>),
+) -> Result<bool, StateError> {
+    // Each revision has at least one row.
+    if between.1.saturating_sub(between.0) > budget {
+        return Ok(false);
+    }
+    walk(store, between, &mut |row, len| {
+        match budget.checked_sub(1 + len as u64 / BYTES_PER_KEY) {
+            Some(left) => budget = left,
+            None => return ControlFlow::Break(()),
+        }
+        visit(row);
+        ControlFlow::Continue(())
+    })
+}

@@ -1,0 +1,309 @@
+//! Transaction planning. All comparisons, including nested comparisons, are evaluated against the state before the transaction. The
+//! selected operations are then checked against the scan and response limits. `apply::txn` executes them.
+
+use std::cmp::Ordering;
+
+use super::keyspace::{Choice, Current, Keyspace};
+use super::row::Version;
+use crate::state::error::StateError;
+use crate::state::log::command::{Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, SortBy, Txn, TxnGet, TxnOpBody};
+use crate::state::log::outcome::{Refusal, TxnResponse};
+
+/// Limit of a get without an explicit limit. Equal to the default of a list request.
+const DEFAULT_GET_LIMIT: u64 = 1000;
+/// Estimated response overhead per key, for metadata and framing.
+const RESPONSE_OVERHEAD: u64 = 64;
+
+/// Reason for not executing a transaction.
+pub(in crate::state) enum Stop {
+    /// A deterministic rejection, identical on all members.
+    Refused(Refusal),
+    /// A local failure.
+    Failed(StateError),
+}
+
+impl From<Refusal> for Stop {
+    fn from(refusal: Refusal) -> Stop {
+        Stop::Refused(refusal)
+    }
+}
+
+impl From<StateError> for Stop {
+    fn from(error: StateError) -> Stop {
+        Stop::Failed(error)
+    }
+}
+
+/// The selected operations of a transaction, in order.
+pub(in crate::state) struct Path<'a> {
+    /// Whether all comparisons were true.
+    pub(in crate::state) succeeded: bool,
+    pub(in crate::state) steps: Vec<Step<'a>>,
+}
+
+pub(in crate::state) enum Step<'a> {
+    Put(&'a Put),
+    Get(&'a TxnGet),
+    Delete(&'a DeleteRange),
+    Txn(Path<'a>),
+}
+
+/// Budget for scanned keys and response bytes.
+pub(in crate::state) struct Bounds {
+    max_keys: u64,
+    keys: u64,
+    max_bytes: u64,
+    bytes: u64,
+}
+
+impl Bounds {
+    pub(in crate::state) fn of(txn: &Txn) -> Bounds {
+        let bound = |max| if max == 0 { u64::MAX } else { max };
+        Bounds {
+            max_keys: bound(txn.max_keys),
+            keys: 0,
+            max_bytes: bound(txn.max_answer_bytes),
+            bytes: 0,
+        }
+    }
+
+    fn keys_left(&self) -> u64 {
+        self.max_keys.saturating_sub(self.keys)
+    }
+
+    fn charge_keys(&mut self, keys: u64) -> Result<(), Refusal> {
+        self.keys = self.keys.saturating_add(keys);
+        if self.keys > self.max_keys {
+            return Err(Refusal::TooManyKeys { max: self.max_keys });
+        }
+        Ok(())
+    }
+
+    fn answer(&mut self, bytes: u64) -> Result<(), Refusal> {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes > self.max_bytes {
+            return Err(Refusal::AnswerTooLarge { max: self.max_bytes });
+        }
+        Ok(())
+    }
+}
+
+/// Estimates the response size of a key-value.
+pub(in crate::state) fn answer_size(key: &[u8], version: &Version) -> u64 {
+    size(key, version.value_len)
+}
+
+fn size(key: &[u8], value_len: u64) -> u64 {
+    RESPONSE_OVERHEAD + key.len() as u64 + value_len
+}
+
+/// Evaluates the comparisons of a transaction and of the nested transactions in the selected branch.
+pub(in crate::state) fn decide<'a>(keys: Keyspace<'_>, txn: &'a Txn, bounds: &mut Bounds) -> Result<Path<'a>, Stop> {
+    let mut succeeded = true;
+    for compare in &txn.compare {
+        succeeded = succeeded && holds(keys, compare, bounds)?;
+    }
+    let ops = if succeeded { &txn.then } else { &txn.or_else };
+    let step = |body: &'a TxnOpBody| {
+        Ok(match body {
+            TxnOpBody::Put(put) => Step::Put(put),
+            TxnOpBody::Get(get) => Step::Get(get),
+            TxnOpBody::Delete(delete) => Step::Delete(delete),
+            TxnOpBody::Txn(txn) => Step::Txn(decide(keys, txn, bounds)?),
+        })
+    };
+    let steps = ops
+        .iter()
+        .filter_map(|op| op.body.as_ref())
+        .map(step)
+        .collect::<Result<_, Stop>>()?;
+    Ok(Path { succeeded, steps })
+}
+
+fn holds(keys: Keyspace<'_>, compare: &Compare, bounds: &mut Bounds) -> Result<bool, Stop> {
+    let Some(span) = &compare.span else {
+        let current = keys.current(&compare.key, &mut Vec::new())?;
+        return Ok(holds_for(keys, compare, current.as_ref())?);
+    };
+    let limit = usize::try_from(bounds.keys_left()).unwrap_or(usize::MAX).saturating_add(1);
+    let found = keys.list(span, false, limit)?;
+    bounds.charge_keys(found.len() as u64)?;
+    if found.is_empty() {
+        return Ok(holds_for(keys, compare, None)?);
+    }
+    for (_, current) in &found {
+        if !holds_for(keys, compare, Some(current))? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn holds_for(keys: Keyspace<'_>, compare: &Compare, current: Option<&Current>) -> Result<bool, StateError> {
+    let number = |pick: fn(&Version) -> u64| {
+        if compare.is_negative {
+            Ordering::Greater
+        } else {
+            current.map_or(0, |current| pick(&current.version)).cmp(&compare.number)
+        }
+    };
+    let ordering = match compare.target() {
+        CompareTarget::Value => match current {
+            None => return Ok(false),
+            Some(current) => keys.load(current)?.value.cmp(&compare.value),
+        },
+        CompareTarget::Version => number(|version| version.version),
+        CompareTarget::CreateRevision => number(|version| version.create_revision),
+        CompareTarget::ModRevision => number(|version| version.revision),
+        CompareTarget::Lease => number(|version| version.lease),
+    };
+    Ok(match compare.op() {
+        CompareOp::Equal => ordering.is_eq(),
+        CompareOp::NotEqual => ordering.is_ne(),
+        CompareOp::Less => ordering.is_lt(),
+        CompareOp::Greater => ordering.is_gt(),
+    })
+}
+
+impl<'a> Path<'a> {
+    /// Returns all operations, including nested operations.
+    pub(in crate::state) fn operations(&self) -> Vec<&Step<'a>> {
+        let mut operations = Vec::with_capacity(self.steps.len());
+        for step in &self.steps {
+            match step {
+                Step::Txn(path) => operations.extend(path.operations()),
+                Step::Put(_) | Step::Get(_) | Step::Delete(_) => operations.push(step),
+            }
+        }
+        operations
+    }
+}
+
+/// Rejects gets at compacted or future revisions.
+pub(in crate::state) fn check_revisions(operations: &[&Step<'_>], compacted_revision: u64, current: u64) -> Result<(), Refusal> {
+    for step in operations {
+        if let Step::Get(TxnGet {
+            revision: Some(revision), ..
+        }) = step
+        {
+            if *revision > current {
+                return Err(Refusal::FutureRevision { current });
+            }
+            if *revision < compacted_revision {
+                return Err(Refusal::Compacted { compacted_revision });
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Rejects operations that would scan too many keys or return too many bytes. The transaction's own puts count towards every range that
+/// contains them.
+pub(in crate::state) fn check_reads(keys: Keyspace<'_>, operations: &[&Step<'_>], bounds: &mut Bounds) -> Result<(), Stop> {
+    let size_of_puts = |span: &KeySpan, has_values: bool| {
+        let puts = operations
+            .iter()
+            .filter_map(|step| if let Step::Put(put) = step { Some(put) } else { None });
+        let found = puts.filter(|put| span.contains(&put.key));
+        let sizes = found.map(|put| size(&put.key, if has_values { put.value.len() as u64 } else { 0 }));
+        sizes.fold(0, u64::saturating_add)
+    };
+    for step in operations {
+        match step {
+            Step::Get(get) => keys.at(get.revision, |keys| Ok(check_get(keys, get, bounds, &size_of_puts)))??,
+            Step::Delete(delete) => {
+                bounds.charge_keys(keys.count_within(&delete.span, bounds.keys_left())?)?;
+                if delete.want_prev {
+                    for (key, current) in keys.list(&delete.span, false, usize::MAX)? {
+                        bounds.answer(answer_size(&key, &current.version))?;
+                    }
+                    bounds.answer(size_of_puts(&delete.span, true))?;
+                }
+            }
+            Step::Put(put) if put.want_prev => {
+                if let Some(current) = keys.current(&put.key, &mut Vec::new())? {
+                    bounds.answer(answer_size(&put.key, &current.version))?;
+                }
+            }
+            Step::Put(_) | Step::Txn(_) => {}
+        }
+    }
+    Ok(())
+}
+
+fn check_get(keys: Keyspace<'_>, get: &TxnGet, bounds: &mut Bounds, size_of_puts: &dyn Fn(&KeySpan, bool) -> u64) -> Result<(), Stop> {
+    bounds.charge_keys(keys.count_within(&get.span, bounds.keys_left())?)?;
+    if get.count_only {
+        return Ok(());
+    }
+    let choice = choice(get);
+    let found = if get.sort_by() == SortBy::Key && get.filter.is_none() {
+        keys.list(&get.span, get.descending, choice.limit)?
+    } else {
+        keys.choose(&get.span, &choice)?.keys
+    };
+    for (key, current) in found {
+        bounds.answer(size(&key, if get.keys_only { 0 } else { current.version.value_len }))?;
+    }
+    if get.revision.is_none() {
+        bounds.answer(size_of_puts(&get.span, !get.keys_only))?;
+    }
+    Ok(())
+}
+
+/// Executes a get.
+pub(in crate::state) fn get(keys: Keyspace<'_>, get: &TxnGet) -> Result<TxnResponse, StateError> {
+    keys.at(get.revision, |keys| {
+        if get.count_only {
+            return Ok(TxnResponse::Get {
+                kvs: Vec::new(),
+                count: keys.count(&get.span)?,
+                more: false,
+            });
+        }
+        let chosen = keys.choose(&get.span, &choice(get))?;
+        let key_value = |(key, current): &(bytes::Bytes, Current)| {
+            if get.keys_only {
+                Ok(current.version.without_value(key.clone()))
+            } else {
+                keys.load(current)
+            }
+        };
+        Ok(TxnResponse::Get {
+            kvs: chosen.keys.iter().map(key_value).collect::<Result<_, _>>()?,
+            count: chosen.count,
+            more: chosen.more,
+        })
+    })
+}
+
+fn choice(get: &TxnGet) -> Choice {
+    let limit = match get.limit {
+        _ if get.is_unlimited => u64::MAX,
+        0 => DEFAULT_GET_LIMIT,
+        limit => limit,
+    };
+    Choice {
+        sort_by: get.sort_by(),
+        descending: get.descending,
+        filter: get.filter,
+        limit: usize::try_from(limit).unwrap_or(usize::MAX),
+    }
+}
+
+/// Executes the operations of a transaction that changes nothing.
+pub(in crate::state) fn read(keys: Keyspace<'_>, path: &Path<'_>) -> Result<Vec<TxnResponse>, StateError> {
+    let answer = |step: &Step<'_>| match step {
+        Step::Get(wanted) => get(keys, wanted),
+        Step::Delete(_) => Ok(TxnResponse::Delete {
+            deleted: 0,
+            prev: Vec::new(),
+        }),
+        Step::Txn(path) => Ok(TxnResponse::Txn {
+            succeeded: path.succeeded,
+            responses: read(keys, path)?,
+        }),
+        Step::Put(_) => Err(StateError::Corrupt("a transaction that changed nothing has a put".into())),
+    };
+    path.steps.iter().map(answer).collect()
+}

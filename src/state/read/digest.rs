@@ -1,0 +1,92 @@
+//! Hash of the live keys at any retained revision.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use super::reader::{Pin, StateReader};
+use crate::state::error::{ReadError, StateError};
+use crate::state::mvcc::key::{IndexSpan, descending, escaped};
+use crate::state::mvcc::row::{Row, missing_row};
+use crate::state::mvcc::{kv, rows};
+
+/// Minimum row budget for the incremental computation.
+const FEW: u64 = 1000;
+
+impl StateReader {
+    /// Returns the hash of the live keys at a revision. It is identical on all members and backends. The cost is proportional to the later
+    /// changes or to the number of keys, if that is smaller.
+    pub fn hash(&self, revision: Option<u64>) -> Result<(u64, u128), ReadError> {
+        let current = || self.shared.with(|published| (published.meta.revision, published.meta.hash()));
+        let Some(revision) = revision else { return Ok(current()) };
+        let pin = self.pin(Some(revision))?;
+        let hash = self.hash_before(revision, current());
+        pin.check()?;
+        match hash? {
+            Some(hash) => Ok((revision, hash)),
+            None => Ok((revision, self.recompute_hash(revision)?)),
+        }
+    }
+
+    /// Derives the hash of a revision from a later hash by replacing the digests of the keys that changed in between.
+    fn hash_before(&self, revision: u64, (later, mut hash): (u64, u128)) -> Result<Option<u128>, StateError> {
+        let store = &*self.shared.store;
+        let mut changed = BTreeSet::new();
+        let budget = self.shared.counts.keys() / 2 + FEW;
+        let is_whole = rows::walk_within(store, (revision, later), budget, &mut |row| {
+            if !changed.contains(row.key) {
+                changed.insert(row.key.to_vec());
+            }
+        })?;
+        if !is_whole {
+            return Ok(None);
+        }
+        let (mut scratch, mut numbers) = (Vec::new(), Vec::new());
+        for key in changed {
+            let mut digest_at = |revision| {
+                let version = kv::newest(store, &key, revision, &mut scratch)?;
+                let live = version.filter(|version| !version.is_tombstone);
+                Ok::<u128, StateError>(live.map_or(0, |version| version.digest(&key, &mut numbers)))
+            };
+            hash = hash.wrapping_sub(digest_at(later)?).wrapping_add(digest_at(revision)?);
+        }
+        Ok(Some(hash))
+    }
+
+    /// Recomputes the hash from the stored rows in bounded memory. Fails if a value does not match its index record.
+    pub fn recompute_hash(&self, revision: u64) -> Result<u128, ReadError> {
+        let pin = self.pin(Some(revision))?;
+        let hash = self.hash_rows(&pin);
+        pin.check()?;
+        hash
+    }
+
+    fn hash_rows(&self, pin: &Pin) -> Result<u128, ReadError> {
+        const KEYS_AT_ONCE: usize = 1000;
+        let store = &*self.shared.store;
+        let mut scratch = Vec::new();
+        let mut hash = 0u128;
+        let mut lower = Bound::Unbounded;
+        loop {
+            let span = IndexSpan {
+                lower,
+                upper: Bound::Unbounded,
+            };
+            let hits = kv::list(self.index(pin.revision), span, false, KEYS_AT_ONCE)?;
+            let Some(last) = hits.last() else {
+                return Ok(hash);
+            };
+            let mut bound = escaped(&last.key);
+            bound.extend_from_slice(&descending(0));
+            lower = Bound::Excluded(bound);
+            for hit in &hits {
+                let record = kv::row_of(store, &hit.version)?.ok_or_else(|| missing_row(&hit.version))?;
+                let row = Row::checked(hit.version.revision, &record)?;
+                if row.key != hit.key || xxhash_rust::xxh3::xxh3_64(row.value) != hit.version.value_digest {
+                    let detail = format!("the row of revision {} does not match its index record", hit.version.revision);
+                    return Err(StateError::Corrupt(detail).into());
+                }
+                hash = hash.wrapping_add(hit.version.digest(&hit.key, &mut scratch));
+            }
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! Change history of a key range, newest first. For a single key, it includes the version that was current at the compacted revision.
+
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use super::reader::StateReader;
+use crate::state::error::{ReadError, StateError};
+use crate::state::log::command::KeySpan;
+use crate::state::mvcc::key::{descending, escaped, last_of, row_key, split_index_key, split_row_key};
+use crate::state::mvcc::kv;
+use crate::state::mvcc::row::{Origin, Row, Version};
+use crate::state::shared::Pin;
+use crate::state::watch::{Change, Shareable, WatchFilter};
+use crate::store::{Order, Table};
+
+/// Maximum rows per store scan. Bounds the time for which an engine lock is held.
+const STEP_ROWS: usize = 1000;
+/// Maximum rows scanned per page. A page can be short if few rows match the range.
+const MAX_ROWS: usize = 200_000;
+
+/// Query for the changes of a key range.
+#[derive(Debug, Clone, PartialEq)]
+pub struct HistoryQuery {
+    /// The key range.
+    pub span: KeySpan,
+    /// Only revisions below this one.
+    pub before: Option<u64>,
+    /// Maximum number of revisions.
+    pub limit: usize,
+    /// Includes previous values.
+    pub want_prev: bool,
+    /// The page ends after the revision that exceeds this size.
+    pub max_bytes: usize,
+}
+
+/// Result of a [`HistoryQuery`].
+#[derive(Debug, Clone, PartialEq)]
+pub struct HistoryPage {
+    /// The revision of the read.
+    pub revision: u64,
+    /// Changes, newest first. Can be empty even if more pages follow, because the number of scanned rows is limited.
+    pub changes: Vec<PastChange>,
+    /// The `before` value of the next page, if there may be more changes.
+    pub next: Option<u64>,
+}
+
+/// A change with its time and author.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PastChange {
+    /// The leader's Unix time in milliseconds, for display only. `None` for revisions written before feature level 2.
+    pub time_ms: Option<u64>,
+    /// Name of the user at that time. `None` for lease expiry and without authentication.
+    pub user: Option<String>,
+    /// The change.
+    pub change: Change,
+}
+
+/// Rows by revision, newest first.
+type Rows = Vec<(u64, Vec<Arc<[u8]>>)>;
+
+/// The retained history, pinned against compaction during the read.
+struct Kept {
+    pin: Pin,
+    /// The oldest revision whose changes are all kept.
+    oldest_changes: u64,
+}
+
+impl StateReader {
+    /// Returns the changes of a key range, newest first. Can read many rows, so call it on a blocking thread.
+    pub fn history(&self, query: &HistoryQuery) -> Result<HistoryPage, ReadError> {
+        let kept = self.keep_history()?;
+        let revision = self.revision();
+        let below = query.before.unwrap_or(u64::MAX).min(revision + 1);
+        let rows = match only_key(&query.span) {
+            Some(key) => self.rows_of_key(key, below, query, &kept),
+            None => self.rows_of_span(below, query, &kept),
+        };
+        let changes = rows.and_then(|(rows, next)| Ok((self.changes_of(rows, query)?, next)));
+        kept.pin.check()?;
+        let (changes, next) = changes?;
+        Ok(HistoryPage { revision, changes, next })
+    }
+
+    fn keep_history(&self) -> Result<Kept, ReadError> {
+        loop {
+            let (compacted, oldest_changes) = self
+                .shared
+                .with(|published| (published.meta.compacted_revision, published.meta.oldest_changes()));
+            match self.pin(Some(compacted)) {
+                Ok(pin) => return Ok(Kept { pin, oldest_changes }),
+                // A concurrent compaction advanced the revision. Retry.
+                Err(ReadError::Compacted { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn changes_of(&self, rows: Rows, query: &HistoryQuery) -> Result<Vec<PastChange>, StateError> {
+        let filter = WatchFilter {
+            span: query.span.clone(),
+            puts: true,
+            deletes: true,
+            want_prev: query.want_prev,
+        };
+        let mut changes = Vec::with_capacity(rows.len());
+        for (revision, rows) in rows {
+            let (time_ms, user) = match rows.first() {
+                Some(row) => {
+                    let Origin { time_ms, user } = Row::checked(revision, row)?.origin;
+                    (time_ms, user.map(str::to_owned))
+                }
+                None => (None, None),
+            };
+            let change = Shareable::new(revision, rows).filtered(&self.shared, &filter)?;
+            changes.extend(change.map(|change| PastChange { time_ms, user, change }));
+        }
+        Ok(changes)
+    }
+
+    /// Reads the history of one key from the index, where its versions are adjacent.
+    fn rows_of_key(&self, key: &[u8], below: u64, query: &HistoryQuery, kept: &Kept) -> Result<(Rows, Option<u64>), StateError> {
+        let store = &*self.shared.store;
+        let user = escaped(key);
+        let from = [&user[..], &descending(below.saturating_sub(1))].concat();
+        let (mut versions, mut has_more, mut is_damaged) = (Vec::new(), false, false);
+        let visit = &mut |index_key: &[u8], record: &[u8]| {
+            let version = split_index_key(index_key).and_then(|(_, revision)| Version::decode_index(revision, record));
+            let Some(version) = version else {
+                is_damaged = true;
+                return ControlFlow::Break(());
+            };
+            if version.revision >= kept.oldest_changes || !version.is_tombstone {
+                if versions.len() >= query.limit {
+                    has_more = true;
+                    return ControlFlow::Break(());
+                }
+                versions.push(version);
+            }
+            match version.revision <= kept.pin.revision {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        };
+        store.scan(
+            Table::Index,
+            (Bound::Included(&from), Bound::Included(&last_of(&user))),
+            Order::Asc,
+            visit,
+        )?;
+        if is_damaged {
+            return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
+        }
+        let (mut rows, mut bytes) = (Rows::new(), 0);
+        for version in versions {
+            if bytes >= query.max_bytes {
+                has_more = true;
+                break;
+            }
+            let row = kv::row_of(store, &version)?.ok_or_else(|| crate::state::mvcc::row::missing_row(&version))?;
+            bytes += row.len();
+            rows.push((version.revision, vec![row]));
+        }
+        let next = rows.last().filter(|_| has_more).map(|(revision, _)| *revision);
+        Ok((rows, next))
+    }
+
+    /// Reads the history of a range by scanning the revision table backwards.
+    fn rows_of_span(&self, below: u64, query: &HistoryQuery, kept: &Kept) -> Result<(Rows, Option<u64>), StateError> {
+        let lower = row_key(kept.oldest_changes, 0);
+        let mut upper = row_key(below, 0);
+        let mut walk = Backwards {
+            query,
+            rows: Rows::new(),
+            bytes: 0,
+            looked: 0,
+            last: below,
+            is_full: false,
+        };
+        while lower < upper && !walk.is_full {
+            let (mut seen, mut resume, mut damage) = (0, None, None);
+            self.shared.store.scan(
+                Table::Revision,
+                (Bound::Included(&lower), Bound::Excluded(&upper)),
+                Order::Desc,
+                &mut |key, record| {
+                    seen += 1;
+                    let flow = walk.see(key, record).unwrap_or_else(|error| {
+                        damage = Some(error);
+                        ControlFlow::Break(())
+                    });
+                    if flow.is_continue() && seen >= STEP_ROWS {
+                        resume = key.try_into().ok();
+                        return ControlFlow::Break(());
+                    }
+                    flow
+                },
+            )?;
+            if let Some(error) = damage {
+                return Err(error);
+            }
+            let Some(reached) = resume else { break };
+            upper = reached;
+        }
+        for (_, rows) in &mut walk.rows {
+            rows.reverse();
+        }
+        Ok((walk.rows, walk.is_full.then_some(walk.last)))
+    }
+}
+
+/// Reverse scan of the history. Never splits a revision.
+struct Backwards<'a> {
+    query: &'a HistoryQuery,
+    rows: Rows,
+    bytes: usize,
+    looked: usize,
+    /// The revision being scanned.
+    last: u64,
+    is_full: bool,
+}
+
+impl Backwards<'_> {
+    fn see(&mut self, key: &[u8], record: &[u8]) -> Result<ControlFlow<()>, StateError> {
+        let (revision, _) = split_row_key(key).ok_or_else(|| StateError::Corrupt("a key of the history cannot be decoded".into()))?;
+        if revision != self.last {
+            self.is_full = self.rows.len() >= self.query.limit || self.bytes >= self.query.max_bytes || self.looked >= MAX_ROWS;
+            if self.is_full {
+                return Ok(ControlFlow::Break(()));
+            }
+            self.last = revision;
+        }
+        self.looked += 1;
+        if self.query.span.contains(Row::checked(revision, record)?.key) {
+            self.bytes += record.len();
+            match self.rows.last_mut() {
+                Some((last, rows)) if *last == revision => rows.push(record.into()),
+                _ => self.rows.push((revision, vec![record.into()])),
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
+/// Returns the key of a single-key range.
+fn only_key(span: &KeySpan) -> Option<&[u8]> {
+    let end = span.end.as_deref()?;
+    (end.strip_suffix(b"\0") == Some(&span.start[..])).then_some(&span.start[..])
+}

@@ -1,0 +1,234 @@
+//! Range reads and read-only transactions.
+
+use bytes::Bytes;
+
+use super::reader::StateReader;
+use crate::state::error::{ReadError, StateError};
+use crate::state::log::command::{KeySpan, RevisionFilter, SortBy, Txn};
+use crate::state::log::outcome::{KeyValue, Refusal, Success};
+use crate::state::mvcc::key::IndexSpan;
+use crate::state::mvcc::keyspace::{Changed, Choice, Current, Keyspace};
+use crate::state::mvcc::kv::{self, Hit};
+use crate::state::mvcc::row::{Version, key_value, missing_row, share};
+use crate::state::mvcc::txn::{self, Bounds, Stop};
+
+/// Parameters of a range read.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RangeQuery {
+    /// The key range.
+    pub span: KeySpan,
+    /// Revision to read at, or `None` for the current revision.
+    pub revision: Option<u64>,
+    /// Maximum number of key-values returned.
+    pub limit: usize,
+    /// Continue after this key (in the direction of the order).
+    pub after: Option<Vec<u8>>,
+    /// Descending byte order.
+    pub descending: bool,
+    /// Leave the values empty, and do not read them.
+    pub keys_only: bool,
+    /// Return only the count.
+    pub count_only: bool,
+    /// Count all keys in the range. If false, `count` is the number of key-values returned.
+    pub with_count: bool,
+    /// Maximum total size of the key-values. At least one is always returned.
+    pub max_bytes: usize,
+    /// Sort field. `after` is supported only when sorting by key.
+    pub sort_by: SortBy,
+    /// Revision filter. It is applied before the limit and does not affect `count`.
+    pub filter: Option<RevisionFilter>,
+}
+
+impl RangeQuery {
+    /// Creates a query for the entire range at the current revision, in key order.
+    pub fn of(span: KeySpan) -> RangeQuery {
+        RangeQuery {
+            span,
+            revision: None,
+            limit: usize::MAX,
+            after: None,
+            descending: false,
+            keys_only: false,
+            count_only: false,
+            with_count: false,
+            max_bytes: usize::MAX,
+            sort_by: SortBy::Key,
+            filter: None,
+        }
+    }
+}
+
+/// Result of a [`RangeQuery`].
+#[derive(Debug, Clone, PartialEq)]
+pub struct RangePage {
+    /// The revision of the read.
+    pub revision: u64,
+    /// The key-values.
+    pub kvs: Vec<KeyValue>,
+    /// Number of keys in the entire range (see `with_count`).
+    pub count: u64,
+    /// Whether more keys follow.
+    pub more: bool,
+    /// Whether `max_bytes` truncated the page.
+    pub is_cut: bool,
+}
+
+impl StateReader {
+    /// Reads a key range. Call it on a blocking thread if the backend is on disk or the range is large.
+    pub fn range(&self, query: &RangeQuery) -> Result<RangePage, ReadError> {
+        let pin = self.pin(query.revision)?;
+        let page = self.read_range(query, pin.revision);
+        pin.check()?;
+        page
+    }
+
+    fn read_range(&self, query: &RangeQuery, at: u64) -> Result<RangePage, ReadError> {
+        if query.count_only {
+            return Ok(RangePage {
+                revision: at,
+                kvs: Vec::new(),
+                count: self.count(&query.span, at)?,
+                more: false,
+                is_cut: false,
+            });
+        }
+        if query.sort_by != SortBy::Key || query.filter.is_some() {
+            return self.read_chosen(query, at);
+        }
+        let page_span = IndexSpan::new(&query.span, query.after.as_deref(), query.descending);
+        let mut hits = kv::list(self.index(at), page_span, query.descending, query.limit.saturating_add(1))?;
+        let mut more = hits.len() > query.limit;
+        hits.truncate(query.limit);
+        let sizes = hits.iter().map(|hit| hit.key.len() as u64 + hit.version.value_len);
+        let fitting = if query.keys_only {
+            hits.len()
+        } else {
+            fitting(sizes, query.max_bytes)
+        };
+        let is_cut = fitting < hits.len();
+        hits.truncate(fitting);
+        more |= is_cut;
+        let kvs = self.load(hits, query.keys_only)?;
+        let count = if query.with_count && (more || query.after.is_some()) {
+            self.count(&query.span, at)?
+        } else {
+            kvs.len() as u64
+        };
+        Ok(RangePage {
+            revision: at,
+            kvs,
+            count,
+            more,
+            is_cut,
+        })
+    }
+
+    /// Counts the live keys of a range.
+    pub(in crate::state) fn count(&self, span: &KeySpan, at: u64) -> Result<u64, StateError> {
+        self.shared.counts.count_within(&*self.shared.store, span, at, u64::MAX)
+    }
+
+    /// Scans the entire range in order to filter and sort it.
+    fn read_chosen(&self, query: &RangeQuery, at: u64) -> Result<RangePage, ReadError> {
+        let nothing = Changed::new();
+        let keys = self.keys_at(at, &nothing);
+        let choice = Choice {
+            sort_by: query.sort_by,
+            descending: query.descending,
+            filter: query.filter,
+            limit: query.limit,
+        };
+        let mut chosen = keys.choose(&query.span, &choice)?;
+        let sizes = chosen
+            .keys
+            .iter()
+            .map(|(key, current)| key.len() as u64 + current.version.value_len);
+        let fitting = if query.keys_only {
+            chosen.keys.len()
+        } else {
+            fitting(sizes, query.max_bytes)
+        };
+        let is_cut = fitting < chosen.keys.len();
+        chosen.keys.truncate(fitting);
+        let load = |(key, current): (Bytes, Current)| {
+            if query.keys_only {
+                Ok(current.version.without_value(key))
+            } else {
+                keys.load(&current)
+            }
+        };
+        Ok(RangePage {
+            revision: at,
+            kvs: chosen.keys.into_iter().map(load).collect::<Result<_, StateError>>()?,
+            count: chosen.count,
+            more: chosen.more || is_cut,
+            is_cut,
+        })
+    }
+
+    /// Executes a read-only transaction. Returns the revision of the read and the result.
+    pub fn read_txn(&self, txn: &Txn) -> Result<(u64, Result<Success, Refusal>), ReadError> {
+        let pin = self.pin(None)?;
+        let result = self.read_txn_at(txn, pin.revision);
+        pin.check()?;
+        match result {
+            Ok(success) => Ok((pin.revision, Ok(success))),
+            Err(Stop::Refused(refusal)) => Ok((pin.revision, Err(refusal))),
+            Err(Stop::Failed(error)) => Err(error.into()),
+        }
+    }
+
+    fn read_txn_at(&self, txn: &Txn, at: u64) -> Result<Success, Stop> {
+        let nothing = Changed::new();
+        let keys = self.keys_at(at, &nothing);
+        let mut bounds = Bounds::of(txn);
+        let path = txn::decide(keys, txn, &mut bounds)?;
+        let operations = path.operations();
+        txn::check_revisions(&operations, self.compacted_revision(), at)?;
+        txn::check_reads(keys, &operations, &mut bounds)?;
+        let responses = txn::read(keys, &path)?;
+        // Check again, because a past revision may have been compacted and collected during the read.
+        txn::check_revisions(&operations, self.compacted_revision(), at)?;
+        Ok(Success::Txn {
+            succeeded: path.succeeded,
+            responses,
+        })
+    }
+
+    pub(in crate::state) fn load(&self, hits: Vec<Hit>, keys_only: bool) -> Result<Vec<KeyValue>, ReadError> {
+        let mut kvs = Vec::with_capacity(hits.len());
+        for Hit { key, version } in hits {
+            kvs.push(if keys_only {
+                version.without_value(key.into())
+            } else {
+                self.load_version(&version)?
+            });
+        }
+        Ok(kvs)
+    }
+
+    fn load_version(&self, version: &Version) -> Result<KeyValue, ReadError> {
+        let row = kv::row_of(&*self.shared.store, version)?.ok_or_else(|| missing_row(version))?;
+        Ok(key_value(version.revision, &share(row))?)
+    }
+
+    fn keys_at<'a>(&'a self, at: u64, nothing: &'a Changed) -> Keyspace<'a> {
+        Keyspace {
+            store: &*self.shared.store,
+            counts: &self.shared.counts,
+            at,
+            changed: nothing,
+            events: &[],
+        }
+    }
+}
+
+/// Returns how many leading items fit into `max_bytes`. The first item always fits.
+fn fitting(sizes: impl Iterator<Item = u64>, max_bytes: usize) -> usize {
+    let mut bytes = 0u64;
+    let fits = |(n, size): &(usize, u64)| {
+        bytes = bytes.saturating_add(*size);
+        *n == 0 || bytes <= max_bytes as u64
+    };
+    sizes.enumerate().take_while(fits).count()
+}

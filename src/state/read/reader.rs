@@ -1,0 +1,322 @@
+//! Read access to the state. The handle is cheap to clone, and reads do not block the writer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use super::range::{RangePage, RangeQuery};
+pub use crate::state::error::ReadError;
+use crate::state::error::StateError;
+use crate::state::log::Applied;
+use crate::state::log::auth_command::CallerId;
+use crate::state::log::command::{HashReport, MemberRecord};
+use crate::state::log::outcome::KeyValue;
+use crate::state::mvcc::kv::{self, AsOf};
+use crate::state::mvcc::row::{key_value, missing_row, share};
+pub use crate::state::shared::Pin;
+use crate::state::shared::Shared;
+pub use crate::state::tables::lease::LeaseInfo;
+use crate::state::watch::{WatchFilter, Watcher};
+
+/// Status of an ID in the member table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    /// The table is empty, because this member has not joined a cluster yet.
+    Uninitialized,
+    /// A current member.
+    Member {
+        /// Identifies the member's data directory. 0 if none is registered yet.
+        incarnation: u64,
+    },
+    /// A removed member.
+    Removed,
+    /// The ID has never been used.
+    Unknown,
+}
+
+/// A read handle for the state.
+#[derive(Clone)]
+pub struct StateReader {
+    pub(in crate::state) shared: Arc<Shared>,
+}
+
+impl std::fmt::Debug for StateReader {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StateReader")
+            .field("applied_index", &self.applied_index())
+            .finish_non_exhaustive()
+    }
+}
+
+impl StateReader {
+    /// The current revision.
+    pub fn revision(&self) -> u64 {
+        self.shared.revision()
+    }
+
+    /// The oldest revision that can be read.
+    pub fn compacted_revision(&self) -> u64 {
+        self.shared.compacted_revision()
+    }
+
+    /// Returns the applied log position.
+    pub fn applied(&self) -> Applied {
+        self.shared.with(|published| Applied {
+            index: published.meta.applied_index,
+            term: published.meta.applied_term,
+            conf_state: (*published.conf_state).clone(),
+        })
+    }
+
+    /// Index of the last applied entry: an atomic load.
+    pub fn applied_index(&self) -> u64 {
+        self.shared.applied_index()
+    }
+
+    /// Returns once the applied index is at least `index`.
+    pub async fn wait_applied(&self, index: u64) {
+        if self.applied_index() < index {
+            self.shared.wait(|progress| progress.applied_index >= index).await;
+        }
+    }
+
+    /// Returns once the revision is at least `revision`.
+    pub async fn wait_revision(&self, revision: u64) {
+        if self.revision() < revision {
+            self.shared.wait(|progress| progress.revision >= revision).await;
+        }
+    }
+
+    /// Reads a key at the given or current revision. Also returns the revision of the read.
+    pub fn get(&self, key: &[u8], revision: Option<u64>) -> Result<(u64, Option<KeyValue>), ReadError> {
+        let store = &*self.shared.store;
+        let mut scratch = Vec::with_capacity(key.len() + 16);
+        loop {
+            let epoch = self.shared.epoch();
+            let at = self.readable_revision(revision)?;
+            let read = kv::newest(store, key, at, &mut scratch).and_then(|version| {
+                let version = version.filter(|version| !version.is_tombstone);
+                let row = version.as_ref().map(|version| kv::row_of(store, version)).transpose()?;
+                Ok((version, row.flatten()))
+            });
+            self.shared.check_epoch(epoch)?;
+            let (version, row) = read?;
+            // The revision was compacted during the read, so records may be missing. Retry at the new current revision.
+            if !self.shared.is_readable(at) {
+                match revision {
+                    None => continue,
+                    Some(_) => return Err(self.compacted()),
+                }
+            }
+            return match (version, row) {
+                (None, _) => Ok((at, None)),
+                (Some(version), Some(row)) => Ok((at, Some(key_value(version.revision, &share(row))?))),
+                (Some(version), None) => Err(missing_row(&version).into()),
+            };
+        }
+    }
+
+    /// The index as of a revision that is pinned.
+    pub(in crate::state) fn index(&self, at: u64) -> AsOf<'_> {
+        AsOf {
+            store: &*self.shared.store,
+            at,
+            counts: Some(&self.shared.counts),
+        }
+    }
+
+    fn compacted(&self) -> ReadError {
+        ReadError::Compacted {
+            compacted_revision: self.compacted_revision(),
+        }
+    }
+
+    /// Resolves the requested revision and checks that it is available.
+    fn readable_revision(&self, wanted: Option<u64>) -> Result<u64, ReadError> {
+        let current = self.revision();
+        let revision = wanted.unwrap_or(current);
+        if revision > current {
+            return Err(ReadError::FutureRevision { revision, current });
+        }
+        if wanted.is_some() && !self.shared.is_readable(revision) {
+            return Err(self.compacted());
+        }
+        Ok(revision)
+    }
+
+    /// Pins a revision (`None`: the current one) against compaction.
+    pub fn pin(&self, revision: Option<u64>) -> Result<Pin, ReadError> {
+        loop {
+            let epoch = self.shared.epoch();
+            let at = self.readable_revision(revision)?;
+            if let Some(pin) = Pin::new(at, &self.shared) {
+                return Ok(pin);
+            }
+            self.shared.check_epoch(epoch)?;
+            if revision.is_some() {
+                return Err(self.compacted());
+            }
+        }
+    }
+
+    /// Looks up a lease.
+    pub fn lease(&self, id: u64) -> Option<LeaseInfo> {
+        let lease = self.shared.with(|published| published.leases.get(id))?;
+        Some(LeaseInfo {
+            id,
+            ttl_ms: lease.ttl_ms,
+            owned: lease.is_owned,
+        })
+    }
+
+    /// Returns the number of leases.
+    pub fn lease_count(&self) -> usize {
+        self.shared.with(|published| published.leases.len())
+    }
+
+    /// Returns all leases, ordered by ID.
+    pub fn leases(&self) -> Vec<LeaseInfo> {
+        let leases = self.shared.with(|published| published.leases.clone());
+        leases.all()
+    }
+
+    /// The keys attached to a lease, in byte order.
+    pub fn lease_keys(&self, id: u64) -> Result<Vec<bytes::Bytes>, ReadError> {
+        let leases = self.shared.with(|published| published.leases.clone());
+        Ok(leases.keys(id))
+    }
+
+    /// Returns all members, ordered by ID.
+    pub fn members(&self) -> Vec<MemberRecord> {
+        self.shared.with(|published| published.members.present.values().cloned().collect())
+    }
+
+    /// Returns the newest boot ID seen in each member's proposals.
+    pub fn boots(&self) -> Arc<BTreeMap<u64, u64>> {
+        self.shared.with(|published| published.boots.clone())
+    }
+
+    /// Whether this ID belongs to a removed member.
+    pub fn is_removed(&self, id: u64) -> bool {
+        self.shared.with(|published| published.members.removed.contains(&id))
+    }
+
+    /// Returns the IDs of removed members in ascending order.
+    pub fn removed(&self) -> Vec<u64> {
+        self.shared.with(|published| published.members.removed.iter().copied().collect())
+    }
+
+    /// Looks up a sender in the member table. Called for every peer request, so it must be cheap.
+    pub fn admission(&self, id: u64) -> Admission {
+        self.shared.with(|published| {
+            if published.members.present.is_empty() {
+                Admission::Uninitialized
+            } else if let Some(member) = published.members.present.get(&id) {
+                Admission::Member {
+                    incarnation: member.incarnation,
+                }
+            } else if published.members.removed.contains(&id) {
+                Admission::Removed
+            } else {
+                Admission::Unknown
+            }
+        })
+    }
+
+    /// The cluster ID.
+    pub fn cluster_id(&self) -> u64 {
+        self.shared.with(|published| published.meta.cluster_id)
+    }
+
+    /// Cluster time in milliseconds: the highest applied stamp. The leader advances it with its monotonic clock.
+    pub fn cluster_time_ms(&self) -> u64 {
+        self.shared.with(|published| published.meta.cluster_time_ms)
+    }
+
+    /// The cluster's feature level. Commands of a higher level must not be proposed.
+    pub fn feature_level(&self) -> u32 {
+        self.shared.with(|published| published.meta.feature_level)
+    }
+
+    /// Whether all members that have already advertised a feature level support `feature_level`.
+    pub fn soon_has(&self, feature_level: u32) -> bool {
+        self.shared.with(|published| published.members.soon_have(feature_level))
+    }
+
+    /// Logical size of the live keys and history, which `limits.max_store_bytes` limits. It is part of the replicated state.
+    ///
+    /// Each retained version, including a tombstone, counts as its key and value plus 64 bytes.
+    pub fn logical_bytes(&self) -> u64 {
+        self.shared.with(|published| published.meta.logical_bytes())
+    }
+
+    /// Returns the latest sample: cluster time in milliseconds and the revision at that time.
+    pub fn last_sample(&self) -> Option<(u64, u64)> {
+        self.shared.with(|published| published.samples.last())
+    }
+
+    /// Returns the newest revision sampled at or before cluster time `stamp_ms`, if any. Compacting at this revision retains all history
+    /// since that time.
+    pub fn revision_before(&self, stamp_ms: u64) -> Option<u64> {
+        self.shared.with(|published| published.samples.revision_before(stamp_ms))
+    }
+
+    /// Returns the creation time (cluster time in milliseconds) of the oldest idempotency record. Used for eviction.
+    pub fn oldest_idempotency_stamp(&self) -> Option<u64> {
+        self.shared.with(|published| published.idempotency.oldest_ms)
+    }
+
+    /// Whether a response is stored for this `Idempotency-Key`. Store errors yield `false`, because apply will report them.
+    pub fn has_answer(&self, key: &str, caller: Option<CallerId>) -> bool {
+        let owner = self.has_users().then(|| caller.unwrap_or_default());
+        let is_there = |key: &str| {
+            let record = self.shared.store.get(crate::store::Table::Idempotency, key.as_bytes());
+            record.is_ok_and(|record| record.is_some())
+        };
+        // The record may have been created before authentication was enabled.
+        is_there(&crate::state::tables::idempotency::own_key(key, owner)) || is_there(key)
+    }
+
+    /// Number of idempotency records.
+    pub fn idempotency_len(&self) -> usize {
+        self.shared.with(|published| published.idempotency.records)
+    }
+
+    /// Returns the reason for a quarantine if this member's state differs from the majority.
+    pub fn divergence(&self, own_id: u64) -> Option<String> {
+        self.shared
+            .with(|published| published.reports.divergence(own_id, &published.conf_state.voters))
+    }
+
+    /// Returns the reason for rejecting all writes if the members' states differ and no majority agrees.
+    pub fn disagreement(&self) -> Option<String> {
+        self.shared
+            .with(|published| published.reports.disagreement(&published.conf_state.voters))
+    }
+
+    /// Whether this report must still be proposed: it is not applied yet, and its index is still tracked.
+    pub fn lacks_hash_report(&self, report: &HashReport) -> bool {
+        self.shared.with(|published| published.reports.lacks(report.member, report.index))
+    }
+
+    /// Opens a watch that delivers all revisions after `after_revision`. Can fail with `Compacted` or `FutureRevision`.
+    pub fn watch(&self, filter: WatchFilter, after_revision: u64) -> Result<Watcher, ReadError> {
+        let current = self.revision();
+        if after_revision > current {
+            return Err(ReadError::FutureRevision {
+                revision: after_revision,
+                current,
+            });
+        }
+        self.watch_ahead(filter, after_revision)
+    }
+
+    /// Like [`watch`](Self::watch), but accepts a future revision and delivers no events until then.
+    pub fn watch_ahead(&self, filter: WatchFilter, after_revision: u64) -> Result<Watcher, ReadError> {
+        Watcher::open(self.shared.clone(), filter, after_revision)
+    }
+
+    /// Waits until local garbage collection has reached `revision`.
+    pub async fn wait_collected(&self, revision: u64) {
+        self.shared.wait_collected(revision).await;
+    }
+}

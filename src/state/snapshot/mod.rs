@@ -1,0 +1,5 @@
+//! The state as a sequence of records, for snapshots and restores. [`crate::snapshot`] defines the file format.
+
+pub(super) mod new_cluster;
+pub(super) mod tally;
+pub(super) mod view;

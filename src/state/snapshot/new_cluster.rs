@@ -1,0 +1,147 @@
+//! Creates a new cluster from existing data, after a restore or a permanent quorum loss.
+
+use std::collections::BTreeSet;
+use std::ops::{Bound, ControlFlow};
+
+use super::view::Record;
+use crate::state::State;
+use crate::state::apply::Gathered;
+use crate::state::error::StateError;
+use crate::state::log::command::{MemberRecord, MemberRole};
+use crate::state::mvcc::key::{split_index_key, split_row_key};
+use crate::state::mvcc::row::Version;
+use crate::state::tables::member::Members;
+use crate::state::tables::meta::ConfRecord;
+use crate::state::tables::session::Sessions;
+use crate::store::{KvStore, Order, Table, WriteBatch};
+
+impl State {
+    /// Converts this state to a new cluster with the given initial members, and discards the old members and their sessions. The revision
+    /// advances by `revision_jump` and all history is compacted. Clients that use a revision, cursor or watch of the old cluster then get
+    /// 410 instead of unrelated data.
+    ///
+    /// The result is deterministic, so all initial members get the same state.
+    ///
+    /// # Errors
+    /// Fails if member IDs are zero or duplicated, the state is uninitialized, or the store fails.
+    pub fn force_new_cluster(&mut self, cluster_id: u64, members: &[MemberRecord], revision_jump: u64) -> Result<(), StateError> {
+        let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
+        voters.sort_unstable();
+        voters.dedup();
+        if voters.len() != members.len() || voters.first().is_none_or(|id| *id == 0) {
+            return Err(StateError::Corrupt("initial members need unique, nonzero IDs".into()));
+        }
+        if self.core.meta.applied_index == 0 {
+            return Err(StateError::Corrupt("the state is not initialized".into()));
+        }
+        let mut write = WriteBatch::default();
+        for table in [Table::Member, Table::Session] {
+            empty(&*self.store, table, &mut write)?;
+        }
+        let dead_bytes = crate::state::apply::dead_bytes_until(&*self.store, u64::MAX)?;
+        let core = &mut self.core;
+        core.members = Members::default();
+        core.sessions = Sessions::default();
+        core.reports.forget();
+        for member in members {
+            core.members.insert(MemberRecord {
+                wanted_role: MemberRole::Voter as i32,
+                ..member.clone()
+            });
+        }
+        let meta = &mut core.meta;
+        meta.cluster_id = cluster_id;
+        meta.conf = ConfRecord {
+            voters,
+            ..ConfRecord::default()
+        };
+        meta.revision += revision_jump;
+        // The target of a revision jump has no events.
+        meta.compact(meta.revision, revision_jump > 0);
+        meta.forgotten_bytes = dead_bytes;
+        core.samples.forget_before(core.meta.revision);
+        let gathered = Gathered {
+            write,
+            ..Gathered::default()
+        };
+        self.commit(gathered, None)?;
+        // The compaction invalidates the previous checkpoint of the counts.
+        self.shared.counts.copy(&*self.store, &self.core.meta)
+    }
+}
+
+/// The versions that a new cluster retains: the newest version of each live key. A first pass over a snapshot collects them and a second
+/// pass filters the records, so values are never buffered. Uses about 24 bytes per key.
+#[derive(Debug, Default)]
+pub struct LiveVersions {
+    live: BTreeSet<(u64, u32)>,
+    newest: Newest,
+}
+
+impl LiveVersions {
+    /// Processes a record in the first pass. Index records must be in snapshot order: by key, newest first.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be decoded.
+    pub fn note(&mut self, record: &Record) -> Result<(), StateError> {
+        if let Some((_, version)) = self.newest.take(record)? {
+            self.live.insert((version.revision, version.position));
+        }
+        Ok(())
+    }
+
+    /// Whether an index or revision record belongs to a retained version.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be decoded.
+    pub fn keeps(&self, record: &Record) -> Result<bool, StateError> {
+        let at = match record.table {
+            Table::Index => index_version(record).map(|(_, version)| (version.revision, version.position))?,
+            Table::Revision => split_row_key(&record.key).ok_or_else(undecodable)?,
+            Table::Meta | Table::Lease | Table::LeaseKey | Table::Session | Table::Idempotency | Table::Member | Table::Auth => {
+                return Ok(false);
+            }
+        };
+        Ok(self.live.contains(&at))
+    }
+}
+
+/// Selects the live version of each key from records in snapshot order.
+#[derive(Debug, Default)]
+pub(in crate::state) struct Newest {
+    /// The escaped user key of the previous index record.
+    last_key: Option<Vec<u8>>,
+}
+
+impl Newest {
+    /// Returns the escaped key and version if the record is the newest of its key and is not a tombstone.
+    pub(in crate::state) fn take<'a>(&mut self, record: &'a Record) -> Result<Option<(&'a [u8], Version)>, StateError> {
+        if record.table != Table::Index {
+            return Ok(None);
+        }
+        let (key, version) = index_version(record)?;
+        if self.last_key.as_deref() == Some(key) {
+            return Ok(None);
+        }
+        self.last_key = Some(key.to_vec());
+        Ok((!version.is_tombstone).then_some((key, version)))
+    }
+}
+
+fn index_version(record: &Record) -> Result<(&[u8], Version), StateError> {
+    let (key, revision) = split_index_key(&record.key).ok_or_else(undecodable)?;
+    let version = Version::decode_index(revision, &record.value).ok_or_else(undecodable)?;
+    Ok((key, version))
+}
+
+fn undecodable() -> StateError {
+    StateError::Corrupt("a record of the revision tables cannot be decoded".into())
+}
+
+fn empty(store: &dyn KvStore, table: Table, write: &mut WriteBatch) -> Result<(), StateError> {
+    store.scan(table, (Bound::Unbounded, Bound::Unbounded), Order::Asc, &mut |key, _| {
+        write.delete(table, key.to_vec());
+        ControlFlow::Continue(())
+    })?;
+    Ok(())
+}

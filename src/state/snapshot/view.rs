@@ -1,0 +1,322 @@
+//! Consistent view of the state for snapshots, read while apply continues.
+//!
+//! The small tables are clones of persistent maps. The index and revision tables are read from the store up to the view's revision. Their
+//! records are immutable, and a pin protects them from garbage collection. The output depends only on the applied entries, not on the
+//! progress of local garbage collection. It contains each key's version at the compacted revision and all changes that a watch can read.
+
+use std::ops::{Bound, ControlFlow};
+use std::sync::Arc;
+
+use prost::Message;
+
+use crate::state::core::Core;
+use crate::state::error::StateError;
+use crate::state::log::{Applied, level};
+use crate::state::mvcc::gc::{CURSOR_KEY, Cursor};
+use crate::state::mvcc::key::{row_key, split_index_key, split_row_key};
+use crate::state::mvcc::kv::newest;
+use crate::state::mvcc::row::{Row, Version};
+use crate::state::shared::{Pin, Shared};
+use crate::state::tables::divergence::REPORTS_KEY;
+use crate::state::tables::meta::{META_KEY, SAMPLES_KEY};
+use crate::state::tables::migrate::{self, TABLES_KEY};
+use crate::store::{Order, Table};
+
+/// Maximum records per store scan.
+const STEP: usize = 1000;
+
+/// A snapshot record, passed to [`KvStore::write`](crate::store::KvStore::write) on installation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    /// Table.
+    pub table: Table,
+    /// Key within it.
+    pub key: Vec<u8>,
+    /// Value.
+    pub value: Arc<[u8]>,
+}
+
+/// An iterator over all records of the state at one applied index.
+///
+/// While it exists, garbage collection does not advance beyond its compacted revision.
+pub struct SnapshotView {
+    /// The applied log position.
+    pub applied: Applied,
+    /// The revision of the view.
+    pub revision: u64,
+    /// The view contains no history below this revision.
+    pub compacted_revision: u64,
+    /// Cluster ID.
+    pub cluster_id: u64,
+    /// The feature level that its records need.
+    pub feature_level: u32,
+    core: Core,
+    shared: Arc<Shared>,
+    pin: Pin,
+    stage: Stage,
+    /// Key of the last record scanned in the current stage.
+    after: Option<Vec<u8>>,
+    /// Whether the scan has reached the current key's version at the compacted revision.
+    is_key_done: bool,
+    /// Number of versions older than the history whose rows have not been emitted yet.
+    rows_due: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Meta,
+    Session,
+    Lease,
+    LeaseKey,
+    Idempotency,
+    Member,
+    Auth,
+    Index,
+    /// The rows that were live at the compacted revision, and the history.
+    Revision,
+    End,
+}
+
+impl Stage {
+    fn next(self) -> Stage {
+        match self {
+            Stage::Meta => Stage::Session,
+            Stage::Session => Stage::Lease,
+            Stage::Lease => Stage::LeaseKey,
+            Stage::LeaseKey => Stage::Idempotency,
+            Stage::Idempotency => Stage::Member,
+            Stage::Member => Stage::Auth,
+            Stage::Auth => Stage::Index,
+            Stage::Index => Stage::Revision,
+            Stage::Revision | Stage::End => Stage::End,
+        }
+    }
+}
+
+impl SnapshotView {
+    pub(in crate::state) fn new(core: Core, applied: Applied, shared: Arc<Shared>, pin: Pin) -> SnapshotView {
+        SnapshotView {
+            applied,
+            revision: core.meta.revision,
+            compacted_revision: core.meta.compacted_revision,
+            cluster_id: core.meta.cluster_id,
+            feature_level: core.meta.feature_level,
+            core,
+            shared,
+            pin,
+            stage: Stage::Meta,
+            after: None,
+            is_key_done: false,
+            rows_due: 0,
+        }
+    }
+
+    /// Estimates the size of the keys, values and history. Excludes sessions, leases and idempotency records.
+    pub fn logical_bytes(&self) -> u64 {
+        self.core.meta.logical_bytes()
+    }
+
+    /// Returns an independent view of the same state, positioned at the start.
+    pub fn fork(&self) -> SnapshotView {
+        SnapshotView::new(self.core.clone(), self.applied.clone(), self.shared.clone(), self.pin.fork())
+    }
+
+    /// Returns about `max_bytes` of records, or `None` at the end. Reads the store, so do not call it on an async thread.
+    ///
+    /// # Errors
+    /// Returns [`StateError::Replaced`] after a snapshot has replaced the state. The view is then unusable.
+    pub fn next_records(&mut self, max_bytes: usize) -> Result<Option<Vec<Record>>, StateError> {
+        let read = self.read_records(max_bytes);
+        // Check the pin first. After a replacement, a missing record does not indicate corruption.
+        self.pin.check()?;
+        read
+    }
+
+    fn read_records(&mut self, max_bytes: usize) -> Result<Option<Vec<Record>>, StateError> {
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        while self.stage != Stage::End && bytes < max_bytes {
+            let before = records.len();
+            let has_more = match self.stage {
+                Stage::Meta => self.read_meta(&mut records),
+                Stage::Session | Stage::Lease | Stage::LeaseKey | Stage::Idempotency | Stage::Member | Stage::Auth => {
+                    self.read_small(&mut records)
+                }
+                Stage::Index => self.read_index(&mut records, max_bytes - bytes)?,
+                Stage::Revision => self.read_revisions(&mut records, max_bytes - bytes)?,
+                Stage::End => false,
+            };
+            bytes += records
+                .iter()
+                .skip(before)
+                .map(|record| record.key.len() + record.value.len())
+                .sum::<usize>();
+            if !has_more {
+                self.stage = self.stage.next();
+                self.after = None;
+            }
+        }
+        Ok((!records.is_empty()).then_some(records))
+    }
+
+    fn read_meta(&self, records: &mut Vec<Record>) -> bool {
+        let mut push = |key: &[u8], value: Vec<u8>| {
+            records.push(Record {
+                table: Table::Meta,
+                key: key.to_vec(),
+                value: value.into(),
+            })
+        };
+        push(META_KEY, self.core.meta.encode_to_vec());
+        push(SAMPLES_KEY, self.core.samples.encode());
+        push(REPORTS_KEY, self.core.reports.encode());
+        push(CURSOR_KEY, Cursor::clean_until(self.compacted_revision).encode());
+        if self.core.tables > level::FIRST {
+            push(TABLES_KEY, migrate::encode(self.core.tables));
+        }
+        false
+    }
+
+    /// One record of a table that is held in memory.
+    fn read_small(&mut self, records: &mut Vec<Record>) -> bool {
+        let after = self.after.as_deref();
+        let owned = |record: Option<(Vec<u8>, Vec<u8>)>| record.map(|(key, value)| (key, value.into()));
+        let (table, record) = match self.stage {
+            Stage::Session if mutant!(SnapshotWithoutSessions) => return false,
+            Stage::Lease if mutant!(SnapshotWithoutLeases) => return false,
+            Stage::Idempotency if mutant!(SnapshotWithoutIdempotency) => return false,
+            Stage::Session => (Table::Session, owned(self.core.sessions.record_after(after))),
+            Stage::Lease => (Table::Lease, owned(self.core.leases.record_after(after))),
+            Stage::LeaseKey => (Table::LeaseKey, owned(self.core.leases.key_record_after(after))),
+            Stage::Idempotency => (Table::Idempotency, self.core.idempotency.record_after(after)),
+            Stage::Member => (Table::Member, owned(self.core.members.record_after(after))),
+            Stage::Auth => (Table::Auth, self.core.auth.record_after(after)),
+            Stage::Meta | Stage::Index | Stage::Revision | Stage::End => return false,
+        };
+        let Some((key, value)) = record else { return false };
+        self.after = Some(key.clone());
+        records.push(Record { table, key, value });
+        true
+    }
+
+    fn lower_bound(after: Option<&[u8]>) -> Bound<&[u8]> {
+        after.map_or(Bound::Unbounded, Bound::Excluded)
+    }
+
+    fn read_index(&mut self, records: &mut Vec<Record>, max_bytes: usize) -> Result<bool, StateError> {
+        let (revision, compacted) = (self.revision, self.compacted_revision);
+        let oldest_changes = self.core.meta.oldest_changes();
+        let mut last = self.after.clone();
+        let (mut is_key_done, mut rows_due) = (self.is_key_done, self.rows_due);
+        let (mut seen, mut bytes, mut has_more, mut is_damaged) = (0, 0, false, false);
+        self.shared.store.scan(
+            Table::Index,
+            (Self::lower_bound(self.after.as_deref()), Bound::Unbounded),
+            Order::Asc,
+            &mut |key, record| {
+                if seen >= STEP || bytes >= max_bytes {
+                    has_more = true;
+                    return ControlFlow::Break(());
+                }
+                seen += 1;
+                let Some((user, made)) = split_index_key(key) else {
+                    is_damaged = true;
+                    return ControlFlow::Break(());
+                };
+                let is_same_key = last
+                    .as_deref()
+                    .and_then(split_index_key)
+                    .is_some_and(|(last_user, _)| last_user == user);
+                is_key_done &= is_same_key;
+                last = Some(key.to_vec());
+                if made > revision || is_key_done {
+                    return ControlFlow::Continue(());
+                }
+                let Some(version) = Version::decode_index(made, record) else {
+                    is_damaged = true;
+                    return ControlFlow::Break(());
+                };
+                is_key_done = made <= compacted;
+                if made >= oldest_changes || !version.is_tombstone {
+                    records.push(Record {
+                        table: Table::Index,
+                        key: key.to_vec(),
+                        value: record.into(),
+                    });
+                    bytes += key.len() + record.len();
+                }
+                rows_due += u64::from(made < oldest_changes && !version.is_tombstone);
+                ControlFlow::Continue(())
+            },
+        )?;
+        if is_damaged {
+            return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
+        }
+        (self.after, self.is_key_done, self.rows_due) = (last, is_key_done, rows_due);
+        Ok(has_more)
+    }
+
+    /// Emits rows in revision order, which is the fastest insertion order for the stores.
+    fn read_revisions(&mut self, records: &mut Vec<Record>, max_bytes: usize) -> Result<bool, StateError> {
+        let end = row_key(self.revision, u32::MAX);
+        let (mut rows, mut bytes, mut has_more) = (Vec::new(), 0, false);
+        self.shared.store.scan(
+            Table::Revision,
+            (Self::lower_bound(self.after.as_deref()), Bound::Included(&end)),
+            Order::Asc,
+            &mut |key, record| {
+                if rows.len() >= STEP || bytes >= max_bytes {
+                    has_more = true;
+                    return ControlFlow::Break(());
+                }
+                bytes += key.len() + record.len();
+                rows.push(Record {
+                    table: Table::Revision,
+                    key: key.to_vec(),
+                    value: record.into(),
+                });
+                ControlFlow::Continue(())
+            },
+        )?;
+        if let Some(last) = rows.last() {
+            self.after = Some(last.key.clone());
+        }
+        let mut scratch = Vec::new();
+        for row in rows {
+            if self.is_needed(&row, &mut scratch)? {
+                records.push(row);
+            }
+        }
+        if !has_more && self.rows_due != 0 {
+            let detail = format!("the rows of {} versions are missing", self.rows_due);
+            return Err(StateError::Corrupt(detail));
+        }
+        Ok(has_more)
+    }
+
+    /// Whether a row is part of the history or was live at its start. Other rows are awaiting garbage collection.
+    fn is_needed(&mut self, row: &Record, scratch: &mut Vec<u8>) -> Result<bool, StateError> {
+        let (revision, position) =
+            split_row_key(&row.key).ok_or_else(|| StateError::Corrupt("a key of the history cannot be decoded".into()))?;
+        if revision >= self.core.meta.oldest_changes() {
+            return Ok(true);
+        }
+        let decoded = Row::checked(revision, &row.value)?;
+        if decoded.is_tombstone {
+            return Ok(false);
+        }
+        let lived = newest(&*self.shared.store, decoded.key, self.compacted_revision, scratch)?;
+        let is_needed = lived.is_some_and(|lived| (lived.revision, lived.position) == (revision, position));
+        self.rows_due = self.rows_due.saturating_sub(u64::from(is_needed));
+        Ok(is_needed)
+    }
+}
+
+impl std::fmt::Debug for SnapshotView {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SnapshotView")
+            .field("applied", &self.applied)
+            .field("revision", &self.revision)
+            .finish_non_exhaustive()
+    }
+}

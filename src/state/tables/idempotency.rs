@@ -1,0 +1,244 @@
+//! Idempotency records: the first result of a request, stored for its retries (rule 14).
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use imbl::{OrdMap, OrdSet};
+use prost::Message;
+
+use crate::state::auth::share::Tier;
+use crate::state::error::StateError;
+use crate::state::log::auth_command::CallerId;
+use crate::state::log::command::Idempotency;
+use crate::state::log::level::decode_whole;
+use crate::state::log::outcome::{Outcome, Refusal};
+use crate::state::log::record::OutcomeRecord;
+use crate::store::{KvStore, Table, WriteBatch};
+
+/// Stands in for the user ID of requests with an `admin-token`.
+const LOCAL_NAMESPACE: u64 = u64::MAX;
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct IdempotencyRecord {
+    #[prost(uint64, tag = "1")]
+    stamp_ms: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    fingerprint: Bytes,
+    #[prost(message, required, tag = "3")]
+    outcome: OutcomeRecord,
+}
+
+/// Statistics of the table.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::state) struct Figures {
+    /// Stamp of the oldest record.
+    pub(in crate::state) oldest_ms: Option<u64>,
+    /// Number of records.
+    pub(in crate::state) records: usize,
+    /// Number of records created while authentication was enabled.
+    pub(in crate::state) of_users: usize,
+}
+
+/// The records of one user.
+#[derive(Debug, Clone, Copy, Default)]
+struct Usage {
+    records: u64,
+    bytes: u64,
+}
+
+/// All records. Clones share their memory.
+#[derive(Debug, Clone, Default)]
+pub(in crate::state) struct IdempotencyTable {
+    by_key: OrdMap<String, Arc<[u8]>>,
+    by_stamp: OrdSet<(u64, String)>,
+    /// Number of records created while authentication was enabled.
+    of_users: usize,
+    /// Size of all keys and records.
+    bytes: u64,
+    /// Indexed by [`namespace_of`]. Rebuilt from the records on load.
+    by_user: BTreeMap<u64, Usage>,
+    dirty: BTreeSet<String>,
+}
+
+impl IdempotencyTable {
+    pub(in crate::state) fn load(store: &dyn KvStore) -> Result<IdempotencyTable, StateError> {
+        let mut table = IdempotencyTable::default();
+        super::read_all(store, Table::Idempotency, &mut |key, record| {
+            let key = String::from_utf8(key.to_vec()).ok()?;
+            let IdempotencyRecord { stamp_ms, .. } = decode_whole(record)?;
+            table.by_stamp.insert((stamp_ms, key.clone()));
+            table.charge(&key, record);
+            table.by_key.insert(key, record.into());
+            Some(())
+        })?;
+        Ok(table)
+    }
+
+    /// Returns the stored result or an error. `None` means that the command must be executed.
+    pub(in crate::state) fn answer(
+        &self,
+        wanted: &Idempotency,
+        owner: Option<CallerId>,
+        tier: Option<Tier>,
+        revision: u64,
+    ) -> Result<Option<Outcome>, StateError> {
+        let refuse = |refusal| {
+            Ok(Some(Outcome {
+                revision,
+                replayed: false,
+                result: Err(refusal),
+            }))
+        };
+        if mutant!(ForgetIdempotency) {
+            return Ok(None);
+        }
+        let Some(record) = self.find(wanted, owner) else {
+            let is_full = !self.has_capacity(wanted, owner, tier);
+            return if is_full { refuse(Refusal::IdempotencyTableFull) } else { Ok(None) };
+        };
+        let record = IdempotencyRecord::decode(Bytes::from_owner(record.clone()))
+            .map_err(|error| StateError::Corrupt(format!("an idempotency record: {error}")))?;
+        if record.fingerprint != wanted.fingerprint {
+            return refuse(Refusal::IdempotencyKeyReused);
+        }
+        let outcome = record
+            .outcome
+            .into_outcome()
+            .ok_or_else(|| StateError::Corrupt("an idempotency record has no outcome".into()))?;
+        Ok(Some(Outcome { replayed: true, ..outcome }))
+    }
+
+    /// Returns whether the owner may add a record. Without a tier, only the totals count.
+    fn has_capacity(&self, wanted: &Idempotency, owner: Option<CallerId>, tier: Option<Tier>) -> bool {
+        let namespace = owner.map(|owner| if owner.is_local { LOCAL_NAMESPACE } else { owner.user });
+        let held = namespace
+            .and_then(|namespace| self.by_user.get(&namespace))
+            .copied()
+            .unwrap_or_default();
+        let admits = |held: u64, total: u64, limit: u64| tier.map_or(total < limit, |tier| tier.admits(held, total, limit));
+        admits(held.records, self.by_key.len() as u64, wanted.max_entries)
+            && (wanted.max_bytes == 0 || admits(held.bytes, self.bytes, wanted.max_bytes))
+    }
+
+    fn charge(&mut self, key: &str, record: &[u8]) {
+        let bytes = (key.len() + record.len()) as u64;
+        self.bytes += bytes;
+        if let Some(namespace) = namespace_of(key) {
+            self.of_users += 1;
+            let usage = self.by_user.entry(namespace).or_default();
+            usage.records += 1;
+            usage.bytes += bytes;
+        }
+    }
+
+    fn release(&mut self, key: &str, record: &[u8]) {
+        let bytes = (key.len() + record.len()) as u64;
+        self.bytes -= bytes;
+        if let Some(namespace) = namespace_of(key)
+            && let Some(usage) = self.by_user.get_mut(&namespace)
+        {
+            self.of_users -= 1;
+            usage.records -= 1;
+            usage.bytes -= bytes;
+            if usage.records == 0 {
+                self.by_user.remove(&namespace);
+            }
+        }
+    }
+
+    /// Stores the result of a command if it is replayable (2xx, 404, 412).
+    pub(in crate::state) fn record(&mut self, wanted: &Idempotency, owner: Option<CallerId>, stamp_ms: u64, outcome: &Outcome) {
+        let Some(outcome) = OutcomeRecord::from_outcome(outcome) else {
+            return;
+        };
+        let record = IdempotencyRecord {
+            stamp_ms,
+            fingerprint: wanted.fingerprint.clone(),
+            outcome,
+        };
+        let record = record.encode_to_vec();
+        let key = own_key(&wanted.key, owner).into_owned();
+        self.charge(&key, &record);
+        self.by_key.insert(key.clone(), record.into());
+        self.by_stamp.insert((stamp_ms, key.clone()));
+        self.dirty.insert(key);
+    }
+
+    /// Finds the owner's record. A record created while authentication was disabled matches any user's identical request.
+    fn find(&self, wanted: &Idempotency, owner: Option<CallerId>) -> Option<&Arc<[u8]>> {
+        let own = self.by_key.get(&*own_key(&wanted.key, owner));
+        let of_nobody = || {
+            self.by_key
+                .get(&wanted.key)
+                .filter(|record| is_answer_to(&wanted.fingerprint, record))
+        };
+        own.or_else(of_nobody)
+    }
+
+    /// Deletes the records created at or before `up_to_stamp_ms`.
+    pub(in crate::state) fn evict(&mut self, up_to_stamp_ms: u64) {
+        while self.by_stamp.get_min().is_some_and(|(stamp_ms, _)| *stamp_ms <= up_to_stamp_ms)
+            && let Some((_, key)) = self.by_stamp.remove_min()
+        {
+            if let Some(record) = self.by_key.remove(&key) {
+                self.release(&key, &record);
+            }
+            self.dirty.insert(key);
+        }
+    }
+
+    pub(in crate::state) fn figures(&self) -> Figures {
+        Figures {
+            oldest_ms: self.by_stamp.get_min().map(|(stamp_ms, _)| *stamp_ms),
+            records: self.by_key.len(),
+            of_users: self.of_users,
+        }
+    }
+
+    /// Writes the changes since the last call. Returns whether there were any.
+    pub(in crate::state) fn store(&mut self, batch: &mut WriteBatch) -> bool {
+        let was_dirty = !self.dirty.is_empty();
+        while let Some(key) = self.dirty.pop_first() {
+            match self.by_key.get(&key) {
+                Some(record) => batch.put(Table::Idempotency, key, record.clone()),
+                None => batch.delete(Table::Idempotency, key),
+            }
+        }
+        was_dirty
+    }
+
+    /// The record that follows `after`, for snapshots.
+    pub(in crate::state) fn record_after(&self, after: Option<&[u8]>) -> Option<(Vec<u8>, Arc<[u8]>)> {
+        let from = match after {
+            None => String::new(),
+            Some(key) => format!("{}\0", std::str::from_utf8(key).ok()?),
+        };
+        self.by_key
+            .range(from..)
+            .next()
+            .map(|(key, record)| (key.clone().into_bytes(), record.clone()))
+    }
+}
+
+/// Returns the table key. Each user, including the anonymous user, has its own namespace. `owner` is `None` if authentication is disabled.
+pub(in crate::state) fn own_key<'a>(key: &'a str, owner: Option<CallerId>) -> Cow<'a, str> {
+    // Client keys contain no control characters.
+    match owner {
+        None => Cow::Borrowed(key),
+        Some(CallerId { is_local: true, .. }) => Cow::Owned(format!("local\u{1}{key}")),
+        Some(CallerId { user, .. }) => Cow::Owned(format!("{user}\u{1}{key}")),
+    }
+}
+
+/// Returns the user ID in a key from [`own_key`].
+fn namespace_of(key: &str) -> Option<u64> {
+    let (owner, _) = key.split_once('\u{1}')?;
+    Some(owner.parse().unwrap_or(LOCAL_NAMESPACE))
+}
+
+/// Returns whether a record belongs to a request with this fingerprint.
+pub(in crate::state) fn is_answer_to(fingerprint: &[u8], record: &[u8]) -> bool {
+    IdempotencyRecord::decode(record).is_ok_and(|record| record.fingerprint == fingerprint)
+}

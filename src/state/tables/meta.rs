@@ -1,0 +1,363 @@
+//! The meta record, which is written with every batch, and the samples that map cluster time to revisions.
+
+use std::collections::VecDeque;
+
+use prost::Message;
+use raft::eraftpb::ConfState;
+
+use crate::state::auth::AuthMeta;
+use crate::state::error::StateError;
+use crate::state::log::level::{FIRST, SECOND, decode_whole};
+use crate::store::{KvStore, Table, WriteBatch};
+
+/// Key of [`MetaRecord`] in [`Table::Meta`].
+pub(in crate::state) const META_KEY: &[u8] = b"state";
+/// Key of [`Samples`].
+pub(in crate::state) const SAMPLES_KEY: &[u8] = b"samples";
+
+/// The scalar fields of the replicated state.
+///
+/// Members of different releases compare the whole record ([`fingerprint`](Self::fingerprint)). The fields of a feature level are therefore
+/// in a separate message, which is absent until [`reach`](Self::reach) creates it.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::state) struct MetaRecord {
+    /// The feature level of the state. Every release reads this tag first and rejects a level above its own.
+    #[prost(uint32, tag = "1")]
+    format: u32,
+    #[prost(uint64, tag = "2")]
+    pub(in crate::state) applied_index: u64,
+    #[prost(uint64, tag = "3")]
+    pub(in crate::state) applied_term: u64,
+    #[prost(message, required, tag = "4")]
+    pub(in crate::state) conf: ConfRecord,
+    #[prost(uint64, tag = "5")]
+    pub(in crate::state) cluster_id: u64,
+    /// The current revision.
+    #[prost(uint64, tag = "6")]
+    pub(in crate::state) revision: u64,
+    #[prost(uint64, tag = "7")]
+    pub(in crate::state) compacted_revision: u64,
+    /// The highest stamp applied.
+    #[prost(uint64, tag = "8")]
+    pub(in crate::state) cluster_time_ms: u64,
+    /// The last assigned lease ID.
+    #[prost(uint64, tag = "9")]
+    pub(in crate::state) last_lease_id: u64,
+    /// Logical size of all versions ever written.
+    #[prost(uint64, tag = "10")]
+    pub(in crate::state) written_bytes: u64,
+    /// Logical size of the versions that compaction can delete, see `Row::dead_bytes`.
+    #[prost(uint64, tag = "11")]
+    pub(in crate::state) dead_bytes: u64,
+    /// Logical size of the compacted versions.
+    #[prost(uint64, tag = "12")]
+    pub(in crate::state) forgotten_bytes: u64,
+    /// The state hash, two halves of a `u128`.
+    #[prost(fixed64, tag = "13")]
+    pub(in crate::state) hash_high: u64,
+    #[prost(fixed64, tag = "14")]
+    pub(in crate::state) hash_low: u64,
+    /// The cluster's feature level. Never decreases.
+    #[prost(uint32, tag = "15")]
+    pub(in crate::state) feature_level: u32,
+    #[prost(message, optional, tag = "16")]
+    pub(in crate::state) since_2: Option<Since2>,
+}
+
+/// The fields of [`MetaRecord`] that feature level 2 added.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::state) struct Since2 {
+    /// The events of the compacted revision, including deletions, are retained. True after a compaction at this level. See
+    /// [`MetaRecord::oldest_changes`].
+    #[prost(bool, tag = "1")]
+    pub(in crate::state) keeps_compacted: bool,
+    /// Absent before the first change of users, roles or tokens.
+    #[prost(message, optional, tag = "2")]
+    pub(in crate::state) auth: Option<AuthMeta>,
+}
+
+impl MetaRecord {
+    /// Returns the record of an empty store.
+    pub(in crate::state) fn initial() -> MetaRecord {
+        MetaRecord {
+            format: FIRST,
+            revision: 1,
+            feature_level: FIRST,
+            ..MetaRecord::default()
+        }
+    }
+
+    /// `own`: the highest level that this build understands.
+    pub(in crate::state) fn load(store: &dyn KvStore, own: u32) -> Result<MetaRecord, StateError> {
+        let Some(record) = store.get(Table::Meta, META_KEY)? else {
+            return Ok(MetaRecord::initial());
+        };
+        let damaged = |why: &str| StateError::Corrupt(format!("the state's meta record {why}"));
+        // The other fields of a newer record may not be decodable.
+        let LevelRecord { format: level } = LevelRecord::decode(&record[..]).map_err(|error| damaged(&error.to_string()))?;
+        if level > own {
+            return Err(StateError::NewerState { level, own });
+        }
+        decode_whole(&record).ok_or_else(|| damaged("cannot be decoded or has unknown fields"))
+    }
+
+    /// Sets the cluster's feature level.
+    pub(in crate::state) fn reach(&mut self, level: u32) {
+        (self.format, self.feature_level) = (level, level);
+        if level >= SECOND {
+            self.since_2.get_or_insert_default();
+        }
+    }
+
+    /// Returns the oldest revision at which a watch can start.
+    pub(in crate::state) fn oldest_changes(&self) -> u64 {
+        let keeps_compacted = self.since_2.as_ref().is_some_and(|since_2| since_2.keeps_compacted);
+        self.compacted_revision + u64::from(!keeps_compacted)
+    }
+
+    /// Records a compaction. `has_changes` means that all events of `revision` are retained.
+    pub(in crate::state) fn compact(&mut self, revision: u64, has_changes: bool) {
+        self.compacted_revision = revision;
+        if let Some(since_2) = &mut self.since_2 {
+            since_2.keeps_compacted = has_changes;
+        }
+    }
+
+    pub(in crate::state) fn store(&self, batch: &mut WriteBatch) {
+        batch.put(Table::Meta, META_KEY, self.encode_to_vec());
+    }
+
+    pub(in crate::state) fn hash(&self) -> u128 {
+        u128::from(self.hash_high) << 64 | u128::from(self.hash_low)
+    }
+
+    pub(in crate::state) fn set_hash(&mut self, hash: u128) {
+        self.hash_high = (hash >> 64) as u64;
+        self.hash_low = hash as u64;
+    }
+
+    /// See [`StateReader::logical_bytes`](crate::state::read::reader::StateReader::logical_bytes).
+    pub(in crate::state) fn logical_bytes(&self) -> u64 {
+        self.written_bytes.saturating_sub(self.forgotten_bytes)
+    }
+
+    /// Returns the digest that members compare. It must be equal at equal applied indexes.
+    pub(in crate::state) fn fingerprint(&self) -> u128 {
+        xxhash_rust::xxh3::xxh3_128(&self.encode_to_vec())
+    }
+}
+
+/// The first field of [`MetaRecord`], which is stable across releases.
+#[derive(Clone, PartialEq, prost::Message)]
+struct LevelRecord {
+    #[prost(uint32, tag = "1")]
+    format: u32,
+}
+
+/// Raft's `ConfState` with sorted IDs, so that equal configurations have equal encodings.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::state) struct ConfRecord {
+    #[prost(uint64, repeated, tag = "1")]
+    pub(in crate::state) voters: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub(in crate::state) learners: Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    pub(in crate::state) voters_outgoing: Vec<u64>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub(in crate::state) learners_next: Vec<u64>,
+    #[prost(bool, tag = "5")]
+    pub(in crate::state) auto_leave: bool,
+}
+
+impl ConfRecord {
+    pub(in crate::state) fn is_joint(&self) -> bool {
+        !self.voters_outgoing.is_empty()
+    }
+
+    /// Returns whether the configuration contains `id` in any role.
+    pub(in crate::state) fn contains(&self, id: u64) -> bool {
+        [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next]
+            .iter()
+            .any(|ids| ids.contains(&id))
+    }
+}
+
+impl From<&ConfState> for ConfRecord {
+    fn from(conf: &ConfState) -> ConfRecord {
+        let sorted = |ids: &[u64]| {
+            let mut ids = ids.to_vec();
+            ids.sort_unstable();
+            ids
+        };
+        ConfRecord {
+            voters: sorted(&conf.voters),
+            learners: sorted(&conf.learners),
+            voters_outgoing: sorted(&conf.voters_outgoing),
+            learners_next: sorted(&conf.learners_next),
+            auto_leave: conf.auto_leave,
+        }
+    }
+}
+
+impl From<&ConfRecord> for ConfState {
+    fn from(record: &ConfRecord) -> ConfState {
+        let mut conf = ConfState::default();
+        conf.set_voters(record.voters.clone());
+        conf.set_learners(record.learners.clone());
+        conf.set_voters_outgoing(record.voters_outgoing.clone());
+        conf.set_learners_next(record.learners_next.clone());
+        conf.set_auto_leave(record.auto_leave);
+        conf
+    }
+}
+
+/// Maps cluster time to revisions, for time-based retention. At most one sample is taken per second. A full list is thinned by half, so
+/// older samples have a lower resolution.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(in crate::state) struct Samples {
+    /// (stamp in ms, revision current at that time), both ascending.
+    list: VecDeque<(u64, u64)>,
+    is_dirty: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct SamplesRecord {
+    #[prost(uint64, repeated, tag = "1")]
+    stamps_ms: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    revisions: Vec<u64>,
+}
+
+impl Samples {
+    /// Minimum cluster time between two samples.
+    const INTERVAL_MS: u64 = 1000;
+    /// Maximum number of samples. Small, because each new sample rewrites the record.
+    const MAX: usize = 1024;
+
+    pub(in crate::state) fn load(store: &dyn KvStore) -> Result<Samples, StateError> {
+        let Some(record) = store.get(Table::Meta, SAMPLES_KEY)? else {
+            return Ok(Samples::default());
+        };
+        let record: SamplesRecord =
+            decode_whole(&record).ok_or_else(|| StateError::Corrupt("the revision samples cannot be decoded".into()))?;
+        Ok(Samples {
+            list: record.stamps_ms.into_iter().zip(record.revisions).collect(),
+            is_dirty: false,
+        })
+    }
+
+    /// Records that `revision` was current at `stamp_ms`, before the entries of that time were applied.
+    pub(in crate::state) fn note(&mut self, stamp_ms: u64, revision: u64) {
+        if let Some((last_ms, last_revision)) = self.list.back()
+            && (stamp_ms < last_ms + Self::INTERVAL_MS || revision == *last_revision)
+        {
+            return;
+        }
+        if self.list.len() >= Self::MAX {
+            let mut keep = false;
+            self.list.retain(|_| {
+                keep = !keep;
+                keep
+            });
+        }
+        self.list.push_back((stamp_ms, revision));
+        self.is_dirty = true;
+    }
+
+    /// Deletes the samples of compacted revisions.
+    pub(in crate::state) fn forget_before(&mut self, revision: u64) {
+        while self.list.front().is_some_and(|(_, sampled)| *sampled < revision) {
+            self.list.pop_front();
+            self.is_dirty = true;
+        }
+    }
+
+    /// The newest sample: cluster time in milliseconds, and the revision that was current.
+    pub(in crate::state) fn last(&self) -> Option<(u64, u64)> {
+        self.list.back().copied()
+    }
+
+    /// The newest revision known to have been current at `stamp_ms` or before.
+    pub(in crate::state) fn revision_before(&self, stamp_ms: u64) -> Option<u64> {
+        let after = self.list.partition_point(|(sampled_ms, _)| *sampled_ms <= stamp_ms);
+        after.checked_sub(1).and_then(|at| self.list.get(at)).map(|(_, revision)| *revision)
+    }
+
+    pub(in crate::state) fn encode(&self) -> Vec<u8> {
+        let (stamps_ms, revisions) = self.list.iter().copied().unzip();
+        SamplesRecord { stamps_ms, revisions }.encode_to_vec()
+    }
+
+    /// Writes the changes since the last call. Returns whether there were any.
+    pub(in crate::state) fn store(&mut self, batch: &mut WriteBatch) -> bool {
+        let was_dirty = std::mem::take(&mut self.is_dirty);
+        if was_dirty {
+            batch.put(Table::Meta, SAMPLES_KEY, self.encode());
+        }
+        was_dirty
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::MemoryStore;
+
+    #[test]
+    fn fields_of_a_level_are_absent_until_the_cluster_reaches_it() {
+        // The empty state as the first release encodes it.
+        let first = b"\x08\x01\x22\x00\x30\x01\x78\x01";
+        let mut meta = MetaRecord::initial();
+        assert_eq!(meta.encode_to_vec(), first);
+        assert_eq!(meta.fingerprint(), xxhash_rust::xxh3::xxh3_128(first));
+        meta.reach(2);
+        let with_it = meta.fingerprint();
+        meta.compact(0, true);
+        assert_ne!(meta.fingerprint(), with_it);
+    }
+
+    #[test]
+    fn state_of_a_newer_level_is_rejected() {
+        let store = MemoryStore::new();
+        let mut meta = MetaRecord::initial();
+        for level in [1, 2] {
+            meta.reach(level);
+            let mut batch = WriteBatch::default();
+            meta.store(&mut batch);
+            store.write(batch).unwrap();
+            assert_eq!(MetaRecord::load(&store, 2).unwrap(), meta);
+        }
+        let refused = MetaRecord::load(&store, 1).unwrap_err();
+        assert!(matches!(refused, StateError::NewerState { level: 2, own: 1 }), "{refused}");
+    }
+
+    #[test]
+    fn sampled_revision_is_never_newer_than_the_requested_time() {
+        let mut samples = Samples::default();
+        for second in 0..10_000u64 {
+            samples.note(second * 1000, 1 + second * 7);
+        }
+        assert!(samples.list.len() <= Samples::MAX);
+        for stamp_ms in [0, 500, 5_000_000, 9_999_000, 20_000_000] {
+            let found = samples.revision_before(stamp_ms).unwrap();
+            assert!(found <= 1 + (stamp_ms / 1000) * 7, "at {stamp_ms} ms: {found}");
+        }
+        assert_eq!(samples.revision_before(9_999_500), Some(1 + 9_999 * 7));
+    }
+
+    #[test]
+    fn no_revision_before_the_first_sample() {
+        let mut samples = Samples::default();
+        samples.note(5000, 3);
+        assert_eq!(samples.revision_before(4999), None);
+        assert_eq!(samples.revision_before(5000), Some(3));
+    }
+
+    #[test]
+    fn idle_store_adds_no_samples() {
+        let mut samples = Samples::default();
+        samples.note(1000, 3);
+        samples.note(9000, 3);
+        assert_eq!(samples.list.len(), 1);
+    }
+}

@@ -1,0 +1,620 @@
+//! Watches. Events are delivered exactly once and in order, and a revision is never split.
+
+pub(super) mod hub;
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, ControlFlow, Deref};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+
+use self::hub::Group;
+use super::error::{ReadError, StateError};
+use super::log::command::KeySpan;
+use super::log::outcome::KeyValue;
+use super::mvcc::key::{row_key, split_row_key};
+use super::mvcc::kv;
+use super::mvcc::row::{Row, key_value, share};
+use super::shared::{Epoch, Shared};
+use crate::store::{KvStore, Order, Table};
+
+/// Maximum number of revisions per batch.
+const BATCH_CHANGES: usize = 128;
+/// Maximum row bytes per batch. One revision always fits. A slow watcher retains one batch and its encodings.
+const BATCH_BYTES: usize = 64 << 10;
+/// Maximum history rows scanned per step.
+const STEP_ROWS: usize = 1000;
+/// History scans prefer to stop at multiples of this revision, so that watchers align and can share batches.
+const BATCH_ALIGNMENT: u64 = 64;
+
+/// Selects the events of a watch.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct WatchFilter {
+    /// The key range.
+    pub span: KeySpan,
+    /// Deliver puts.
+    pub puts: bool,
+    /// Deliver deletes.
+    pub deletes: bool,
+    /// Include the previous key-value.
+    pub want_prev: bool,
+}
+
+impl WatchFilter {
+    fn passes(&self, event: &Event) -> bool {
+        let is_kind_wanted = match event.kind {
+            EventKind::Put => self.puts,
+            EventKind::Delete => self.deletes,
+        };
+        is_kind_wanted && self.span.contains(&event.kv.key)
+    }
+}
+
+/// Put or delete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EventKind {
+    /// The key was set.
+    Put,
+    /// The key was deleted by a request, a transaction or its lease. Only `key` and `mod_revision` are set.
+    Delete,
+}
+
+/// One key's change.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Event {
+    /// The event type.
+    pub kind: EventKind,
+    /// The state after the event.
+    pub kv: KeyValue,
+    /// The previous state, if requested and not compacted.
+    pub prev: Option<KeyValue>,
+}
+
+/// All events of one revision that pass the filter; never empty.
+#[derive(Debug, Clone)]
+pub struct Change {
+    /// The revision.
+    pub revision: u64,
+    /// Its events, in the order of the command.
+    pub events: Arc<[Event]>,
+    /// Encodings, created on first use and shared by all watchers that receive these events.
+    pub encoded: Arc<Encoded>,
+}
+
+/// Cached encodings of a [`Change`] or a batch of [`Changes`], filled in by the API layer.
+#[derive(Debug, Default)]
+pub struct Encoded {
+    /// As messages of a `text/event-stream`.
+    pub event_stream: OnceLock<Bytes>,
+    /// As lines of `application/x-ndjson`.
+    pub json_lines: OnceLock<Bytes>,
+    /// As the field `events` of an etcd `WatchResponse`.
+    pub protobuf: OnceLock<Bytes>,
+}
+
+/// A non-empty batch of changes. Watchers of the same range at the same position share it.
+#[derive(Debug, Clone)]
+pub struct Changes(Arc<Batch>);
+
+#[derive(Debug)]
+struct Batch {
+    changes: Vec<Change>,
+    encoded: Encoded,
+}
+
+impl Changes {
+    fn new(changes: Vec<Change>) -> Changes {
+        Changes(Arc::new(Batch {
+            changes,
+            encoded: Encoded::default(),
+        }))
+    }
+
+    /// Returns the cached encodings of the entire batch.
+    pub fn encoded(&self) -> &Encoded {
+        &self.0.encoded
+    }
+}
+
+impl Deref for Changes {
+    type Target = [Change];
+
+    fn deref(&self) -> &[Change] {
+        &self.0.changes
+    }
+}
+
+impl Change {
+    /// A change with nothing encoded yet.
+    pub fn new(revision: u64, events: Arc<[Event]>) -> Change {
+        Change {
+            revision,
+            events,
+            encoded: Arc::default(),
+        }
+    }
+}
+
+/// Ignores the cached encodings.
+impl PartialEq for Change {
+    fn eq(&self, other: &Change) -> bool {
+        self.revision == other.revision && self.events == other.events
+    }
+}
+
+/// The rows of one revision. Their events are decoded once for all watchers.
+pub(super) struct Shareable {
+    revision: u64,
+    rows: Vec<Arc<[u8]>>,
+    plain: OnceLock<Change>,
+    with_prev: OnceLock<Change>,
+}
+
+impl Shareable {
+    pub(super) fn new(revision: u64, rows: Vec<Arc<[u8]>>) -> Shareable {
+        Shareable {
+            revision,
+            rows,
+            plain: OnceLock::new(),
+            with_prev: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.rows.iter().map(|row| row.len() + 64).sum()
+    }
+
+    /// All events of the revision, before any filter.
+    fn change(&self, shared: &Shared, want_prev: bool) -> Result<Change, StateError> {
+        let slot = if want_prev { &self.with_prev } else { &self.plain };
+        if let Some(change) = slot.get() {
+            return Ok(change.clone());
+        }
+        let mut events = Vec::with_capacity(self.rows.len());
+        for row in &self.rows {
+            let record = share(row.clone());
+            let is_tombstone = Row::checked(self.revision, &record)?.is_tombstone;
+            let kv = key_value(self.revision, &record)?;
+            // A newly created key has no previous value, even if the same revision deleted it first.
+            let prev = if want_prev && (is_tombstone || kv.create_revision != self.revision) {
+                previous(shared, self.revision, &kv.key)?
+            } else {
+                None
+            };
+            events.push(Event {
+                kind: if is_tombstone { EventKind::Delete } else { EventKind::Put },
+                kv,
+                prev,
+            });
+        }
+        Ok(slot.get_or_init(|| Change::new(self.revision, events.into())).clone())
+    }
+
+    pub(super) fn filtered(&self, shared: &Shared, filter: &WatchFilter) -> Result<Option<Change>, StateError> {
+        let change = self.change(shared, filter.want_prev)?;
+        let passing = change.events.iter().filter(|event| filter.passes(event)).count();
+        Ok(match passing {
+            0 => None,
+            all if all == change.events.len() => Some(change),
+            _ => Some(Change::new(
+                self.revision,
+                change.events.iter().filter(|event| filter.passes(event)).cloned().collect(),
+            )),
+        })
+    }
+}
+
+/// Returns the key's state before `revision`, or `None` if it did not exist or is compacted. Several changes in one revision all report the
+/// same previous state.
+fn previous(shared: &Shared, revision: u64, key: &[u8]) -> Result<Option<KeyValue>, StateError> {
+    let before = revision - 1;
+    let version = kv::newest(&*shared.store, key, before, &mut Vec::new())?.filter(|version| !version.is_tombstone);
+    let row = match &version {
+        Some(version) => kv::row_of(&*shared.store, version)?,
+        None => None,
+    };
+    match (version, row) {
+        _ if before < shared.compacted_revision() => Ok(None),
+        (Some(version), Some(row)) => Ok(Some(key_value(version.revision, &share(row))?)),
+        (Some(version), None) => Err(super::mvcc::row::missing_row(&version)),
+        (None, _) => Ok(None),
+    }
+}
+
+/// The parts of a filter that can differ within a group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct EventOptions {
+    puts: bool,
+    deletes: bool,
+    want_prev: bool,
+}
+
+impl EventOptions {
+    fn of(filter: &WatchFilter) -> EventOptions {
+        let WatchFilter {
+            span: _,
+            puts,
+            deletes,
+            want_prev,
+        } = *filter;
+        EventOptions { puts, deletes, want_prev }
+    }
+}
+
+/// A batch cached for other watchers of the group at the same position.
+#[derive(Clone)]
+pub(super) struct CachedBatch {
+    /// Exclusive start revision.
+    pub(super) after: u64,
+    /// Inclusive end revision.
+    pub(super) until: u64,
+    pub(super) filter: EventOptions,
+    pub(super) changes: Changes,
+    /// Approximate size.
+    pub(super) bytes: usize,
+}
+
+/// An open watch. It reads recent revisions from memory and falls back to the history when it lags. It never blocks the writer or holds
+/// more than one batch.
+pub struct Watcher {
+    shared: Arc<Shared>,
+    group: Arc<Group>,
+    filter: WatchFilter,
+    /// All events up to this revision were delivered or filtered out. Can be a future revision.
+    position: u64,
+    /// The position at the last call of `next`. The caller has processed all events up to it.
+    taken: Arc<AtomicU64>,
+}
+
+/// Observes the progress of a [`Watcher`] from another task.
+#[derive(Clone)]
+pub struct WatchMark {
+    shared: Arc<Shared>,
+    group: Arc<Group>,
+    taken: Arc<AtomicU64>,
+}
+
+impl WatchMark {
+    /// Returns the current revision if all of these watches have delivered every event up to it. Returns `None` if a watch has pending
+    /// events or starts in the future, or if there are no watches. A batch counts as delivered when [`Watcher::next`] is called again.
+    pub fn common_position<'a>(marks: impl IntoIterator<Item = &'a WatchMark>) -> Option<u64> {
+        let mut marks = marks.into_iter().peekable();
+        let shared = marks.peek()?.shared.clone();
+        let hub = shared.hub.lock();
+        marks.all(|mark| mark.is_up_to(hub.head())).then(|| hub.head())
+    }
+
+    fn is_up_to(&self, head: u64) -> bool {
+        let taken = self.taken.load(Ordering::Acquire);
+        let state = self.group.state.lock();
+        (state.base..=head).contains(&taken) && state.revisions.back().is_none_or(|last| *last <= taken)
+    }
+}
+
+/// Result of one poll.
+enum PollResult {
+    /// Changes to return.
+    Changes(Changes),
+    /// No matching events yet, but more revisions remain. Poll again.
+    Again,
+    /// Up to date.
+    Idle,
+}
+
+/// The next read, planned under the hub's lock and executed without it.
+enum Plan {
+    /// Reuse a batch of another watcher in the group.
+    CachedBatch(CachedBatch),
+    /// Read these revisions from memory or the history, then advance to `until`.
+    Exact {
+        revisions: Vec<(u64, Option<Arc<Shareable>>)>,
+        until: u64,
+    },
+    /// Scan the history up to this revision.
+    History { until: u64 },
+}
+
+impl Watcher {
+    pub(super) fn open(shared: Arc<Shared>, filter: WatchFilter, after_revision: u64) -> Result<Watcher, ReadError> {
+        let group = {
+            let mut hub = shared.hub.lock();
+            check_history(&shared, after_revision)?;
+            hub.join(&filter.span)
+        };
+        Ok(Watcher {
+            shared,
+            group,
+            filter,
+            position: after_revision,
+            taken: Arc::new(AtomicU64::new(after_revision)),
+        })
+    }
+
+    /// Returns a handle that reports this watcher's progress.
+    pub fn mark(&self) -> WatchMark {
+        WatchMark {
+            shared: self.shared.clone(),
+            group: self.group.clone(),
+            taken: self.taken.clone(),
+        }
+    }
+
+    /// Waits for the next non-empty batch of changes. Fails with `Compacted` if the history was compacted beyond the watcher's position.
+    /// Cancel safe.
+    pub async fn next(&mut self) -> Result<Changes, ReadError> {
+        let group = self.group.clone();
+        loop {
+            self.taken.store(self.position, Ordering::Release);
+            let mut woken = std::pin::pin!(group.woken());
+            // Register before polling to avoid a lost wakeup.
+            woken.as_mut().enable();
+            match self.look()? {
+                PollResult::Changes(changes) => return Ok(changes),
+                PollResult::Again => tokio::task::yield_now().await, // pure: yields and spawns nothing
+                PollResult::Idle => {
+                    self.taken.store(self.position, Ordering::Release);
+                    woken.await;
+                }
+            }
+        }
+    }
+
+    /// Every change up to this revision was returned by [`next`](Self::next) or does not pass the filter: the `id:` of a progress event.
+    pub fn position(&self) -> u64 {
+        let hub = self.shared.hub.lock();
+        let state = self.group.state.lock();
+        if self.position < state.base {
+            return self.position;
+        }
+        let pending = state.revisions.partition_point(|revision| *revision <= self.position);
+        match state.revisions.get(pending) {
+            Some(revision) => revision - 1,
+            None => hub.head().max(self.position),
+        }
+    }
+
+    fn look(&mut self) -> Result<PollResult, ReadError> {
+        let epoch = self.shared.epoch();
+        if epoch.is_replacing() {
+            // Every group is woken when the new state is published.
+            return Ok(PollResult::Idle);
+        }
+        let before = self.position;
+        let plan = self.plan();
+        let is_new = !matches!(plan, Plan::CachedBatch(_));
+        let looked = match plan {
+            Plan::CachedBatch(taken) => {
+                self.position = taken.until;
+                Ok(PollResult::Changes(taken.changes))
+            }
+            Plan::Exact { revisions, until } => self.read_exact(revisions, until),
+            Plan::History { until } => self.read_history(until),
+        };
+        if self.shared.check_epoch(epoch).is_err() {
+            // The store was replaced during the read. Retry with the new state, which has the same revisions.
+            self.position = before;
+            return Ok(PollResult::Again);
+        }
+        if is_new
+            && let Ok(PollResult::Changes(changes)) = &looked
+            && self.group.has_many()
+        {
+            self.share(epoch, before, changes);
+        }
+        looked
+    }
+
+    /// Caches the batch for watchers at the same position.
+    fn share(&self, epoch: Epoch, after: u64, changes: &Changes) {
+        let events = changes.iter().flat_map(|change| change.events.iter());
+        let taken = CachedBatch {
+            bytes: events.map(|event| event.kv.key.len() + event.kv.value.len() + 64).sum(),
+            after,
+            until: self.position,
+            filter: EventOptions::of(&self.filter),
+            changes: changes.clone(),
+        };
+        let mut hub = self.shared.hub.lock();
+        // A replacement clears the cache under this lock, so no stale batch can remain.
+        if self.shared.check_epoch(epoch).is_ok() {
+            hub.keep(&self.group, taken);
+        }
+    }
+
+    fn plan(&self) -> Plan {
+        let hub = self.shared.hub.lock();
+        let state = self.group.state.lock();
+        // Never deliver compacted revisions from memory. The result must not depend on the cache.
+        let is_kept = || check_history(&self.shared, self.position).is_ok();
+        if let Some(taken) = hub.taken(&self.group, &state, self.position, EventOptions::of(&self.filter))
+            && is_kept()
+        {
+            return Plan::CachedBatch(taken.clone());
+        }
+        if self.position < state.base {
+            return match hub.recent_after(self.position).filter(|_| is_kept()) {
+                Some(recent) => plan_recent(self.position, recent, state.base),
+                None => Plan::History { until: state.base },
+            };
+        }
+        let again = u64::from(mutant!(WatchTwice) && self.position.is_multiple_of(16));
+        let from = state.revisions.partition_point(|revision| *revision + again <= self.position);
+        let mut bytes = 0;
+        let mut revisions = Vec::new();
+        for revision in state.revisions.range(from..) {
+            if revisions.len() >= BATCH_CHANGES || bytes > BATCH_BYTES {
+                return cut(revisions, self.position);
+            }
+            let recent = hub.recent(*revision);
+            bytes += recent.as_ref().map_or(BATCH_BYTES, |change| change.bytes());
+            revisions.push((*revision, recent));
+        }
+        Plan::Exact {
+            revisions,
+            until: hub.head().max(self.position),
+        }
+    }
+
+    fn read_exact(&mut self, revisions: Vec<(u64, Option<Arc<Shareable>>)>, until: u64) -> Result<PollResult, ReadError> {
+        let is_idle = revisions.is_empty();
+        let mut changes = Vec::with_capacity(revisions.len());
+        for (revision, recent) in revisions {
+            if mutant!(WatchSkips) && revision.is_multiple_of(16) {
+                continue;
+            }
+            let change = match recent {
+                Some(change) => change,
+                None => match self.read_revision(revision) {
+                    Ok(change) => Arc::new(change),
+                    // Deliver the earlier changes first. The next call reports the error.
+                    Err(_) if !changes.is_empty() => return Ok(PollResult::Changes(Changes::new(changes))),
+                    Err(error) => return Err(error),
+                },
+            };
+            changes.extend(change.filtered(&self.shared, &self.filter)?);
+            self.position = revision;
+        }
+        self.position = self.position.max(until);
+        Ok(match (changes.is_empty(), is_idle) {
+            (false, _) => PollResult::Changes(Changes::new(changes)),
+            (true, false) => PollResult::Again,
+            (true, true) => PollResult::Idle,
+        })
+    }
+
+    /// One revision that is no longer in memory.
+    fn read_revision(&self, revision: u64) -> Result<Shareable, ReadError> {
+        let mut rows = Vec::new();
+        let span = (row_key(revision, 0), row_key(revision, u32::MAX));
+        self.shared.store.scan(
+            Table::Revision,
+            (Bound::Included(&span.0), Bound::Included(&span.1)),
+            Order::Asc,
+            &mut |_, record| {
+                rows.push(record.into());
+                ControlFlow::Continue(())
+            },
+        )?;
+        check_history(&self.shared, revision - 1)?;
+        Ok(Shareable::new(revision, rows))
+    }
+
+    fn read_history(&mut self, until: u64) -> Result<PollResult, ReadError> {
+        let step = history_step(&*self.shared.store, self.position, until, &self.filter.span)?;
+        check_history(&self.shared, self.position)?;
+        let mut changes = Vec::with_capacity(step.changes.len());
+        for (revision, rows) in step.changes {
+            changes.extend(Shareable::new(revision, rows).filtered(&self.shared, &self.filter)?);
+        }
+        self.position = step.seen_until;
+        Ok(match changes.is_empty() {
+            true => PollResult::Again,
+            false => PollResult::Changes(Changes::new(changes)),
+        })
+    }
+}
+
+/// Plans a read from the ring for a position before the start of the group's revision list. Sharing the ring's events keeps many lagging
+/// watchers from each decoding and encoding the same history.
+fn plan_recent<'a>(position: u64, recent: impl Iterator<Item = &'a Arc<Shareable>>, base: u64) -> Plan {
+    let mut bytes = 0;
+    let mut revisions = Vec::new();
+    for change in recent.take_while(|change| change.revision() <= base) {
+        if revisions.len() >= BATCH_CHANGES || bytes > BATCH_BYTES {
+            return cut(revisions, position);
+        }
+        bytes += change.bytes();
+        revisions.push((change.revision(), Some(change.clone())));
+    }
+    let until = revisions.last().map_or(position, |(revision, _)| *revision);
+    Plan::Exact { revisions, until }
+}
+
+/// Truncates a partial batch at the revision in its second half with the most trailing zero bits. Watchers at different positions then
+/// converge and can share the next batch.
+fn cut(mut revisions: Vec<(u64, Option<Arc<Shareable>>)>, position: u64) -> Plan {
+    let second_half = revisions.iter().enumerate().skip(revisions.len() / 2);
+    if let Some((last, _)) = second_half.max_by_key(|(_, (revision, _))| revision.trailing_zeros()) {
+        revisions.truncate(last + 1);
+    }
+    let until = revisions.last().map_or(position, |(revision, _)| *revision);
+    Plan::Exact { revisions, until }
+}
+
+/// Checks that the history after `position` is complete. Called after a read, it proves that no rows were collected during the read.
+fn check_history(shared: &Shared, position: u64) -> Result<(), ReadError> {
+    if position.saturating_add(1) < shared.oldest_changes() {
+        let compacted_revision = shared.compacted_revision();
+        Err(ReadError::Compacted { compacted_revision })
+    } else {
+        Ok(())
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.shared.hub.lock().leave(&self.group);
+    }
+}
+
+impl std::fmt::Debug for Watcher {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Watcher")
+            .field("filter", &self.filter)
+            .field("position", &self.position)
+            .finish_non_exhaustive()
+    }
+}
+
+struct HistoryStep {
+    /// The rows within the key range, by revision.
+    changes: BTreeMap<u64, Vec<Arc<[u8]>>>,
+    seen_until: u64,
+}
+
+/// Reads a bounded part of the history after `after` and up to `until`, whole revisions only.
+fn history_step(store: &dyn KvStore, after: u64, until: u64, span: &KeySpan) -> Result<HistoryStep, StateError> {
+    let mut step = HistoryStep {
+        changes: BTreeMap::new(),
+        seen_until: until,
+    };
+    let (mut rows, mut bytes, mut last) = (0, 0, after);
+    let mut error = None;
+    let bounds = (row_key(after.saturating_add(1), 0), row_key(until, u32::MAX));
+    store.scan(
+        Table::Revision,
+        (Bound::Included(&bounds.0), Bound::Included(&bounds.1)),
+        Order::Asc,
+        &mut |key, record| {
+            let Some((revision, _)) = split_row_key(key) else {
+                error = Some(StateError::Corrupt("a key of the history cannot be decoded".into()));
+                return ControlFlow::Break(());
+            };
+            let is_full = rows >= STEP_ROWS || bytes >= BATCH_BYTES;
+            let meets = (rows >= STEP_ROWS / 2 || bytes >= BATCH_BYTES / 2) && last.is_multiple_of(BATCH_ALIGNMENT);
+            if revision != last && (is_full || meets) {
+                step.seen_until = last;
+                return ControlFlow::Break(());
+            }
+            (rows, last) = (rows + 1, revision);
+            match Row::checked(revision, record) {
+                Ok(row) if span.contains(row.key) => {
+                    bytes += record.len();
+                    step.changes.entry(revision).or_default().push(record.into());
+                    ControlFlow::Continue(())
+                }
+                Ok(_) => ControlFlow::Continue(()),
+                Err(damage) => {
+                    error = Some(damage);
+                    ControlFlow::Break(())
+                }
+            }
+        },
+    )?;
+    error.map_or(Ok(step), Err)
+}

@@ -24,13 +24,12 @@ use super::rights;
 use crate::node::{LeaderReply, LeaderRequest};
 use crate::node::{Node, ProposeError, WalShare};
 use crate::state::auth::command::CallerId;
-use crate::state::auth::needs::is_of_members;
 use crate::state::auth::reader::KnownPassword;
 use crate::state::auth::share::{Consumer, MIN_SHARE, Tier};
 use crate::state::auth::{AuthRefusal, Credentials};
 use crate::state::command::{Body, Idempotency, KeySpan, Txn};
 use crate::state::outcome::{self, Success};
-use crate::state::{SnapshotView, StateReader};
+use crate::state::{SnapshotView, StateReader, facts};
 
 /// The part of a request that determines the required permissions.
 #[derive(Debug, Clone, Copy)]
@@ -292,7 +291,7 @@ impl Access {
         idempotency: Option<IdempotencyKey>,
     ) -> Result<Applied<Success>, Refused> {
         let mut caller = self.admit(context, Request::Command(&body)).await?;
-        if caller.is_none() && is_of_members(&body) {
+        if caller.is_none() && facts::is_internal(&body) {
             // Without a caller, apply treats this command as internal. Authentication may already be enabled in an entry that this member
             // has not applied.
             self.catch_up(context.deadline).await?;

@@ -1,18 +1,19 @@
-//! The permissions that each request requires. Commands are covered by [`needs::of_command`], which apply also uses. No other code defines
+//! The permissions that each request requires. Commands are covered by [`facts::needs`], which apply also uses. No other code defines
 //! requirements.
 
 use super::access::Request;
 use crate::node::{LeaderRequest, NewMember};
 use crate::state::auth::command::Access;
-use crate::state::auth::needs::{self, BuiltIn, Need, Span};
+use crate::state::auth::needs::{BuiltIn, Need, Span};
+use crate::state::facts;
 
 /// Calls `need` for each requirement of a request. Stops at the first error.
 pub(super) fn of_request<'a, E>(request: Request<'a>, need: &mut dyn FnMut(Need<'a>) -> Result<(), E>) -> Result<(), E> {
     match request {
-        Request::Command(body) => needs::of_command(body, need),
+        Request::Command(body) => facts::needs(body, need),
         Request::Leader(request) => need(of_leader(request)),
         Request::Key(key) => need(Need::Keys(Access::Read, Span::key(key))),
-        Request::Txn(txn) => needs::of_txn(txn, need),
+        Request::Txn(txn) => facts::needs_of_txn(txn, need),
         Request::Range(span) => need(Need::Keys(Access::Read, span.into())),
         Request::Lease(id) => need(Need::Lease(Access::Read, id)),
         Request::Members | Request::Status | Request::Oneself => need(Need::SignedIn),

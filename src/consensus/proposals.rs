@@ -14,6 +14,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::state::command::Command;
+use crate::state::facts;
 use crate::state::level::{self, NotYet};
 
 /// Ticks after which an in-flight entry no longer delays the next batch.
@@ -88,7 +89,7 @@ impl Gate {
 pub struct Proposal {
     /// Encoded `Command` without its `seq`.
     body: Bytes,
-    /// See [`level::of_command`].
+    /// See [`facts::level`].
     level: u32,
     gate: Arc<Gate>,
     ttl_ticks: u64,
@@ -102,7 +103,7 @@ impl Proposal {
     /// The command needs a higher feature level.
     pub fn new(command: &Command, cluster_level: u32, gate: Arc<Gate>, ttl_ticks: u64) -> Result<Proposal, NotYet> {
         Ok(Proposal {
-            level: level::admit(level::of_command(command), cluster_level)?,
+            level: level::admit(facts::level(command), cluster_level)?,
             body: command.encode_to_vec().into(),
             gate,
             ttl_ticks,

@@ -8,8 +8,8 @@ use super::reconcile::conf_change;
 use super::{LeaderError, Replica};
 use crate::consensus::ConfRefused;
 use crate::state::command::MembershipChange;
-use crate::state::level;
 use crate::state::outcome::ConflictCode;
+use crate::state::{facts, level};
 
 /// A membership change that is proposed when no other change is pending, and completes when its index is applied locally. The caller must
 /// check the member table for the effect, because Raft can drop the change and the state can reject it.
@@ -21,7 +21,7 @@ pub(super) struct Change {
 
 impl<F> Replica<F> {
     pub(super) fn begin_change(&self, mut change: MembershipChange) -> Result<Change, LeaderError> {
-        let needed = level::admit(level::of_change(&change), self.reader.feature_level())
+        let needed = level::admit(facts::level_of_change(&change), self.reader.feature_level())
             .map_err(|not_yet| conflict(ConflictCode::UnsafeChange, not_yet.to_string()))?;
         if needed > level::FIRST {
             change.feature_level = needed;

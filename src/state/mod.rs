@@ -5,7 +5,7 @@
 //!
 //! The groups, lowest layer first. `tests/architecture.rs` lists the few imports from a higher layer.
 //! - `error`: local failures
-//! - `log`: [commands](command), [feature levels](level) and [results](outcome)
+//! - `log`: [commands](command), their [`facts`], [feature levels](level) and [results](outcome)
 //! - [`auth`]: users, roles and tokens
 //! - `tables`: sessions, idempotency records, leases, members and the meta record
 //! - `mvcc`: keys and their history
@@ -44,7 +44,7 @@ pub use self::error::StateError;
 use self::log::command::{FEATURE_LEVEL, HashReport, MemberRecord, MemberRole, MembershipChange};
 use self::log::outcome::{ConflictCode, Outcome, Refusal, Success};
 pub use self::log::run::run_length;
-pub use self::log::{Applied, ProposalId, command, level, outcome};
+pub use self::log::{Applied, ProposalId, command, facts, level, outcome};
 use self::mvcc::counts::Counts;
 use self::mvcc::gc::Cursor;
 pub use self::read::reader::{Pin, StateReader};

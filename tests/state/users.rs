@@ -5,16 +5,16 @@ mod shares;
 
 use std::sync::Arc;
 
-use metcd::state::State;
 use metcd::state::auth::command::{
     Access, AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, Permission, PutRole, PutUser, RoleNames,
 };
-use metcd::state::auth::{AuthDone, AuthRefusal, Credentials, hash_of, needs, token_text};
+use metcd::state::auth::{AuthDone, AuthRefusal, Credentials, hash_of, token_text};
 use metcd::state::command::{
     Body, Command, Compact, Compare, Conditions, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, KeySpan, LeaseGrant, Put, Txn, TxnGet,
     TxnOp, TxnOpBody,
 };
 use metcd::state::outcome::{Outcome, Refusal, Success};
+use metcd::state::{State, facts};
 use metcd::store::{KvStore as _, MemoryStore, WriteBatch};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -202,9 +202,7 @@ fn users_survive_restart_and_snapshot() {
         assert_eq!(records_of(&state), node.records());
         let may = |token: &str, key: &[u8]| {
             let body = Body::Put(put(key, b""));
-            let judged = state
-                .reader()
-                .judge(Some(&credentials(token)), |need| needs::of_command(&body, need));
+            let judged = state.reader().judge(Some(&credentials(token)), |need| facts::needs(&body, need));
             judged.is_ok()
         };
         let alice = token_text(2, "secret");
@@ -511,7 +509,7 @@ fn permissions_match_a_key_by_key_model() {
         assert!(run_as(&mut node, ROOT, put_role(permissions.clone())).result.is_ok());
         let reader = node.reader();
         for (body, touched) in &requests {
-            let judged = reader.judge(Some(&credentials), |need| needs::of_command(body, need));
+            let judged = reader.judge(Some(&credentials), |need| facts::needs(body, need));
             let expected = touched.read & !read == 0 && touched.written & !write == 0;
             assert_eq!(judged.is_ok(), expected, "{permissions:?}\n{body:?}\n{judged:?}");
             allowed += usize::from(expected);

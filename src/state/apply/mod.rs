@@ -17,12 +17,12 @@ use super::auth::AccountChange;
 use super::auth::share::Tier;
 use super::core::Core;
 use super::error::StateError;
-use super::log::ProposalId;
 use super::log::auth_command::CallerId;
 use super::log::command::{Body, Command, Conditions, Delete, DeleteRange, EntryPayload, LeaseGrant, Put, Stamp, hold_at};
 use super::log::level::THIRD;
-use super::log::needs::{self, Need};
+use super::log::needs::Need;
 use super::log::outcome::{KeyValue, Outcome, Refusal, Success};
+use super::log::{ProposalId, facts};
 use super::mvcc::counts::{Counts, Life};
 use super::mvcc::key::{descending, push_escaped, row_key};
 use super::mvcc::keyspace::{Changed, Current, Keyspace, Pending};
@@ -226,7 +226,7 @@ impl<'a> Batch<'a> {
             return None;
         }
         let leases = &self.core.leases;
-        let looked_at = needs::of_command(body, &mut |need| match need {
+        let looked_at = facts::needs(body, &mut |need| match need {
             Need::Lease(_, id) if leases.get(id).is_none() => Err(id),
             Need::Lease(..) | Need::SignedIn | Need::Keys(..) | Need::Role(_) | Need::Account(_) | Need::Token(_) => Ok(()),
         });

@@ -7,7 +7,8 @@ use super::{ANONYMOUS, Auth, AuthMeta, Credentials, User};
 use crate::state::log::auth_command::CallerId;
 use crate::state::log::auth_outcome::{AuthRefusal, Needed};
 use crate::state::log::command::Body;
-use crate::state::log::needs::{self, BuiltIn, Need};
+use crate::state::log::facts;
+use crate::state::log::needs::{BuiltIn, Need};
 use crate::state::log::outcome::Refusal;
 use crate::state::tables::lease::Leases;
 
@@ -35,11 +36,11 @@ pub(super) struct SignedIn {
 impl Auth {
     /// Authorizes a command by the current state. Returns the caller's user ID, or 0 if the caller is not a user.
     pub(in crate::state) fn judge(&self, caller: Option<&CallerId>, body: &Body, leases: &Leases, now_ms: u64) -> Result<u64, Refusal> {
-        if !self.meta.enabled || (caller.is_none() && needs::is_of_members(body)) {
+        if !self.meta.enabled || (caller.is_none() && facts::is_internal(body)) {
             return Ok(0);
         }
         let who = self.who(caller.copied().unwrap_or_default(), now_ms)?;
-        self.check_all(&who, leases, |need| needs::of_command(body, need))?;
+        self.check_all(&who, leases, |need| facts::needs(body, need))?;
         Ok(match who {
             Who::Member => 0,
             Who::User(user) => user.record.id,

@@ -15,7 +15,7 @@ pub const FEATURE_LEVEL: u32 = 3;
 /// An empty entry (a new leader's first) has no payload at all. The entry's raft `context` holds the leader's stamp, see [`Stamp`].
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct EntryPayload {
-    /// The lowest feature level at which all its commands are understood, see [`super::level::of_command`].
+    /// The lowest feature level at which all its commands are understood, see [`super::facts::level`].
     #[prost(uint32, tag = "1")]
     pub feature_level: u32,
     /// The proposing member.

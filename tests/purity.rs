@@ -39,7 +39,7 @@ const WALL_CLOCKS: &[&str] = &[
     "UtcDateTime::now",
     "Utc::now",
     "Local::now",
-    "chrono",
+    "chrono::",
     "CLOCK_REALTIME",
     "gettimeofday",
     "libc::time(",

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 pub use super::range::{RangePage, RangeQuery};
 pub use crate::state::error::ReadError;
-use crate::state::error::StateError;
 use crate::state::log::Applied;
 use crate::state::log::auth_command::CallerId;
 use crate::state::log::command::{HashReport, MemberRecord};

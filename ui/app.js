@@ -1,12 +1,12 @@
-// The page: from the address to a view, what stands above all of them, and the keyboard.
+// Entry point: routing, page header and keyboard shortcuts.
 //
-// A view is a function of its address. It gives `node` and `title`, and if it has them `path` (its key), `changed(keys)`, `dirty()`, `save()`
+// A view is a function of the URL fragment. It returns `node` and `title`, and optionally `path` (its key), `changed(keys)`, `dirty()`, `save()`
 // and `close()`.
 
-import { connection, logOut, onSlow, onUnauthenticated, signedIn } from './api.js';
+import { connection, logOut, onSlow, onUnauthenticated, loggedIn } from './api.js';
 import { bytesOf, duration, number, pathOf } from './bytes.js';
 import { cluster } from './cluster.js';
-import { announce, ask, button, fill, h, link, tell } from './dom.js';
+import { announce, ask, button, fill, h, link, storage, notify } from './dom.js';
 import { edit } from './edit.js';
 import { find, findBox } from './find.js';
 import { folder } from './folder.js';
@@ -14,12 +14,12 @@ import { history as versions } from './history.js';
 import { readOnly } from './kv.js';
 import { leases } from './leases.js';
 import * as live from './live.js';
-import { readableRoots, signIn } from './signin.js';
+import { readableRoots, showLogin } from './signin.js';
 import { focused, reset, reveal, tree } from './tree.js';
 import { value } from './value.js';
 
 const views = { keys: () => folder(''), folder, value, edit, new: (path, query) => edit(path, query, true), history: versions, find, leases, cluster };
-/** Where Escape leads. */
+/** Target view of the Escape key. */
 const above = { edit: 'value', new: 'keys', history: 'value', value: 'keys', folder: 'keys', find: 'keys', leases: 'keys' };
 
 const { now } = live;
@@ -29,27 +29,28 @@ const state = h('span', { class: 'state small' });
 const account = h('span');
 const nav = h('nav', { 'aria-label': 'Views' }, link('Keys', '#/keys'), link('Leases', '#/leases'), link('Cluster', '#/cluster'));
 
+const preferences = storage('localStorage');
 const schemes = ['light dark', 'light', 'dark'];
 const scheme = button('◐', () => setScheme(schemes[(schemes.indexOf(document.documentElement.dataset.scheme) + 1) % 3]), { class: 'quiet' });
 function setScheme(wanted) {
   document.documentElement.dataset.scheme = wanted;
-  const name = wanted === 'light dark' ? 'as the system has it' : wanted;
-  scheme.setAttribute('aria-label', `Colours: ${name}`);
-  scheme.title = `Colours: ${name}`;
-  localStorage.setItem('metcd-colours', wanted);
+  const name = wanted === 'light dark' ? 'system' : wanted;
+  scheme.setAttribute('aria-label', `Theme: ${name}`);
+  scheme.title = `Theme: ${name}`;
+  preferences.set('metcd-colours', wanted);
 }
 
 let view;
 let shown = '';
 let name = '';
 
-/** Shows what the address says, after asking if something typed would be lost. */
+/** Shows the view for the current URL. Unsaved changes require a confirmation. */
 async function navigate() {
   if (location.hash === shown && view) return;
   const wanted = location.hash;
   if (view?.dirty?.()) {
     history.replaceState(null, '', shown);
-    if (!await ask({ title: 'Leave without saving?', body: h('p', {}, 'What you typed here would be lost.'), yes: 'Leave', no: 'Stay', danger: true })) return;
+    if (!await ask({ title: 'Leave without saving?', body: h('p', {}, 'Unsaved changes will be lost.'), yes: 'Leave', no: 'Stay', danger: true })) return;
     history.replaceState(null, '', wanted);
   }
   const hadFocus = tree.contains(document.activeElement) || !view;
@@ -75,24 +76,24 @@ async function navigate() {
   if (!hadFocus || !tree.checkVisibility()) main.querySelector('h1')?.focus();
 }
 
-function signOut() {
+function endSession() {
   logOut();
   restart();
 }
 
 let isAsked = false;
-/** Asks who it is once; whoever does not want to say finds a button. */
-function askWho() {
-  if (account.textContent !== 'Sign in') fill(account, button('Sign in', () => signIn(restart), { class: 'quiet' }));
-  if (!isAsked) signIn(restart);
+/** Opens the login dialog once. After a cancellation, the button in the header reopens it. */
+function requireLogin() {
+  if (account.textContent !== 'Log in') fill(account, button('Log in', () => showLogin(restart), { class: 'quiet' }));
+  if (!isAsked) showLogin(restart);
   isAsked = true;
 }
 
-/** From the beginning, as somebody else or after a long while. */
+/** Loads all data, at startup and after a login or logout. An editor with unsaved changes is kept. */
 async function restart() {
   isAsked = false;
-  fill(account, signedIn() && button('Sign out', () => signOut(), { class: 'quiet' }));
-  // The tree is what everybody waits for: it is asked for before anything is laid out.
+  fill(account, loggedIn() && button('Sign out', () => endSession(), { class: 'quiet' }));
+  // Request the tree before the layout, because it determines the load time.
   const listed = reset(['']);
   if (!view?.dirty?.()) {
     view?.close?.();
@@ -105,7 +106,7 @@ async function restart() {
   if (roots[0] !== '') reset(roots);
 }
 
-/** What is wrong, and the next step. The links stay the same elements while they say the same. */
+/** Updates the status line and the banner. Unchanged links are kept, so that they stay clickable. */
 function showState() {
   const { status, lostSince, leaderlessSince, problem } = now;
   const since = start => duration((Date.now() - start) / 1000);
@@ -116,37 +117,37 @@ function showState() {
   else if (connection.stale) kind = 'stale';
   document.body.classList.toggle('lost', Boolean(lostSince));
   const text = {
-    lost: () => `${member} has not answered for ${since(lostSince)}. What you see is from before.`,
-    quarantined: () => `${member} serves no data: ${problem.message}.`,
-    leaderless: () => `Nobody leads since ${since(leaderlessSince)}; writes wait. Reads are as of revision ${status.revision} on member ${status.id}.`,
-    stale: () => `As of revision ${connection.stale.revision} on member ${connection.stale.member}.`,
+    lost: () => `${member} has been unreachable for ${since(lostSince)}. The displayed data may be stale.`,
+    quarantined: () => `${member} is quarantined: ${problem.message}.`,
+    leaderless: () => `No leader for ${since(leaderlessSince)}. Writes are delayed. Showing revision ${status.revision} on member ${status.id}.`,
+    stale: () => `Possibly stale: showing revision ${connection.stale.revision} on member ${connection.stale.member}.`,
   }[kind]?.() ?? '';
   const id = kind + location.hash;
   if (banner.dataset.id !== id) {
     banner.dataset.id = id;
     const others = (now.cluster?.members ?? []).filter(other => other.id !== connection.member && /^https?:/.test(other.client_url));
-    fill(banner, kind && [h('span'), lostSince && others.length > 0 && [' The same on ', others.map(other => [link(other.name || `member ${other.id}`, `${other.client_url}/ui${location.hash}`), ' '])]]);
+    fill(banner, kind && [h('span'), lostSince && others.length > 0 && [' Open this view on ', others.map(other => [link(other.name || `member ${other.id}`, `${other.client_url}/ui${location.hash}`), ' '])]]);
   }
   if (kind) banner.firstChild.textContent = text;
-  if (kind !== banner.dataset.kind) announce(text || 'The member answers, and has a leader.');
+  if (kind !== banner.dataset.kind) announce(text || 'The member is reachable and has a leader.');
   banner.dataset.kind = kind;
   const rate = now.rate >= 1 ? ` · ${number(Math.round(now.rate))} changes/s` : '';
   state.textContent = status && !lostSince ? `${status.name} · ${status.role} · revision ${number(status.revision)}${rate}` : '';
 }
 
-const isPlain = location.protocol === 'http:' && !/^(localhost|127\.[\d.]+|\[::1\])$/.test(location.hostname);
+const isPlaintext = location.protocol === 'http:' && !/^(localhost|127\.[\d.]+|\[::1\])$/.test(location.hostname);
 
-const shortcuts = [['/', 'find'], ['e', 'edit the key'], ['h', 'its history'], ['n', 'new key'], ['?', 'this list'], ['arrows, Home, End', 'move in the tree'],
+const shortcuts = [['/', 'search'], ['e', 'edit the key'], ['h', 'show the history'], ['n', 'new key'], ['?', 'show shortcuts'], ['arrows, Home, End', 'move in the tree'],
   ['Enter', 'open'], ['Ctrl+Enter', 'save'], ['Esc', 'back']];
 const help = () => ask({
-  title: 'Keyboard', no: 'Close',
+  title: 'Keyboard shortcuts', no: 'Close',
   body: h('div', {}, h('p', { class: 'quiet' }, 'Single letters work while the tree has the focus.'),
     h('dl', { class: 'own' }, shortcuts.map(([key, does]) => h('div', {}, h('dt', {}, h('kbd', {}, key)), h('dd', {}, does))))),
 });
 
 const whyReadOnly = () => ask({
-  title: 'This page is read-only', no: 'Close',
-  body: h('p', {}, h('code', {}, 'http.ui = "read-only"'), ' leaves out what writes. That guards against slips, not against people: the API takes writes as before.'),
+  title: 'The web UI is read-only', no: 'Close',
+  body: h('p', {}, h('code', {}, 'http.ui = "read-only"'), ' hides the controls that write. It is not access control: the API still accepts writes.'),
 });
 
 const search = findBox();
@@ -176,20 +177,20 @@ function keyDown(event) {
   }
 }
 
-setScheme(localStorage.getItem('metcd-colours') ?? 'light dark');
+setScheme(preferences.get('metcd-colours') ?? 'light dark');
 document.body.prepend(
-  link('To the content', '#main', { class: 'skip', onclick: event => { event.preventDefault(); main.querySelector('h1')?.focus(); } }),
+  link('Skip to content', '#main', { class: 'skip', onclick: event => { event.preventDefault(); main.querySelector('h1')?.focus(); } }),
   h('header', {}, link('metcd', '#/keys', { class: 'brand' }), nav, search, state,
-    isPlain && h('span', { class: 'quiet small' }, 'not encrypted'),
+    isPlaintext && h('span', { class: 'quiet small' }, 'not encrypted'),
     readOnly && button('read-only', whyReadOnly, { class: 'quiet small' }),
-    account, scheme, button('?', help, { class: 'quiet', 'aria-label': 'Keyboard' })),
+    account, scheme, button('?', help, { class: 'quiet', 'aria-label': 'Keyboard shortcuts' })),
   banner, h('div', { class: 'panes' }, tree, main));
 
 addEventListener('hashchange', navigate);
 addEventListener('keydown', keyDown);
 addEventListener('beforeunload', event => view?.dirty?.() && event.preventDefault());
-onUnauthenticated(askWho);
-onSlow(problem => tell(`${problem.message} Asking again until it is known whether it is done…`));
+onUnauthenticated(requireLogin);
+onSlow(problem => notify(`${problem.message} Retrying…`));
 live.on('state', showState);
 live.on('change', keys => view?.changed?.(keys));
 restart();

@@ -1,5 +1,5 @@
-// Keys and values are bytes. Within this page a key is its path form: percent-encoded as in a URL, `/` as it is. There is one such form for
-// each key, so that strings can be compared, and it goes into addresses and requests without further ado.
+// Encoding and formatting. Keys and values are bytes. The web UI represents a key as a path: percent-encoded, except for `/`.
+// The encoding is canonical, so paths can be compared as strings and used in URLs directly.
 
 const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
 const percent = byte => '%' + byte.toString(16).toUpperCase().padStart(2, '0');
@@ -8,10 +8,10 @@ const percent = byte => '%' + byte.toString(16).toUpperCase().padStart(2, '0');
 export const pathOf = bytes =>
   Array.from(bytes, byte => (/[\w.~/-]/.test(String.fromCharCode(byte)) ? String.fromCharCode(byte) : percent(byte))).join('');
 
-/** The path form of what somebody typed. */
+/** Encodes text as a path. */
 export const typedPath = text => pathOf(new TextEncoder().encode(text));
 
-/** The bytes of a path form, or of anything like it that stands in an address. */
+/** Decodes a path. Also accepts non-canonical input from the address bar. */
 export function bytesOf(path) {
   const bytes = [];
   for (const [piece, hex] of path.matchAll(/%([0-9a-f]{2})|[^%]+|%/gi)) {
@@ -24,7 +24,7 @@ export function bytesOf(path) {
 /** The key of a KV object or a folder. */
 export const keyOf = kv => (kv.key === undefined ? pathOf(fromBase64(kv.key_base64)) : typedPath(kv.key));
 
-/** Text if the bytes are UTF-8, else undefined. */
+/** Decodes UTF-8. Returns undefined for invalid input. */
 export function decode(bytes) {
   try {
     return decoder.decode(bytes);
@@ -33,7 +33,7 @@ export function decode(bytes) {
   }
 }
 
-/** A key to be read: bytes that are no text as `\xff`, control characters and blanks at the ends visible. */
+/** Formats a key for display. Invalid UTF-8 appears as `\xff`. Control characters and outer spaces appear as symbols. */
 export function readable(path) {
   const bytes = bytesOf(path);
   const text = decode(bytes) ?? Array.from(bytes, byte => (byte < 128 ? String.fromCharCode(byte) : '\\x' + byte.toString(16))).join('');
@@ -42,13 +42,13 @@ export function readable(path) {
     .replace(/^ | $/g, '␠');
 }
 
-/** Where a key is asked for. Browsers fold `.` and `..` segments, some proxies `//`: there a slash is sent as `%2F`. */
+/** Returns the URL of a key. Browsers normalize `.` and `..` segments, and some proxies `//`. In such keys, slashes are sent as `%2F`. */
 export function urlOf(path) {
   const folds = /(^|\/)(\.{0,2})(\/|$)/.test(path);
   return 'v1/kv/' + (folds ? path.replaceAll('/', '%2F') : path);
 }
 
-/** A key or value as a request's JSON has it: `name` or `name_base64`. */
+/** Returns the JSON field `name` or `name_base64` for a key or value. */
 export function field(name, bytes) {
   const text = decode(bytes);
   if (text !== undefined) return { [name]: text };
@@ -59,7 +59,7 @@ export function field(name, bytes) {
 
 export const fromBase64 = text => Uint8Array.from(atob(text), char => char.charCodeAt(0));
 
-/** The value of a KV object: its bytes, and its text if it is one. */
+/** Returns the value of a KV object as bytes and, if it is UTF-8, as text. */
 export function valueOf(kv) {
   if (kv.value_base64 !== undefined) return { bytes: fromBase64(kv.value_base64) };
   return { text: kv.value, bytes: new TextEncoder().encode(kv.value) };
@@ -67,7 +67,7 @@ export function valueOf(kv) {
 
 export const sameBytes = (a, b) => a.length === b.length && a.every((byte, at) => byte === b[at]);
 
-/** Sixteen bytes a line, as `hexdump -C` writes them. */
+/** Formats 16 bytes per line, like `hexdump -C`. */
 export function hexdump(bytes, most = 4096) {
   const lines = [];
   for (let at = 0; at < Math.min(bytes.length, most); at += 16) {
@@ -90,7 +90,7 @@ export function size(bytes) {
   return `${(bytes / by).toFixed(1)} ${unit}`;
 }
 
-/** A span of time: `1.4 s`, `12 min`, `3 h`, `5 days`. */
+/** Formats a duration: `1.4 s`, `12 min`, `3 h`, `5 days`. */
 export function duration(seconds) {
   if (seconds < 10) return `${Number(Math.max(0, seconds).toFixed(1))} s`;
   if (seconds < 120) return `${Math.round(seconds)} s`;
@@ -99,7 +99,7 @@ export function duration(seconds) {
   return `${Math.round(seconds / 86400)} days`;
 }
 
-/** A moment as people say it, from RFC 3339: how long ago, and when that was. */
+/** Formats an RFC 3339 timestamp as age and local time. */
 export function moment(time) {
   const at = new Date(time);
   const isToday = at.toDateString() === new Date().toDateString();

@@ -1,10 +1,10 @@
-// The cluster while it works: who leads, who lags, whether writes go through, and the last five minutes of it.
+// Cluster view: leader, members, lag and write rate.
 
 import { status, write } from './api.js';
 import { duration, number, size } from './bytes.js';
-import { announce, ask, button, fill, h, link, tell } from './dom.js';
+import { announce, ask, button, fill, h, link, notify } from './dom.js';
 import { readOnly } from './kv.js';
-import { now, on, pace } from './live.js';
+import { now, on, setPollInterval } from './live.js';
 import { addMember, memberActions } from './members.js';
 import { showMinutes } from './minutes.js';
 
@@ -21,59 +21,59 @@ export function cluster() {
     const { status, cluster } = now;
     if (!status) return;
     const leading = cluster?.members.find(member => member.id === status.leader);
-    fill(summary, status.leader ? `${leading?.name ?? `Member ${status.leader}`} leads term ${status.term}` : 'Nobody leads',
-      ` · ${number(Math.round(now.rate))} changes a second · revision ${number(status.revision)}`);
-    if (leader !== undefined && leader !== status.leader) announce(status.leader ? `Member ${status.leader} leads now` : 'Nobody leads');
+    fill(summary, status.leader ? `${leading?.name ?? `Member ${status.leader}`} is the leader in term ${status.term}` : 'No leader',
+      ` · ${number(Math.round(now.rate))} changes/s · revision ${number(status.revision)}`);
+    if (leader !== undefined && leader !== status.leader) announce(status.leader ? `Member ${status.leader} is the new leader` : 'No leader');
     leader = status.leader;
-    // Rows are made anew only when they say something else: whoever is about to press a button finds it.
+    // Rebuild the rows only if they changed, so that a button is not replaced during a click.
     const lag = now.samples.findLast(sample => Object.keys(sample.lag).length)?.lag ?? {};
-    const said = JSON.stringify([cluster?.members.map(({ match_index, ...member }) => member), lag, status.leader]);
-    if (cluster && said !== drawn) fill(members, cluster.members.map(member => row(member, status, lag[member.id])));
-    drawn = said;
-    fill(own, fact('This member', `${status.name}, ${status.role}, id ${status.id}`), fact('Version', status.version), fact('Runs since', duration(status.uptime_seconds)),
+    const content = JSON.stringify([cluster?.members.map(({ match_index, ...member }) => member), lag, status.leader]);
+    if (cluster && content !== drawn) fill(members, cluster.members.map(member => row(member, status, lag[member.id])));
+    drawn = content;
+    fill(own, fact('Member', `${status.name}, ${status.role}, ID ${status.id}`), fact('Version', status.version), fact('Uptime', duration(status.uptime_seconds)),
       fact('Applied', `${number(status.applied_index)} of ${number(status.commit_index)} committed entries`), fact('Data', `${size(status.store.bytes)} in ${status.store.backend}`),
-      fact('Log', `${size(status.wal.bytes)} in ${status.wal.engine}`), fact('History', `from revision ${number(Math.max(1, status.compacted_revision))} on`),
+      fact('Log', `${size(status.wal.bytes)} in ${status.wal.engine}`), fact('History', `from revision ${number(Math.max(1, status.compacted_revision))}`),
       status.not_ready_reason && fact('Not ready', status.not_ready_reason));
     showMinutes(minutes);
   }
 
-  pace(1000);
+  setPollInterval(1000);
   const off = on('state', show);
   show();
   return {
     title: 'Cluster',
     node: [h('h1', { tabindex: '-1' }, 'Cluster'), summary,
       h('div', { class: 'scroll', tabindex: '0', role: 'group', 'aria-label': 'Members' }, h('table', {},
-        h('thead', {}, h('tr', {}, ['Member', 'Role', 'State', 'Behind by', 'Actions'].map(title => h('th', { scope: 'col' }, title)))), members)),
-      !readOnly && h('div', { class: 'actions' }, button('Add a member…', addMember), button('Forget old versions…', compact)),
-      h('h2', {}, 'Five minutes'), minutes, h('h2', {}, 'The member that answers'), own],
+        h('thead', {}, h('tr', {}, ['Member', 'Role', 'State', 'Lag', 'Actions'].map(title => h('th', { scope: 'col' }, title)))), members)),
+      !readOnly && h('div', { class: 'actions' }, button('Add member…', addMember), button('Compact history…', compact)),
+      h('h2', {}, 'Last five minutes'), minutes, h('h2', {}, 'Connected member'), own],
     close: () => {
       off();
-      pace(2000);
+      setPollInterval(2000);
     },
   };
 }
 
-/** Gives room back, also when the store is full. */
+/** Compacts the history. Also works if the store is full. */
 async function compact() {
-  // What was last heard may be from before a deletion that is to give its room back.
+  // The cached revision can precede the deletion whose space the user wants to reclaim.
   const { revision } = await status().catch(() => now.status);
-  const body = h('p', {}, `What keys were before revision ${number(revision)} can then not be seen or put back. It gives room back, also in a full store.`);
-  if (!await ask({ title: 'Forget old versions?', body, yes: 'Forget them', danger: true })) return;
+  const body = h('p', {}, `The history before revision ${number(revision)} will be deleted permanently. Current values are kept. Compaction frees space, even if the store is full.`);
+  if (!await ask({ title: 'Compact history?', body, yes: 'Compact', danger: true })) return;
   await write('POST', 'v1/compact', { body: JSON.stringify({ revision }) })
-    .then(() => tell(`History begins at revision ${number(revision)} now.`), problem => tell(`Not forgotten: ${problem.message}`));
+    .then(() => notify(`History compacted to revision ${number(revision)}.`), problem => notify(`Compaction failed: ${problem.message}`));
 }
 
 const fact = (name, value) => h('div', {}, h('dt', {}, name), h('dd', {}, value));
 
 function row(member, status, lag) {
   const isOwn = member.id === status.id;
-  const role = member.id === status.leader ? 'leader' : member.role === 'voter' ? 'voter' : member.wanted_role ? 'learner, becomes a voter' : 'learner';
-  const healthy = { true: 'healthy', false: 'does not answer' }[member.healthy] ?? 'not known';
+  const role = member.id === status.leader ? 'leader' : member.role === 'voter' ? 'voter' : member.wanted_role ? 'learner (promotion pending)' : 'learner';
+  const healthy = { true: 'healthy', false: 'unreachable' }[member.healthy] ?? 'unknown';
   const elsewhere = /^https?:/.test(member.client_url ?? '') && !isOwn;
   return h('tr', {},
-    h('th', { scope: 'row' }, `${member.name || 'member'} (${member.id}) `, elsewhere ? link('its page', `${member.client_url}/ui#/cluster`) : isOwn && h('span', { class: 'quiet' }, 'this one')),
+    h('th', { scope: 'row' }, `${member.name || 'member'} (${member.id}) `, elsewhere ? link('web UI', `${member.client_url}/ui#/cluster`) : isOwn && h('span', { class: 'quiet' }, 'connected')),
     h('td', {}, role), h('td', { class: member.healthy === false && 'error' }, healthy),
-    h('td', {}, lag === undefined ? '–' : lag === 0 ? 'nothing' : `${number(lag)} entries`),
+    h('td', {}, lag === undefined ? '–' : lag === 1 ? '1 entry' : `${number(lag)} entries`),
     h('td', {}, !readOnly && memberActions(member, status.leader)));
 }

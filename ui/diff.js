@@ -1,12 +1,12 @@
-// Differences by line: to see, and to merge two of them.
+// Line-based diff and three-way merge.
 
 import { h } from './dom.js';
 
-/** Lines that are compared one by one with each other; beyond that the middle counts as replaced. */
+/** Maximum number of compared line pairs. Above it, all lines between the common prefix and suffix count as replaced. */
 const MAX_PAIRS = 4e6;
 
 /**
- * What turns `a` into `b`, as hunks `{a, b, aLines, bLines}` at line `a` of one and `b` of the other.
+ * Returns the hunks `{a, b, aLines, bLines}` that turn `a` into `b`. The fields `a` and `b` are line indexes.
  * @param {string[]} a
  * @param {string[]} b
  */
@@ -35,7 +35,7 @@ export function hunks(a, b) {
   return found;
 }
 
-/** At [i, j]: how many lines the rests of both have in common. */
+/** Returns a table with the length of the longest common subsequence for each pair of suffixes [i, j]. */
 function longestCommon(a, b, head, n, m) {
   const common = new Uint32Array((n + 1) * (m + 1));
   for (let i = n - 1; i >= 0; i--) {
@@ -50,7 +50,7 @@ function longestCommon(a, b, head, n, m) {
 const CONTEXT = 3;
 const MAX_SHOWN = 2000;
 
-/** The difference to be read, with words for those who see no colours. `undefined` stands for a key that is not there. */
+/** Renders a diff with signs, so that it is readable without colour. `undefined` means that the key does not exist. */
 export function showDiff(before, after) {
   const [a, b] = [before, after].map(text => (text === undefined ? [] : text.split('\n')));
   const changes = hunks(a, b);
@@ -62,7 +62,7 @@ export function showDiff(before, after) {
   let at = 0;
   for (const change of changes) {
     const from = Math.max(at, change.a - CONTEXT);
-    if (from > at) rows.push(h('div', { class: 'quiet' }, `… ${from - at} equal`));
+    if (from > at) rows.push(h('div', { class: 'quiet' }, `… ${from - at} unchanged`));
     for (const line of a.slice(from, change.a)) row(' ', line);
     for (const line of change.aLines) row('−', line);
     for (const line of change.bLines) row('+', line);
@@ -72,7 +72,7 @@ export function showDiff(before, after) {
     for (const line of a.slice(at, until)) row(' ', line);
     at = until;
   }
-  if (at < a.length) rows.push(h('div', { class: 'quiet' }, `… ${a.length - at} equal`));
+  if (at < a.length) rows.push(h('div', { class: 'quiet' }, `… ${a.length - at} unchanged`));
   const rest = rows.length - MAX_SHOWN;
   if (rest > 0) rows.splice(MAX_SHOWN, rest, h('div', { class: 'quiet' }, `… ${rest} more lines`));
   return h('div', { class: 'diff', tabindex: '0', role: 'group', 'aria-label': 'Difference' }, rows);
@@ -80,15 +80,15 @@ export function showDiff(before, after) {
 
 const MAX_BRIEF = 6;
 
-/** The lines alone that `after` has otherwise than `before`, as far as there is room in a list. */
+/** Renders the first changed lines without context. */
 export function briefDiff(before, after) {
   const lines = hunks(before.split('\n'), after.split('\n')).flatMap(({ aLines, bLines }) => [...aLines.map(line => ['−', line]), ...bLines.map(line => ['+', line])]);
   const rest = lines.length - MAX_BRIEF;
   return h('div', { class: 'brief mono' }, lines.slice(0, MAX_BRIEF).map(([sign, line]) => h('div', { class: { '+': 'added', '−': 'gone' }[sign] }, `${sign} ${line.trim().slice(0, 500)}`)),
-    rest > 0 && h('div', { class: 'quiet' }, `… ${rest} more lines`), !lines.length && h('div', { class: 'quiet' }, 'the same as before'));
+    rest > 0 && h('div', { class: 'quiet' }, `… ${rest} more lines`), !lines.length && h('div', { class: 'quiet' }, 'unchanged'));
 }
 
-/** Both changes of a text in one, or undefined where they touch the same lines. */
+/** Merges two edits of `base`. Returns undefined if they overlap or are adjacent. */
 export function merge(base, mine, theirs) {
   const lines = base.split('\n');
   const [ours, others] = [mine, theirs].map(text => hunks(lines, text.split('\n')));

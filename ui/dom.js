@@ -1,9 +1,9 @@
-// The page is made with `h` alone: what users stored only ever becomes text.
+// DOM and browser helpers. All elements are created with `h`, so stored data is never parsed as HTML.
 
 const SVG = new Set(['svg', 'g', 'path', 'polyline', 'line', 'text', 'rect']);
 
 /**
- * An element with attributes, listeners (`onclick`) and children; what is null, undefined or false is left out.
+ * Creates an element with attributes, listeners (`onclick`) and children. Null, undefined and false are omitted.
  * @param {string} tag
  * @param {Object<string, any>} [props]
  * @returns {any}
@@ -22,34 +22,34 @@ export function h(tag, props, ...children) {
 
 const present = children => children.flat(Infinity).filter(child => child !== null && child !== undefined && child !== false);
 
-/** Puts other children into an element. Whoever had the focus in it finds it on what looks the same. */
+/** Replaces the children of an element and preserves the focus. */
 export function fill(node, ...children) {
   const focused = node.contains(document.activeElement) ? document.activeElement : undefined;
   node.replaceChildren(...present(children));
   refocus(focused);
 }
 
-/** Gives the focus to an element, or to what has taken its place. */
+/** Focuses an element, or its replacement with the same text, label and target. */
 function refocus(element) {
   if (!element || element === document.body) return;
-  const looks = ({ href, textContent, ariaLabel }) => [href, textContent, ariaLabel].join();
-  const [at] = element.isConnected ? [element] : [...document.querySelectorAll(element.localName)].filter(other => looks(other) === looks(element));
+  const signature = ({ href, textContent, ariaLabel }) => [href, textContent, ariaLabel].join();
+  const [at] = element.isConnected ? [element] : [...document.querySelectorAll(element.localName)].filter(other => signature(other) === signature(element));
   at?.focus({ preventScroll: true });
 }
 
 export const button = (text, onclick, props) => h('button', { type: 'button', onclick, ...props }, text);
 export const link = (text, href, props) => h('a', { href, ...props }, text);
 
-const news = h('div', { class: 'news' });
+const notifications = h('div', { class: 'notifications' });
 const spoken = h('div', { class: 'hidden', 'aria-live': 'polite' });
-document.body.append(news, spoken);
+document.body.append(notifications, spoken);
 
-/** Says what was done, with something to do about it. */
-export function tell(text, ...actions) {
+/** Shows a notification with optional actions. */
+export function notify(text, ...actions) {
   const close = () => note.remove();
   const note = h('div', {}, h('span', {}, text), ...actions, button('×', close, { 'aria-label': 'Dismiss', class: 'quiet' }));
   for (const action of actions) action.addEventListener('click', close);
-  fill(news, note);
+  fill(notifications, note);
   announce(text);
   setTimeout(close, actions.length ? 60000 : 8000);
 }
@@ -57,7 +57,7 @@ export function tell(text, ...actions) {
 let waiting = '';
 let spokenAt = 0;
 
-/** For those who do not see it change: the last news, every five seconds at most. */
+/** Announces the latest message to screen readers, at most every five seconds. */
 export function announce(text) {
   const isQueued = waiting !== '';
   waiting = text;
@@ -70,7 +70,7 @@ export function announce(text) {
 }
 
 /**
- * A question in a dialog; the focus returns to where it was. With `typed`, that text is to be typed first.
+ * Shows a confirmation dialog, then restores the focus. If `typed` is set, the user must enter that text to confirm.
  * @param {{title: string, body: any, yes?: string, no?: string, typed?: string, danger?: boolean}} question
  * @returns {Promise<boolean>}
  */
@@ -85,7 +85,7 @@ export function ask({ title, body, yes, no = 'Cancel', typed, danger }) {
         h('h2', { id: 'question' }, title),
         body,
         input && h('label', {}, 'Type ', h('strong', { class: 'key' }, typed), ' to confirm', input),
-        h('div', { class: 'actions' }, yes && confirm, h('button', { value: 'no', autofocus: typed === undefined }, no))));
+        h('div', { class: 'actions' }, yes && confirm, h('button', { value: 'no', formnovalidate: true, autofocus: typed === undefined }, no))));
     dialog.addEventListener('close', () => {
       dialog.remove();
       refocus(before);
@@ -97,7 +97,7 @@ export function ask({ title, body, yes, no = 'Cancel', typed, danger }) {
   });
 }
 
-/** Copies a text, also where pages without TLS have no `navigator.clipboard`. */
+/** Copies text to the clipboard. Without TLS, `navigator.clipboard` is unavailable. */
 export async function copy(text, what) {
   try {
     await navigator.clipboard.writeText(text);
@@ -110,12 +110,35 @@ export async function copy(text, what) {
     area.remove();
     focused?.focus();
   }
-  tell(`Copied ${what}.`);
+  notify(`Copied ${what}.`);
 }
 
-/** Hands bytes to the browser as a file. */
+/** Saves bytes as a file. */
 export function download(bytes, name) {
   const url = URL.createObjectURL(new Blob([bytes], { type: 'application/octet-stream' }));
   h('a', { href: url, download: name }).click();
   setTimeout(() => URL.revokeObjectURL(url), 10000);
+}
+
+/**
+ * Wraps Web Storage, which throws if site data is blocked or the quota is exceeded. Values then last until the page is reloaded.
+ * Setting null removes a value.
+ * @param {'localStorage' | 'sessionStorage'} area
+ */
+export function storage(area) {
+  const written = new Map();
+  const attempt = action => {
+    try {
+      return action(window[area]);
+    } catch {
+      return null;
+    }
+  };
+  return {
+    get: key => (written.has(key) ? written.get(key) : attempt(store => store.getItem(key))),
+    set(key, value) {
+      written.set(key, value);
+      attempt(store => (value === null ? store.removeItem(key) : store.setItem(key, value)));
+    },
+  };
 }

@@ -1,31 +1,31 @@
-// Changing a key, under the condition that it is as it was when the change began. A conflict shows all three texts and loses none.
+// Editor. Saves with compare-and-swap. A conflict shows both edits against their base and preserves the user's text.
 
 import { get, unchanged, write } from './api.js';
 import { bytesOf, decode, hexdump, readable, sameBytes, size, typedPath, urlOf, valueOf } from './bytes.js';
-import { button, copy, fill, h, link, tell } from './dom.js';
+import { button, copy, fill, h, link, notify } from './dom.js';
 import { merge, showDiff } from './diff.js';
 import { comparable, crumbs, pair, readKey } from './kv.js';
-import { isJson, layOut } from './syntax.js';
+import { isJson, formatJson } from './syntax.js';
 
-/** `#/edit/KEY`, `#/edit/KEY?from=REVISION` puts an old value back, `#/new/PREFIX` asks for the name. */
+/** `#/edit/KEY` edits a key, `#/edit/KEY?from=REVISION` restores a version, and `#/new/PREFIX` creates a key. */
 export function edit(path, query, isNew) {
   const from = query.get('from');
-  /** What the key was when the text was begun: the condition. */
+  /** The version that the edit is based on, used for the precondition. */
   let base;
-  /** The bytes with which it began. */
+  /** Initial content of the editor. */
   let begun;
-  /** Instead of the text: a file, or an old value that is no text. */
+  /** Binary content that replaces the text area. */
   let file;
   let lineEnd = '\n';
   let saving;
-  /** A write of which nobody knows whether it was done: {what, bytes, id}. */
+  /** The last write with an unknown outcome: {what, bytes, id}. */
   let unknown;
   let isSaved = false;
 
   const name = h('input', { value: decode(bytesOf(path)) ?? '', class: 'mono', autocomplete: 'off', spellcheck: 'false', required: true });
   const area = h('textarea', { rows: '14', class: 'mono', spellcheck: 'false', 'aria-label': 'Value', oninput: compareSoon });
-  const upload = h('input', { type: 'file', class: 'hidden', tabindex: '-1', 'aria-label': 'A file as the value', onchange: choose });
-  const lifetime = h('select', { 'aria-label': 'How long it is kept', onchange: () => { seconds.hidden = lifetime.value !== 'ttl'; compare(); } });
+  const upload = h('input', { type: 'file', class: 'hidden', tabindex: '-1', 'aria-label': 'File to upload', onchange: choose });
+  const lifetime = h('select', { 'aria-label': 'Expires', onchange: () => { seconds.hidden = lifetime.value !== 'ttl'; compare(); } });
   const seconds = h('input', { type: 'number', min: '1', value: '60', 'aria-label': 'Seconds', hidden: true });
   const notice = h('div');
   const difference = h('div');
@@ -35,38 +35,38 @@ export function edit(path, query, isNew) {
     isNew && h('label', {}, 'Key', name),
     notice, from ? difference : area,
     h('div', { class: 'actions' }, save, link('Cancel', path && !isNew ? `#/value/${path}` : '#/keys', { class: 'button' }),
-      button('Lay out JSON', () => isJson(area.value) && (setText(layOut(area.value)), compare())),
-      button('Use a file…', () => upload.click()), upload,
-      h('label', { class: 'inline' }, 'kept ', lifetime, seconds)),
+      button('Format JSON', () => isJson(area.value) && (setText(formatJson(area.value)), compare())),
+      button('Upload file…', () => upload.click()), upload,
+      h('label', { class: 'inline' }, 'Expires ', lifetime, seconds)),
     state, from ? area : difference);
 
   const text = () => (lineEnd === '\n' ? area.value : area.value.replaceAll('\n', lineEnd));
   const content = () => (file ? hexdump(file, 65536) : text());
   const key = () => (isNew ? typedPath(name.value) : path);
 
-  /** A textarea knows one kind of line end. What it could not give back as it was is not given to it. */
+  /** A textarea normalizes line endings. Text that it would alter is treated as a file. */
   function setText(value) {
     file = undefined;
     area.hidden = false;
     area.value = value;
     lineEnd = value.includes('\r\n') ? '\r\n' : '\n';
-    if (text() !== value) setFile(new TextEncoder().encode(value), 'Its lines end in different ways, which would be lost here');
+    if (text() !== value) setFile(new TextEncoder().encode(value), 'This value has mixed line endings, which the editor cannot preserve');
   }
 
   function setFile(bytes, why) {
     file = bytes;
     area.hidden = true;
-    state.textContent = `${why}: ${size(bytes.length)}. “Use a file…” replaces it.`;
+    state.textContent = `${why}: ${size(bytes.length)}. “Upload file…” replaces it.`;
   }
 
   /** @param {{text?: string, bytes?: Uint8Array}} value */
-  const setValue = ({ text, bytes }) => (text === undefined ? setFile(bytes, 'This value is no text') : setText(text));
+  const setValue = ({ text, bytes }) => (text === undefined ? setFile(bytes, 'This value is binary') : setText(text));
 
   async function begin() {
     try {
       base = isNew ? undefined : await readKey(path);
       const old = from ? await readKey(path, from) : base;
-      if (from && !old) throw new Error(`It was not there at revision ${from}.`);
+      if (from && !old) throw new Error(`The key did not exist at revision ${from}.`);
       if (old) setValue(valueOf(old));
       begun = bytes();
       await offerLifetimes(base);
@@ -77,12 +77,12 @@ export function edit(path, query, isNew) {
     }
   }
 
-  /** A rewrite ends the key's lease unless it says otherwise. */
+  /** Preselects the current lease or TTL, because a put without one detaches the key from its lease. */
   async function offerLifetimes(kv) {
     const lease = kv?.lease && await get(`v1/leases/${kv.lease}`).catch(() => undefined);
     const shared = lease && !lease.owned;
-    fill(lifetime, shared && h('option', { value: 'lease' }, `as long as lease ${kv.lease}`),
-      h('option', { value: '' }, 'for ever'), h('option', { value: 'ttl', selected: Boolean(lease?.owned) }, 'for seconds:'));
+    fill(lifetime, shared && h('option', { value: 'lease' }, `with lease ${kv.lease}`),
+      h('option', { value: '' }, 'never'), h('option', { value: 'ttl', selected: Boolean(lease?.owned) }, 'in seconds:'));
     if (lease?.owned) seconds.value = lease.ttl;
     seconds.hidden = lifetime.value !== 'ttl';
   }
@@ -98,9 +98,9 @@ export function edit(path, query, isNew) {
 
   function compare() {
     save.textContent = base ? `Save over revision ${base.mod_revision}` : 'Save as a new key';
-    fill(difference, h('h2', {}, 'What saving changes'), isChanged()
+    fill(difference, h('h2', {}, 'Unsaved changes'), isChanged()
       ? showDiff(...pair(comparable(base), content()))
-      : h('p', { class: 'quiet' }, from ? 'Nothing: this is what it is now.' : 'Nothing yet.'));
+      : h('p', { class: 'quiet' }, from ? 'This version equals the current value.' : 'No changes.'));
   }
 
   async function submit(event) {
@@ -109,8 +109,8 @@ export function edit(path, query, isNew) {
     saving = new AbortController();
     save.disabled = true;
     const ends = { ttl: `?ttl=${seconds.value}s`, lease: `?lease=${base?.lease}` }[lifetime.value] ?? '';
-    const giveUp = button('Stop waiting', () => saving.abort(), { class: 'quiet' });
-    const waiting = problem => fill(state, `${problem.message} Asking again until it is known whether it is saved… `, giveUp);
+    const giveUp = button('Stop retrying', () => saving.abort(), { class: 'quiet' });
+    const waiting = problem => fill(state, `${problem.message} Retrying… `, giveUp);
     try {
       const headers = unchanged(base);
       const what = JSON.stringify([key(), ends, headers]);
@@ -119,46 +119,46 @@ export function edit(path, query, isNew) {
       const { revision } = await write('PUT', urlOf(key()) + ends, { headers, body: file ?? text(), signal: saving.signal, waiting, id });
       isSaved = true;
       if (save.isConnected) location.hash = `#/value/${key()}`;
-      tell(`Saved as revision ${revision}.`);
+      notify(`Saved as revision ${revision}.`);
     } catch (problem) {
       unknown = problem.unknown && { ...unknown, id: problem.id };
-      state.textContent = problem.unknown ? 'It may be saved or not. Your text is still here; look at the key before you save again.' : '';
+      state.textContent = problem.unknown ? 'The write may have been applied. Your edit is kept. Check the key before you save again.' : '';
       if (problem.status === 412) await conflict();
       else {
-        const isFull = problem.code === 'quota_exceeded' && link('Make room', '#/cluster', { target: '_blank' });
-        fill(notice, h('p', { class: 'error', role: 'alert' }, `${problem.unknown ? 'Not known to be saved' : 'Not saved'}: ${problem.message} `, isFull));
+        const isFull = problem.code === 'quota_exceeded' && link('Free up space', '#/cluster', { target: '_blank' });
+        fill(notice, h('p', { class: 'error', role: 'alert' }, `${problem.unknown ? 'Outcome unknown' : 'Not saved'}: ${problem.message} `, isFull));
       }
     }
     saving = undefined;
     save.disabled = false;
   }
 
-  /** Somebody else was quicker: what they did, what was typed here, and ways on. */
+  /** Shows a concurrent change next to the user's edit and offers resolutions. */
   async function conflict() {
     const theirs = await readKey(key());
     if (theirs?.mod_revision === base?.mod_revision) return;
     const [was, mine, other] = [comparable(base) ?? '', content(), comparable(theirs)];
     const isText = !file && [base, theirs].every(kv => !kv || kv.value !== undefined);
     const both = isText && theirs && base ? merge(was, mine, other) : undefined;
-    const go = (value, kept) => () => goOn(theirs, value, kept);
-    const begun = base ? `Against revision ${base.mod_revision}, with which you began:` : 'When you began there was no such key.';
+    const go = (value, kept) => () => resolveConflict(theirs, value, kept);
+    const begun = base ? `Changes since revision ${base.mod_revision}:` : 'The key did not exist when you started editing.';
     fill(notice, h('section', { class: 'conflict', role: 'alert' },
-      h('h2', {}, theirs ? `Somebody saved revision ${theirs.mod_revision} meanwhile` : 'Somebody deleted it meanwhile'),
-      h('p', {}, `Nothing is lost and nothing is saved yet. ${begun}`),
+      h('h2', {}, theirs ? `Conflict: the key was modified at revision ${theirs.mod_revision}` : 'Conflict: the key was deleted'),
+      h('p', {}, `Your edit is kept, but not saved yet. ${begun}`),
       h('div', { class: 'columns' },
         h('div', {}, h('h3', {}, 'Theirs'), showDiff(...pair(comparable(base), other))),
         h('div', {}, h('h3', {}, 'Yours'), showDiff(...pair(comparable(base), mine)))),
       h('div', { class: 'actions' },
-        both !== undefined && button('Use both changes', go(both, mine), { class: 'primary' }),
-        button('Go on with mine', go()),
-        theirs && button('Go on with theirs', go(other, mine)))));
+        both !== undefined && button('Merge', go(both, mine), { class: 'primary' }),
+        button('Keep mine', go()),
+        theirs && button('Keep theirs', go(other, mine)))));
   }
 
-  function goOn(theirs, value, kept) {
+  function resolveConflict(theirs, value, kept) {
     base = theirs;
     if (value !== undefined) setValue(theirs.value === undefined ? valueOf(theirs) : { text: value });
-    fill(notice, kept !== undefined && h('details', { class: 'notice' }, h('summary', {}, 'Your text as you had typed it'),
-      h('pre', { class: 'value' }, kept), button('Copy', () => copy(kept, 'your text')), button('Bring it back', () => (setText(kept), compare()))));
+    fill(notice, kept !== undefined && h('details', { class: 'notice' }, h('summary', {}, 'Your original edit'),
+      h('pre', { class: 'value' }, kept), button('Copy', () => copy(kept, 'your text')), button('Restore my edit', () => (setText(kept), compare()))));
     compare();
     area.focus();
   }
@@ -174,7 +174,7 @@ export function edit(path, query, isNew) {
   begin();
   return {
     title: isNew ? 'New key' : `Edit ${readable(path)}`,
-    node: [isNew ? h('h1', { tabindex: '-1' }, 'New key') : crumbs(path), from && h('p', { class: 'notice' }, `The value of revision ${from}, to be put back.`), form],
+    node: [isNew ? h('h1', { tabindex: '-1' }, 'New key') : crumbs(path), from && h('p', { class: 'notice' }, `Save to restore the value of revision ${from}.`), form],
     path,
     dirty: () => !isSaved && begun !== undefined && !sameBytes(bytes(), begun),
     close: () => saving?.abort(),

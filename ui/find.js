@@ -1,4 +1,4 @@
-// Finding keys: by their beginning at once, by any text in them or their values by looking through all, which tells how far it is.
+// Search view: a prefix query, and a substring scan of all keys and optionally their values.
 
 import { get, lines } from './api.js';
 import { bytesOf, decode, keyOf, number, readable, typedPath } from './bytes.js';
@@ -14,58 +14,58 @@ export function find(path) {
   const found = h('ul', { class: 'found' });
   const progress = h('p', { class: 'small' });
   const values = h('input', { type: 'checkbox', onchange: search });
-  let looking;
+  let scan;
 
-  async function begins() {
+  async function searchPrefix() {
     try {
       const { kvs, count } = await get(`v1/kv?prefix=${path}&keys_only=true&limit=20`);
-      fill(first, kvs.map(kv => row(kv)), count > kvs.length && h('li', {}, link(`all ${number(count)} of them`, `#/folder/${path}`)),
-        !kvs.length && h('li', { class: 'quiet' }, 'None. If there was such a key once, it is in ', link('its history', `#/history/${path}`), '.'));
+      fill(first, kvs.map(kv => row(kv)), count > kvs.length && h('li', {}, link(`All ${number(count)} keys`, `#/folder/${path}`)),
+        !kvs.length && h('li', { class: 'quiet' }, 'No matches. For a deleted key, see the ', link('history', `#/history/${path}`), '.'));
     } catch (problem) {
       fill(first, h('li', { class: 'error' }, problem.message));
     }
   }
 
   async function search() {
-    looking?.abort();
-    looking = new AbortController();
-    const { signal } = looking;
-    const stop = button('Stop', () => looking.abort());
-    // What cannot be in a line of JSON is not parsed.
+    scan?.abort();
+    scan = new AbortController();
+    const { signal } = scan;
+    const stop = button('Stop', () => scan.abort());
+    // Parse only lines that contain the JSON-escaped search text.
     const needle = text.toLowerCase();
     const inJson = JSON.stringify(needle).slice(1, -1);
-    let [looked, matches, last] = [0, 0, ''];
-    const say = (how, ...more) => fill(progress, `${how} ${number(looked)} keys, ${number(matches)} found${last && `, up to “${last}”`}. `, ...more);
+    let [scanned, matches, last] = [0, 0, ''];
+    const report = (how, ...more) => fill(progress, `${how} ${number(scanned)} keys, ${number(matches)} found${last && `, up to “${last}”`}. `, ...more);
     fill(found);
     try {
       for await (const batch of lines(`v1/kv?prefix=&keys_only=${!values.checked}`, { signal })) {
         for (const line of batch) {
           if (line.startsWith('{"end"')) last = '';
-          else looked++;
+          else scanned++;
           if (!line.toLowerCase().includes(inJson)) continue;
           const kv = JSON.parse(line);
           if (kv.end || !isIn(kv, needle)) continue;
           if (++matches <= MAX_FOUND) found.append(row(kv));
         }
         if (batch.length && !batch.at(-1).startsWith('{"end"')) last = readable(keyOf(JSON.parse(batch.at(-1))));
-        say('Looking:', stop);
-        if (matches > MAX_FOUND) looking.abort();
+        report('Searching:', stop);
+        if (matches > MAX_FOUND) scan.abort();
       }
-      say('Looked at all');
+      report('Searched all');
     } catch (problem) {
       if (!signal.aborted) return fill(progress, h('span', { class: 'error' }, problem.message));
-      if (signal === looking.signal) say('Stopped after');
+      if (signal === scan.signal) report('Stopped after');
     }
     announce(progress.textContent);
   }
 
-  begins();
+  searchPrefix();
   if (text) search();
   return {
-    title: `Find ${text}`,
-    node: [h('h1', { tabindex: '-1' }, 'Find ', h('span', { class: 'key' }, text)),
-      h('h2', {}, 'Keys that begin so'), first, h('h2', {}, 'Anywhere'), h('label', { class: 'inline' }, values, ' in values, too'), progress, found],
-    close: () => looking?.abort(),
+    title: `Search ${text}`,
+    node: [h('h1', { tabindex: '-1' }, 'Search ', h('span', { class: 'key' }, text)),
+      h('h2', {}, 'Prefix matches'), first, h('h2', {}, 'Substring matches'), h('label', { class: 'inline' }, values, ' Include values'), progress, found],
+    close: () => scan?.abort(),
   };
 }
 
@@ -76,9 +76,9 @@ function row(kv) {
   return h('li', {}, link(readable(key), `#/value/${key}`, { class: 'key' }), kv.value && h('span', { class: 'mono preview quiet' }, preview(kv)));
 }
 
-/** The box in the page's head. */
+/** Creates the search box of the page header. */
 export function findBox() {
-  const input = h('input', { type: 'search', placeholder: 'Find', 'aria-label': 'Find keys', autocomplete: 'off', spellcheck: 'false', maxlength: '1000' });
+  const input = h('input', { type: 'search', placeholder: 'Search', 'aria-label': 'Search keys', autocomplete: 'off', spellcheck: 'false', maxlength: '1000' });
   const go = event => {
     event.preventDefault();
     if (input.value) location.hash = `#/find/${typedPath(input.value)}`;

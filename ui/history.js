@@ -1,11 +1,11 @@
-// Every version of a key that is kept, deletions too: two of them compared, an old one put back by an ordinary edit.
+// History view: lists and compares the retained versions of a key, including deletions. A restore opens the editor.
 
 import { get } from './api.js';
 import { readable } from './bytes.js';
 import { button, fill, h, link } from './dom.js';
 import { briefDiff, showDiff } from './diff.js';
-import { comparable, crumbs, historyEnds, pair, preview, readOnly, when } from './kv.js';
-import { inTurn } from './live.js';
+import { comparable, crumbs, compactionNote, pair, preview, readOnly, when } from './kv.js';
+import { serialized } from './live.js';
 
 const PAGE = 25;
 
@@ -17,9 +17,9 @@ export function history(path) {
   /** Revisions that are compared. */
   let older;
   let newer;
-  /** Whoever has chosen two of them, or looks at older ones, is not disturbed by new ones. */
+  /** Suspends live updates after the user selects versions or loads older versions. */
   let isHeld = false;
-  const news = h('div');
+  const updates = h('div');
   const list = h('ol', { class: 'versions' });
   const more = h('div');
   const difference = h('div');
@@ -32,7 +32,7 @@ export function history(path) {
       next = page.next;
       if (!before) [newer, older] = [changes[0]?.revision, changes[1]?.revision];
       isHeld = Boolean(before);
-      fill(news);
+      fill(updates);
       show();
     } catch (problem) {
       fill(more, h('p', { class: 'error' }, problem.message));
@@ -40,8 +40,8 @@ export function history(path) {
   }
 
   function show() {
-    fill(list, changes.length > 1 && h('li', { class: 'who' }, h('span', {}, 'from'), h('span', {}, 'to'), 'what is compared above'), changes.map(row));
-    fill(more, next ? button('Older versions', () => read(next)) : changes.length ? historyEnds() : h('p', {}, 'Nothing is known of this key.'));
+    fill(list, changes.length > 1 && h('li', { class: 'who' }, h('span', {}, 'from'), h('span', {}, 'to'), 'versions to compare'), changes.map(row));
+    fill(more, next ? button('Older versions', () => read(next)) : changes.length ? compactionNote() : h('p', {}, 'This key has no history.'));
     compare();
   }
 
@@ -59,9 +59,9 @@ export function history(path) {
       },
     });
     return h('li', {}, changes.length > 1 && [choose('before'), choose('after')],
-      h('div', {}, h('div', { class: 'who' }, when(change), isNow && ' · now', ' · ', isDeleted ? 'deleted' : link('whole value', `#/value/${path}${isNow ? '' : `?revision=${change.revision}`}`)),
+      h('div', {}, h('div', { class: 'who' }, when(change), isNow && ' · current', ' · ', isDeleted ? 'deleted' : link('full value', `#/value/${path}${isNow ? '' : `?revision=${change.revision}`}`)),
         before !== undefined && !isDeleted ? briefDiff(...pair(before, value)) : h('div', { class: 'mono preview' }, isDeleted ? '' : preview(change.event.kv) || '(empty)')),
-      !isDeleted && value !== textAt(changes[0].revision) && !readOnly && link('Put this back', `#/edit/${path}?from=${change.revision}`, { class: 'button' }));
+      !isDeleted && value !== textAt(changes[0].revision) && !readOnly && link('Restore', `#/edit/${path}?from=${change.revision}`, { class: 'button' }));
   }
 
   const at = revision => changes.find(change => change.revision === revision);
@@ -75,16 +75,16 @@ export function history(path) {
     fill(difference, h('h2', {}, `From revision ${older} to ${newer}`), showDiff(...pair(textAt(older), textAt(newer))));
   }
 
-  const load = inTurn(() => read());
+  const load = serialized(() => read());
   load();
   return {
     title: `History of ${readable(path)}`,
     node: [crumbs(path), h('div', { class: 'actions' }, link('Value', `#/value/${path}`, { class: 'button' })),
-      news, difference, h('h2', {}, 'Versions'), list, more],
+      updates, difference, h('h2', {}, 'Versions'), list, more],
     path,
     changed: keys => {
       if (keys && !keys.has(path)) return;
-      if (isHeld) fill(news, button(keys ? 'Show newer versions' : 'Look for newer versions', load));
+      if (isHeld) fill(updates, button(keys ? 'Show newer versions' : 'Check for newer versions', load));
       else load();
     },
   };

@@ -1,20 +1,20 @@
-// What several views show of keys: reading one, its folders as links, its value as text.
+// Helpers that read and display keys, shared by the views.
 
 import { Problem, get } from './api.js';
 import { hexdump, moment, readable, urlOf, valueOf } from './bytes.js';
 import { h, link } from './dom.js';
 import { now } from './live.js';
-import { isJson, layOut } from './syntax.js';
+import { isJson, formatJson } from './syntax.js';
 
-/** Set by `http.ui`: it keeps people from slips. Who may write is decided by the server alone. */
+/** Set by `http.ui` to prevent accidental writes. Only the server enforces permissions. */
 export const readOnly = document.documentElement.dataset.mode === 'read-only';
 
 /**
- * A key as it is, or was at a revision; undefined if it is not there. Its history begins with the version that held when older ones were
- * forgotten: that is found under its own revision, too.
+ * Reads a key, optionally at a revision. Returns undefined if the key does not exist.
+ * The oldest retained version can predate the compacted revision. That version is read at the compacted revision.
  */
 export async function readKey(path, revision) {
-  if (path === '.' || path === '..') throw new Problem(0, { detail: `A browser cannot ask for the key “${path}”. Use: metcd get ${path}` });
+  if (path === '.' || path === '..') throw new Problem(0, { detail: `A browser cannot request the key “${path}”. Use: metcd get ${path}` });
   try {
     return await get(urlOf(path) + (revision ? `?revision=${revision}` : ''));
   } catch (problem) {
@@ -25,7 +25,7 @@ export async function readKey(path, revision) {
   }
 }
 
-/** The path of a key or folder, each part a link to the folder that ends there. */
+/** Renders the breadcrumbs of a key or folder. */
 export function crumbs(path) {
   const parts = path.split(/(?<=\/)/);
   const last = parts.length - 1;
@@ -33,21 +33,21 @@ export function crumbs(path) {
   return h('h1', { class: 'key crumbs', tabindex: '-1' }, link('all', '#/keys', { class: 'home' }), folders, h('span', {}, readable(parts[last])));
 }
 
-/** A value as lines to be compared: bytes that are no text as a dump. */
+/** Returns a value as text for a diff. Binary values become a hex dump. */
 export function comparable(kv) {
   if (!kv) return undefined;
   const { text, bytes } = valueOf(kv);
   return text ?? hexdump(bytes, 65536);
 }
 
-/** Two texts for `showDiff`, both laid out if both are JSON that only says more that way. */
+/** Prepares two texts for `showDiff`. JSON is formatted, unless formatting would hide the difference. */
 export function pair(before, after) {
   if (![before, after].every(text => text === undefined || isJson(text))) return [before, after];
-  const laidOut = [before, after].map(text => text && layOut(text));
+  const laidOut = [before, after].map(text => text && formatJson(text));
   return laidOut[0] === laidOut[1] ? [before, after] : laidOut;
 }
 
-/** Who and when, as far as it was recorded. */
+/** Renders the revision of a change, with its time and user if recorded. */
 export function when(change) {
   return h('span', {}, change.time && [h('time', { datetime: change.time }, moment(change.time)), ' · '], `revision ${change.revision}`,
     change.user && ` · by ${change.user}`);
@@ -55,11 +55,11 @@ export function when(change) {
 
 setInterval(() => document.querySelectorAll('time').forEach(node => (node.textContent = moment(node.dateTime))), 5000);
 
-/** How history can be kept longer, where it ends before the beginning. */
-export const historyEnds = () => now.status?.compacted_revision > 1 &&
-  h('p', { class: 'quiet small' }, 'Older versions are no longer kept. ', h('code', {}, 'history.retain'), ' in the configuration keeps them longer.');
+/** Renders a note if the history was compacted. */
+export const compactionNote = () => now.status?.compacted_revision > 1 &&
+  h('p', { class: 'quiet small' }, 'Older versions were compacted. Increase ', h('code', {}, 'history.retain'), ' to retain versions longer.');
 
-/** A line of a value that is to be recognized. */
+/** Returns a one-line preview of a value. */
 export function preview(kv) {
   const { text, bytes } = valueOf(kv);
   return (text ?? hexdump(bytes, 16).slice(10)).replace(/\s+/g, ' ').slice(0, 120);

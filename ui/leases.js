@@ -1,12 +1,12 @@
-// Leases: how long they still last, what hangs on them, and ending one.
+// Lease view: remaining TTLs, attached keys and revocation.
 
 import { get, write } from './api.js';
 import { duration, fromBase64, pathOf, plural, readable, typedPath } from './bytes.js';
-import { ask, button, fill, h, link, tell } from './dom.js';
+import { ask, button, fill, h, link, notify } from './dom.js';
 import { readOnly } from './kv.js';
-import { inTurn } from './live.js';
+import { serialized } from './live.js';
 
-/** As many are asked for their keys and time at once. */
+/** Leases per page. Each lease needs a request for its keys and remaining TTL. */
 const PAGE = 50;
 const MAX_KEYS = 20;
 
@@ -17,7 +17,7 @@ export function leases(wanted) {
   let shown = PAGE;
   const closed = new AbortController();
 
-  const load = inTurn(async () => {
+  const load = serialized(async () => {
     try {
       const all = wanted ? [{ id: wanted }] : (await get('v1/leases')).leases;
       fill(note, wanted ? link('All leases', '#/leases') : plural(all.length, 'lease'),
@@ -31,7 +31,7 @@ export function leases(wanted) {
         found.push(await get(`v1/leases/${id}`).catch(() => undefined));
       }
       fill(rows, found.filter(Boolean).map(row));
-      if (wanted && !found[0]) fill(note, 'This lease has ended. ', link('All leases', '#/leases'));
+      if (wanted && !found[0]) fill(note, 'This lease has expired or was revoked. ', link('All leases', '#/leases'));
     } catch (problem) {
       fill(note, h('span', { class: 'error' }, problem.message));
     }
@@ -40,24 +40,24 @@ export function leases(wanted) {
   function row(lease) {
     const ends = Date.now() + (lease.remaining ?? lease.ttl) * 1000;
     return h('tr', {}, h('th', { scope: 'row' }, link(lease.id, `#/leases/${lease.id}`)),
-      h('td', { 'data-ends': ends }, lease.remaining === undefined ? 'not known without a leader' : duration(lease.remaining)),
-      h('td', {}, duration(lease.ttl), lease.owned && ' (its key’s own)'),
+      h('td', { 'data-ends': ends }, lease.remaining === undefined ? 'unknown (no leader)' : duration(lease.remaining)),
+      h('td', {}, duration(lease.ttl), lease.owned && ' (key TTL)'),
       h('td', {}, keys(lease, 5)),
-      h('td', {}, !readOnly && button('End…', () => end(lease), { class: 'danger', 'aria-label': `End lease ${lease.id}` })));
+      h('td', {}, !readOnly && button('Revoke…', () => revoke(lease), { class: 'danger', 'aria-label': `Revoke lease ${lease.id}` })));
   }
 
-  async function end({ id }) {
+  async function revoke({ id }) {
     const lease = await get(`v1/leases/${id}`).catch(() => undefined);
     if (!lease) return load();
     const body = lease.keys.length
       ? h('div', {}, h('p', {}, `This deletes ${plural(lease.keys.length, 'key')}:`), keys(lease, MAX_KEYS))
-      : h('p', {}, 'No key hangs on it.');
-    if (!await ask({ title: `End lease ${id} now?`, body, yes: 'End it', danger: true })) return;
+      : h('p', {}, 'The lease has no attached keys.');
+    if (!await ask({ title: `Revoke lease ${id}?`, body, yes: 'Revoke', danger: true })) return;
     try {
-      const { answer } = await write('DELETE', `v1/leases/${id}`);
-      tell(`Lease ${id} has ended; ${plural(answer.deleted, 'key')} went with it.`);
+      const { result } = await write('DELETE', `v1/leases/${id}`);
+      notify(`Revoked lease ${id} and deleted ${plural(result.deleted, 'key')}.`);
     } catch (problem) {
-      tell(`Lease ${id}: ${problem.message}`);
+      notify(`Lease ${id}: ${problem.message}`);
     }
     load();
   }
@@ -74,7 +74,7 @@ export function leases(wanted) {
     title: 'Leases',
     node: [h('h1', { tabindex: '-1' }, wanted ? `Lease ${wanted}` : 'Leases'), note,
       h('div', { class: 'scroll', tabindex: '0', role: 'group', 'aria-label': 'Leases' }, h('table', {},
-        h('thead', {}, h('tr', {}, ['Lease', 'Time left', 'Of', 'Keys', 'Actions'].map(title => h('th', { scope: 'col' }, title)))), rows))],
+        h('thead', {}, h('tr', {}, ['Lease', 'Remaining TTL', 'Granted TTL', 'Attached keys', 'Actions'].map(title => h('th', { scope: 'col' }, title)))), rows))],
     close: () => {
       closed.abort();
       clearInterval(tick);

@@ -1,5 +1,5 @@
-// What happens while the page is looked at: how the member is (a question every two seconds) and what changes (one watch). Hidden, it asks
-// nothing. Above 200 changes a second it stops listening and looks again every two seconds instead.
+// Live updates: polls the member's status every two seconds and follows changes with one watch. A hidden tab sends no requests.
+// Above 200 changes per second, the watch is closed and the views reload at each poll.
 
 import { connection, get, lines, pause, status } from './api.js';
 import { keyOf } from './bytes.js';
@@ -7,54 +7,54 @@ import { keyOf } from './bytes.js';
 const BUSY = 200;
 const CALM = 100;
 /** Milliseconds after which a watch is not resumed. */
-const LONG = 60000;
+const MAX_RESUME_AGE = 60000;
 
-/** The member's last words and, of the last five minutes, a figure of each. */
+/** The latest status, and samples of the last five minutes. */
 export const now = {
   /** `GET /status` */ status: undefined,
   /** `GET /members` */ cluster: undefined,
-  /** Since when there is no answer, no leader: milliseconds */ lostSince: 0,
+  /** Start of the outage in epoch milliseconds, or 0 */ lostSince: 0,
   leaderlessSince: 0,
-  /** The problem of the last question */ problem: undefined,
-  /** Changes a second */ rate: 0,
+  /** Error of the last poll */ problem: undefined,
+  /** Changes per second */ rate: 0,
   busy: false,
   /** {at, revision, term, rate, lag}, newest last */ samples: [],
 };
 
 const listeners = { state: new Set(), change: new Set() };
 
-/** `state` is told of every answer; `change` of a Map from keys to `new`, `put` or `delete`, or of undefined: anything may have changed. */
+/** Subscribes to `state` (after each poll) or `change` (a Map from keys to `new`, `put` or `delete`; undefined if any key may have changed). */
 export function on(what, listener) {
   listeners[what].add(listener);
   return () => listeners[what].delete(listener);
 }
-const emit = (what, news) => [...listeners[what]].forEach(listener => listener(news));
+const emit = (what, detail) => [...listeners[what]].forEach(listener => listener(detail));
 
 let gathered;
-let isTelling = false;
+let isEmitting = false;
 let pointerAt = 0;
 addEventListener('pointermove', () => (pointerAt = Date.now()), { passive: true });
 
-/** Tells of changes three times a second at most, when somebody looks; for a while not under a pointer that is about to click. */
-async function tellChanges(keys) {
-  if (!isTelling) gathered = new Map();
+/** Emits changes at most every 300 ms while the tab is visible. Waits up to 2 s while the pointer moves, to keep click targets in place. */
+async function emitChanges(keys) {
+  if (!isEmitting) gathered = new Map();
   if (!keys) gathered = undefined;
   for (const [key, what] of gathered ? keys : []) gather(gathered, key, what);
-  if (isTelling) return;
-  isTelling = true;
+  if (isEmitting) return;
+  isEmitting = true;
   const start = Date.now();
   do await pause(300);
   while (Date.now() - pointerAt < 300 && Date.now() - start < 2000);
   while (!visible()) await pause(300);
-  isTelling = false;
+  isEmitting = false;
   emit('change', gathered);
 }
 
-/** A key that is new stays so when it is put again. */
+/** Coalesces events. A `put` after `new` remains `new`. */
 const gather = (keys, key, what) => keys.set(key, keys.get(key) === 'new' && what === 'put' ? 'new' : what);
 
-/** Runs `load` once more if it was asked for while it ran, so that no answer overtakes a later one. */
-export function inTurn(load) {
+/** Serializes calls of `load`, so that responses cannot be reordered. Calls during a run cause one more run. */
+export function serialized(load) {
   let [isRunning, isWanted] = [false, false];
   return async () => {
     isWanted = true;
@@ -69,30 +69,30 @@ export function inTurn(load) {
 }
 
 let every = 2000;
-/** How often the member is asked; the cluster's view wants it closer. */
-export const pace = ms => (every = ms);
+/** Sets the poll interval. */
+export const setPollInterval = ms => (every = ms);
 
 const visible = () => document.visibilityState === 'visible';
 let membersAt = 0;
 
-async function look() {
+async function poll() {
   try {
     const wasOld = now.lostSince || connection.stale;
-    const answer = await status();
-    now.problem = answer.quarantined ? { code: 'quarantined', message: answer.quarantined } : undefined;
+    const latest = await status();
+    now.problem = latest.quarantined ? { code: 'quarantined', message: latest.quarantined } : undefined;
     now.lostSince = now.problem ? now.lostSince || Date.now() : 0;
-    now.leaderlessSince = answer.leader ? 0 : now.leaderlessSince || Date.now();
-    connection.leaderless = !answer.leader;
-    now.status = answer;
-    sample(answer);
-    if (answer.leader && (Date.now() - membersAt > 30000 || every < 2000)) {
+    now.leaderlessSince = latest.leader ? 0 : now.leaderlessSince || Date.now();
+    connection.leaderless = !latest.leader;
+    now.status = latest;
+    sample(latest);
+    if (latest.leader && (Date.now() - membersAt > 30000 || every < 2000)) {
       now.cluster = await get('members');
       membersAt = Date.now();
       now.samples.at(-1).lag = lags(now.cluster);
     }
-    if (wasOld && !now.lostSince && answer.leader) tellChanges(undefined);
-    // A living watch says something every ten seconds.
-    if (watching && Date.now() - heardAt > 30000) restart();
+    if (wasOld && !now.lostSince && latest.leader) emitChanges(undefined);
+    // A healthy watch receives a progress notification every 10 s.
+    if (watching && Date.now() - receivedAt > 30000) restart();
   } catch (problem) {
     now.problem = problem;
     if (problem.code === 'unreachable' || problem.status >= 500) now.lostSince ||= Date.now();
@@ -100,8 +100,8 @@ async function look() {
   emit('state');
 }
 
-/** Asks for the members at the next look. */
-export const lookAgain = () => (membersAt = 0);
+/** Reloads the member list at the next poll. */
+export const refreshMembers = () => (membersAt = 0);
 
 function lags({ leader, members }) {
   const head = members.find(member => member.id === leader)?.match_index;
@@ -119,76 +119,76 @@ function sample({ revision, term, leader }) {
     now.busy = !now.busy;
     restart();
   }
-  if (now.busy || (span === undefined && revision !== last?.revision)) tellChanges(undefined);
+  if (now.busy || (watchedRange === undefined && revision !== last?.revision)) emitChanges(undefined);
 }
 
-let span = 'prefix=';
+let watchedRange = 'prefix=';
 let watching;
 let seen;
-let heardAt = 0;
+let receivedAt = 0;
 
-/** What is watched: the query of a range, or undefined for what may not be watched. */
+/** Sets the watched key range as a query string. Undefined disables the watch. */
 export function watch(range) {
-  if (range === span && watching) return;
-  if (range !== span) seen = undefined;
-  span = range;
+  if (range === watchedRange && watching) return;
+  if (range !== watchedRange) seen = undefined;
+  watchedRange = range;
   restart();
 }
 
 function restart() {
   watching?.abort();
   watching = undefined;
-  if (!visible() || now.busy || span === undefined) return;
+  if (!visible() || now.busy || watchedRange === undefined) return;
   watching = new AbortController();
-  // After a long while it is less to read what is shown than all that changed.
-  if (Date.now() - heardAt > LONG && seen !== undefined) forget();
-  heardAt = Date.now();
+  // After a long pause, reloading the view is cheaper than replaying the events.
+  if (Date.now() - receivedAt > MAX_RESUME_AGE && seen !== undefined) resync();
+  receivedAt = Date.now();
   listen(watching.signal);
 }
 
-/** Follows one watch after the other, each from where the last one ended. */
+/** Runs the watch and resumes it after each interruption. */
 async function listen(signal) {
   while (!signal.aborted) {
     try {
       const headers = seen === undefined ? {} : { 'Last-Event-ID': String(seen) };
-      for await (const messages of lines(`v1/watch?${span}&keys_only=true`, { headers, signal })) hear(messages);
+      for await (const messages of lines(`v1/watch?${watchedRange}&keys_only=true`, { headers, signal })) receive(messages);
     } catch (problem) {
       if (signal.aborted) return;
       if (problem.status === 401 || problem.status === 403) return (watching = undefined);
-      if (problem.code === 'compacted' || problem.code === 'future_revision') forget();
+      if (problem.code === 'compacted' || problem.code === 'future_revision') resync();
     }
     await pause(1000);
   }
 }
 
-/** History has moved past what was seen: everything is read anew. */
-function forget() {
+/** Discards the resume position and reloads the views. */
+function resync() {
   seen = undefined;
-  tellChanges(undefined);
+  emitChanges(undefined);
 }
 
-function hear(messages) {
+function receive(messages) {
   const keys = new Map();
-  heardAt = Date.now();
+  receivedAt = Date.now();
   for (const message of messages.map(line => JSON.parse(line))) {
-    if (message.type === 'error') return forget();
-    // What was read before the watch began may have changed until then.
-    if (seen === undefined && message.revision > connection.oldest) tellChanges(undefined);
+    if (message.type === 'error') return resync();
+    // Data that was read before the watch started may be stale.
+    if (seen === undefined && message.revision > connection.oldest) emitChanges(undefined);
     seen = message.revision;
     for (const event of message.events ?? []) gather(keys, keyOf(event.kv), event.kv.version === 1 ? 'new' : event.type);
   }
-  if (keys.size) tellChanges(keys);
+  if (keys.size) emitChanges(keys);
 }
 
 async function run() {
   for (;;) {
-    if (visible()) await look();
+    if (visible()) await poll();
     const soon = now.lostSince || now.leaderlessSince;
     await pause(soon ? Math.min(every, 700) : every);
   }
 }
 
-/** Begins; once for a page. */
+/** Starts the live updates. Call once. */
 export function start() {
   document.addEventListener('visibilitychange', restart);
   restart();

@@ -1,4 +1,4 @@
-// The last five minutes as a graph that moves, and as a table.
+// Chart and table of the last five minutes.
 
 import { number } from './bytes.js';
 import { fill, h } from './dom.js';
@@ -6,15 +6,15 @@ import { now } from './live.js';
 
 const [WIDTH, HEIGHT, SPAN] = [600, 120, 300000];
 const STEP = 15000;
-const still = matchMedia('(prefers-reduced-motion: reduce)');
+const reducedMotion = matchMedia('(prefers-reduced-motion: reduce)');
 
-/** Draws into an element what is known; whoever wants no motion gets the table alone. */
+/** Renders the samples into `node`. If the user prefers reduced motion, only the table is shown. */
 export function showMinutes(node) {
   if (!node.firstChild) {
-    fill(node, h('div'), h('details', { open: still.matches }, h('summary', {}, 'As a table'), h('div', { class: 'scroll', tabindex: '0', role: 'group', 'aria-label': 'Five minutes as a table' })));
+    fill(node, h('div'), h('details', { open: reducedMotion.matches }, h('summary', {}, 'Table'), h('div', { class: 'scroll', tabindex: '0', role: 'group', 'aria-label': 'Table of the last five minutes' })));
   }
   const [graph, details] = node.children;
-  if (!still.matches) fill(graph, draw());
+  if (!reducedMotion.matches) fill(graph, draw());
   if (details.open) fill(details.lastChild, table());
 }
 
@@ -27,11 +27,11 @@ function draw() {
   const line = (of, most, kind) => h('polyline', { class: kind, points: samples.map(sample => `${x(sample.at)},${(HEIGHT - 2 - (of(sample) / most) * (HEIGHT - 14)).toFixed(1)}`).join(' ') });
   const [rate, lag] = [sample => sample.rate, lagOf].map(of => Math.max(10, ...samples.map(of)));
   const elections = samples.filter((sample, at) => at > 0 && sample.term !== samples[at - 1].term);
-  const said = `Changes a second, at most ${number(Math.round(rate))}; entries behind, at most ${number(lag)}; ${elections.length} elections.`;
-  return [h('svg', { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: 'img', 'aria-label': said },
+  const label = `Changes per second, at most ${number(Math.round(rate))}; lag in entries, at most ${number(lag)}; ${elections.length} elections.`;
+  return [h('svg', { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: 'img', 'aria-label': label },
     elections.map(({ at, term }) => [h('line', { class: 'election', x1: x(at), x2: x(at), y1: 0, y2: HEIGHT }), h('text', { x: x(at), y: 10, dx: 3 }, `term ${term}`)]),
     line(lagOf, lag, 'lag'), line(sample => sample.rate, rate, 'rate')),
-  h('p', { class: 'legend small' }, h('span', { class: 'rate' }, `changes a second (top: ${number(Math.round(rate))})`), ' ', h('span', { class: 'lag' }, `most entries behind (top: ${number(lag)})`), ' ', h('span', { class: 'election' }, 'elections'))];
+  h('p', { class: 'legend small' }, h('span', { class: 'rate' }, `changes per second (scale: 0 to ${number(Math.round(rate))})`), ' ', h('span', { class: 'lag' }, `maximum lag in entries (scale: 0 to ${number(lag)})`), ' ', h('span', { class: 'election' }, 'elections'))];
 }
 
 function table() {
@@ -43,7 +43,7 @@ function table() {
     const average = within.reduce((sum, sample) => sum + sample.rate, 0) / within.length;
     const { leader, term } = within.at(-1);
     rows.push(h('tr', {}, h('th', { scope: 'row' }, at === 0 ? 'now' : `${at / 1000} s ago`),
-      [number(Math.round(average)), number(Math.max(...within.map(lagOf))), leader || 'nobody', term].map(cell => h('td', {}, cell))));
+      [number(Math.round(average)), number(Math.max(...within.map(lagOf))), leader || 'none', term].map(cell => h('td', {}, cell))));
   }
-  return h('table', {}, h('thead', {}, h('tr', {}, ['When', 'Changes a second', 'Most entries behind', 'Leader', 'Term'].map(title => h('th', { scope: 'col' }, title)))), h('tbody', {}, rows));
+  return h('table', {}, h('thead', {}, h('tr', {}, ['Time', 'Changes per second', 'Maximum lag', 'Leader', 'Term'].map(title => h('th', { scope: 'col' }, title)))), h('tbody', {}, rows));
 }

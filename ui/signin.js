@@ -1,22 +1,22 @@
-// Users: signing in when the server asks for it, and what somebody may read who may not read all.
+// Login dialog and lookup of the user's readable prefixes.
 
-import { call, logIn, logOut } from './api.js';
+import { call, logIn } from './api.js';
 import { typedPath } from './bytes.js';
 import { button, fill, h } from './dom.js';
 
-let isAsking = false;
+let isOpen = false;
 
-/** Asks who is there, above whatever is on the page, so that nothing typed is lost. */
-export function signIn(done) {
-  if (isAsking) return;
-  isAsking = true;
+/** Opens the login dialog over the current view, which preserves unsaved edits. */
+export function showLogin(done) {
+  if (isOpen) return;
+  isOpen = true;
   const name = h('input', { autocomplete: 'username', autocapitalize: 'none', spellcheck: 'false' });
   const secret = h('input', { type: 'password', autocomplete: 'current-password', required: true });
   const notice = h('p', { role: 'alert', class: 'error' });
-  const dialog = h('dialog', { 'aria-labelledby': 'sign-in' }, h('form', { onsubmit: submit }, h('h2', { id: 'sign-in' }, 'Sign in'),
-    h('p', { class: 'quiet' }, 'You stay signed in until this tab is closed. A token needs no name.'),
-    h('label', {}, 'Name', name), h('label', {}, 'Password or token', secret), notice,
-    h('div', { class: 'actions' }, h('button', { class: 'primary' }, 'Sign in'), button('Not now', () => dialog.close()))));
+  const dialog = h('dialog', { 'aria-labelledby': 'log-in' }, h('form', { onsubmit: submit }, h('h2', { id: 'log-in' }, 'Log in'),
+    h('p', { class: 'quiet' }, 'Closing this tab ends the session. For a token, leave the user name empty.'),
+    h('label', {}, 'User name', name), h('label', {}, 'Password or token', secret), notice,
+    h('div', { class: 'actions' }, h('button', { class: 'primary' }, 'Log in'), button('Cancel', () => dialog.close()))));
 
   async function submit(event) {
     event.preventDefault();
@@ -26,20 +26,19 @@ export function signIn(done) {
       dialog.close();
       done();
     } catch (problem) {
-      logOut();
       fill(notice, problem.message);
     }
   }
 
   dialog.addEventListener('close', () => {
-    isAsking = false;
+    isOpen = false;
     dialog.remove();
   });
   document.body.append(dialog);
   dialog.showModal();
 }
 
-/** The prefixes that may be read by somebody who may not read all. */
+/** Returns the readable prefixes of a user with restricted permissions. */
 export async function readableRoots() {
   const { permissions = [] } = await call('GET', 'v1/auth/me').catch(() => ({}));
   return permissions.filter(permission => permission.access !== 'write').flatMap(rootOf);

@@ -1,4 +1,4 @@
-// JSON and YAML, coloured and laid out token by token: every number and string stays as it was written.
+// Syntax highlighting for JSON and YAML, and JSON formatting. Works on tokens, so numbers and strings are preserved exactly.
 
 import { h } from './dom.js';
 
@@ -16,8 +16,8 @@ export function isJson(text) {
   }
 }
 
-/** The same JSON, a line for each field. */
-export function layOut(text) {
+/** Formats JSON with one field per line. */
+export function formatJson(text) {
   let out = '';
   let depth = 0;
   const line = () => '\n' + '  '.repeat(depth);
@@ -35,14 +35,14 @@ export function layOut(text) {
   return out;
 }
 
-/** A kind for people, and for colours. */
+/** Detects the format of a value. */
 export function kindOf(text, path) {
   if (isJson(text)) return 'JSON';
   if (/\.ya?ml$/.test(path) || /^(---\n|[\w.-]+:( .*)?\n( |-|[\w.-]+:))/.test(text)) return 'YAML';
   return 'text';
 }
 
-/** A text as nodes, coloured if that is worth it. */
+/** Returns highlighted nodes. Plain or very long text is returned unchanged. */
 export function coloured(text, kind) {
   if (text.length > MAX_COLOURED || kind === 'text') return [text];
   return kind === 'JSON' ? json(text) : yaml(text);

@@ -1,26 +1,26 @@
-// The keys as a tree of nested lists: a folder is asked for when it is opened, 200 rows at a time, and asked again when something in it changed.
+// Key tree. A folder is loaded when it is opened, in pages of 200 rows, and reloaded when keys are created or deleted in it.
 
 import { get } from './api.js';
 import { keyOf, number, readable, typedPath } from './bytes.js';
 import { announce, button, fill, h, link } from './dom.js';
 import { readOnly } from './kv.js';
-import { inTurn, on } from './live.js';
+import { serialized, on } from './live.js';
 
 const PAGE = 200;
 const MAX_ROWS = 2000;
 
 let delimiter = '/';
 const list = h('div', { class: 'rows' });
-const separator = h('input', { value: delimiter, size: 2, maxlength: 8, class: 'mono', 'aria-label': 'Folders end with', title: 'Folders end with' });
+const separator = h('input', { value: delimiter, size: 2, maxlength: 8, class: 'mono', 'aria-label': 'Delimiter', title: 'Delimiter' });
 const hint = h('p', { class: 'quiet small' });
 
-/** @typedef {{prefix: string, ul: HTMLElement, more: HTMLElement, loaded: number, asked: number}} Folder */
+/** @typedef {{prefix: string, ul: HTMLElement, more: HTMLElement, loaded: number, generation: number}} Folder */
 /** Open folders by prefix. @type {Map<string, Folder>} */
 const open = new Map();
 let selected = '';
 
 export const tree = h('nav', { class: 'tree', 'aria-label': 'Keys', onkeydown: move, onfocusin: event => focusable(event.target) },
-  h('div', { class: 'tools' }, !readOnly && link('New key', '#/new/', { class: 'button' }), h('label', { class: 'small' }, 'folders end with ', separator)),
+  h('div', { class: 'tools' }, !readOnly && link('New key', '#/new/', { class: 'button' }), h('label', { class: 'small' }, 'Delimiter ', separator)),
   list, hint);
 
 separator.addEventListener('change', () => {
@@ -28,23 +28,23 @@ separator.addEventListener('change', () => {
   reset();
 });
 
-/** Shows the tree from its root, or from the prefixes that may be read; gives the problem if it could not. */
+/** Rebuilds the tree from the given prefixes. Returns the error if loading fails. */
 export async function reset(roots = ['']) {
   open.clear();
   fill(list);
-  let refused;
+  let error;
   if (roots.length === 1) {
-    ({ refused } = await openFolder(roots[0], list));
+    ({ error } = await openFolder(roots[0], list));
   } else {
     const ul = h('ul', {}, roots.map(prefix => folderRow(prefix, '')));
     fill(list, ul);
   }
   reveal(selected);
-  return refused;
+  return error;
 }
 
 async function openFolder(prefix, parent) {
-  const folder = { prefix, ul: h('ul'), more: h('div'), loaded: 0, asked: 0 };
+  const folder = { prefix, ul: h('ul'), more: h('div'), loaded: 0, generation: 0 };
   parent.append(folder.ul, folder.more);
   open.set(prefix, folder);
   await load(folder, PAGE);
@@ -60,29 +60,29 @@ function closeFolder(prefix) {
   }
 }
 
-/** Reads the first `limit` rows of a folder, and keeps those that are there already as they are. */
+/** Loads the first `limit` rows of a folder and reuses existing rows. */
 async function load(folder, limit) {
-  const asked = ++folder.asked;
-  const room = MAX_ROWS - list.querySelectorAll('li').length + folder.ul.childElementCount;
-  const full = () => h('p', { class: 'quiet small' }, `${number(MAX_ROWS)} rows are shown. Close a folder, or find the key by its beginning.`);
-  if (room < 1) return fill(folder.more, full());
+  const generation = ++folder.generation;
+  const capacity = MAX_ROWS - list.querySelectorAll('li').length + folder.ul.childElementCount;
+  const full = () => h('p', { class: 'quiet small' }, `${number(MAX_ROWS)} rows are shown. Close a folder, or search by prefix.`);
+  if (capacity < 1) return fill(folder.more, full());
   const splits = delimiter ? `&delimiter=${typedPath(delimiter)}` : '';
   let page;
   try {
-    page = await get(`v1/kv?prefix=${folder.prefix}${splits}&keys_only=true&limit=${Math.min(limit, room)}`);
+    page = await get(`v1/kv?prefix=${folder.prefix}${splits}&keys_only=true&limit=${Math.min(limit, capacity)}`);
   } catch (problem) {
-    folder.refused = problem;
-    if (asked === folder.asked && !folder.loaded) fill(folder.more, h('p', { class: 'error' }, problem.message));
+    folder.error = problem;
+    if (generation === folder.generation && !folder.loaded) fill(folder.more, h('p', { class: 'error' }, problem.message));
     return;
   }
-  if (asked !== folder.asked) return;
+  if (generation !== folder.generation) return;
   const rows = [...(page.folders ?? []).map(found => [keyOf(found), true]), ...page.kvs.map(kv => [keyOf(kv), false])];
   show(folder, rows);
   folder.loaded = rows.length;
-  fill(folder.more, page.more && (rows.length >= room
+  fill(folder.more, page.more && (rows.length >= capacity
     ? full()
     : button(`Show ${PAGE} more`, () => load(folder, folder.loaded + PAGE), { class: 'row quiet' })));
-  if (!folder.prefix) hint.textContent = rows.length ? '' : 'There are no keys.';
+  if (!folder.prefix) hint.textContent = rows.length ? '' : 'No keys.';
   mark();
 }
 
@@ -103,7 +103,7 @@ function show(folder, rows) {
   }
 }
 
-const nameIn = (path, prefix) => readable(path.slice(prefix.length)) || '(the folder’s own name)';
+const nameIn = (path, prefix) => readable(path.slice(prefix.length)) || '(same name as the folder)';
 
 function keyRow(path, prefix) {
   const row = link(nameIn(path, prefix), `#/value/${path}`, { class: 'row key', tabindex: '-1' });
@@ -113,7 +113,7 @@ function keyRow(path, prefix) {
 function folderRow(path, prefix) {
   const li = h('li', { 'data-path': path, 'data-kind': 'folder' });
   const row = button(nameIn(path, prefix), () => toggle(li), { class: 'row key folder', 'aria-expanded': 'false', tabindex: '-1' });
-  li.append(row, link('⋯', `#/folder/${path}`, { class: 'about', tabindex: '-1', 'aria-label': `About ${readable(path)}` }));
+  li.append(row, link('⋯', `#/folder/${path}`, { class: 'about', tabindex: '-1', 'aria-label': `Details of ${readable(path)}` }));
   return li;
 }
 
@@ -127,7 +127,7 @@ async function toggle(li, wanted) {
   announce(`${readable(li.dataset.path)}: ${folder.loaded} rows`);
 }
 
-/** Opens the folders above a key, as far as they are in the list, and marks it. */
+/** Opens the listed ancestors of a key and selects the key. */
 export async function reveal(path) {
   selected = path;
   const split = typedPath(delimiter);
@@ -150,7 +150,7 @@ function mark(scroll) {
   if (!list.querySelector('.row[tabindex="0"]')) (row || list.querySelector('.row'))?.setAttribute('tabindex', '0');
 }
 
-/** One row at a time can be reached with Tab; the arrows do the rest. */
+/** Makes `row` the only tab stop of the tree. The arrow keys reach the other rows. */
 function focusable(row) {
   if (!row.matches?.('.rows .row')) return;
   for (const other of list.querySelectorAll('.row[tabindex="0"]')) other.setAttribute('tabindex', '-1');
@@ -185,12 +185,12 @@ export function focused() {
 }
 
 let changed = [];
-/** Reads again the open folders that have other rows now. */
-const refresh = inTurn(async () => {
-  const news = changed;
+/** Reloads the open folders whose rows may have changed. */
+const refresh = serialized(async () => {
+  const batches = changed;
   changed = [];
-  const isMeant = ({ prefix }) => news.some(keys => !keys || [...keys].some(([path, what]) => what !== 'put' && path.startsWith(prefix)));
-  for (const folder of [...open.values()].filter(isMeant)) await load(folder, Math.max(PAGE, folder.loaded));
+  const isAffected = ({ prefix }) => batches.some(keys => !keys || [...keys].some(([path, what]) => what !== 'put' && path.startsWith(prefix)));
+  for (const folder of [...open.values()].filter(isAffected)) await load(folder, Math.max(PAGE, folder.loaded));
 });
 on('change', keys => {
   changed.push(keys);

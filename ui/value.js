@@ -1,13 +1,13 @@
-// One key: what it is now, or was at a revision.
+// Value view: the current or a past version of a key.
 
-import { get, signedIn, unchanged, write } from './api.js';
+import { get, loggedIn, unchanged, write } from './api.js';
 import { hexdump, plural, readable, size, urlOf, valueOf } from './bytes.js';
-import { announce, ask, button, copy, download, fill, h, link, tell } from './dom.js';
+import { announce, ask, button, copy, download, fill, h, link, notify } from './dom.js';
 import { crumbs, readKey, readOnly, when } from './kv.js';
-import { inTurn } from './live.js';
-import { coloured, kindOf, layOut } from './syntax.js';
+import { serialized } from './live.js';
+import { coloured, kindOf, formatJson } from './syntax.js';
 
-/** Longer texts are shown in part. */
+/** Longer values are truncated for display. */
 const MAX_SHOWN = 1 << 20;
 
 /** `#/value/KEY`, `#/value/KEY?revision=N` */
@@ -17,7 +17,7 @@ export function value(path, query) {
   let kv;
   let asStored = false;
 
-  const load = inTurn(async () => {
+  const load = serialized(async () => {
     try {
       const found = await readKey(path, revision);
       if (kv && !found) return vanished();
@@ -31,7 +31,7 @@ export function value(path, query) {
 
   function vanished() {
     body.classList.add('old');
-    body.prepend(h('p', { class: 'error' }, 'Deleted. This is what it was. ', link('Its history', `#/history/${path}`)));
+    body.prepend(h('p', { class: 'error' }, 'The key was deleted. Its last value is shown. ', link('History', `#/history/${path}`)));
     kv = undefined;
   }
 
@@ -40,29 +40,29 @@ export function value(path, query) {
     if (!kv) return fill(body, absent());
     const { text, bytes } = valueOf(kv);
     const kind = text === undefined ? 'binary' : kindOf(text, path);
-    const isLaidOut = kind === 'JSON' && !asStored && layOut(text) !== text;
-    const shown = text === undefined ? hexdump(bytes) : (isLaidOut ? layOut(text) : text).slice(0, MAX_SHOWN);
+    const isLaidOut = kind === 'JSON' && !asStored && formatJson(text) !== text;
+    const shown = text === undefined ? hexdump(bytes) : (isLaidOut ? formatJson(text) : text).slice(0, MAX_SHOWN);
     fill(body,
-      revision && h('p', { class: 'notice' }, `As it was at revision ${revision}. `, link('Now', `#/value/${path}`),
-        !readOnly && [' · ', link('Put this back', `#/edit/${path}?from=${revision}`)]),
+      revision && h('p', { class: 'notice' }, `Value at revision ${revision}. `, link('Current value', `#/value/${path}`),
+        !readOnly && [' · ', link('Restore', `#/edit/${path}?from=${revision}`)]),
       actions(text, bytes),
       since(),
       h('p', { class: 'facts' }, `${kind} · ${size(bytes.length)} · ${plural(kv.version, 'version')} since revision ${kv.create_revision}`,
-        kv.lease && [' · ends with ', link(`lease ${kv.lease}`, `#/leases/${kv.lease}`)]),
+        kv.lease && [' · attached to ', link(`lease ${kv.lease}`, `#/leases/${kv.lease}`)]),
       h('pre', { class: 'value', tabindex: '0', 'aria-label': 'Value' }, text === '' ? h('span', { class: 'quiet' }, '(empty)') : coloured(shown, kind)),
-      shown.length === MAX_SHOWN && h('p', { class: 'quiet' }, 'The rest is not shown: download it.'),
-      kind === 'JSON' && (isLaidOut || asStored) && button(asStored ? 'Lay it out' : 'Show it as it is stored', () => {
+      shown.length === MAX_SHOWN && h('p', { class: 'quiet' }, 'The display is truncated. Download the value to see all of it.'),
+      kind === 'JSON' && (isLaidOut || asStored) && button(asStored ? 'Show formatted' : 'Show raw', () => {
         asStored = !asStored;
         show();
       }, { class: 'quiet small' }));
   }
 
-  /** Since when, and by whom: asked after the value is there. */
+  /** Renders the time and user of the last change. They load after the value. */
   function since() {
     const line = h('p', { class: 'since' }, `revision ${kv.mod_revision}`);
     if (!revision) {
       get(`v1/changes?key=${path}&limit=1&values=false`).then(({ changes }) => {
-        if (changes[0]?.revision === kv?.mod_revision) fill(line, 'Set ', when(changes[0]));
+        if (changes[0]?.revision === kv?.mod_revision) fill(line, 'Modified ', when(changes[0]));
       }, () => {});
     }
     return line;
@@ -70,7 +70,7 @@ export function value(path, query) {
 
   function actions(text, bytes) {
     const address = new URL(urlOf(path), document.baseURI).href;
-    const sign = signedIn() ? ' -H "Authorization: Bearer $METCD_TOKEN"' : '';
+    const sign = loggedIn() ? ' -H "Authorization: Bearer $METCD_TOKEN"' : '';
     return h('div', { class: 'actions' },
       !readOnly && !revision && link('Edit', `#/edit/${path}`, { class: 'button primary' }),
       link('History', `#/history/${path}`, { class: 'button' }),
@@ -81,9 +81,9 @@ export function value(path, query) {
   }
 
   const absent = () => [
-    h('p', {}, 'There is no such key', revision && ` at revision ${revision}`, '.'),
-    h('div', { class: 'actions' }, link('Its history', `#/history/${path}`, { class: 'button' }),
-      !readOnly && link('Make it', `#/edit/${path}`, { class: 'button' })),
+    h('p', {}, 'The key does not exist', revision && ` at revision ${revision}`, '.'),
+    h('div', { class: 'actions' }, link('History', `#/history/${path}`, { class: 'button' }),
+      !readOnly && link('Create', `#/edit/${path}`, { class: 'button' })),
   ];
 
   async function remove() {
@@ -91,9 +91,9 @@ export function value(path, query) {
     if (!await ask({ title: 'Delete this key?', body: h('p', { class: 'key' }, readable(path)), yes: 'Delete', danger: true })) return;
     try {
       const { revision: at } = await write('DELETE', urlOf(path), { headers: unchanged(gone) });
-      tell(`Deleted at revision ${at}.`, link('Undo', `#/edit/${path}?from=${gone.mod_revision}`, { class: 'button' }));
+      notify(`Deleted at revision ${at}.`, link('Undo', `#/edit/${path}?from=${gone.mod_revision}`, { class: 'button' }));
     } catch (problem) {
-      tell(problem.status === 412 ? 'Not deleted: somebody has just changed it. Look at it again.' : `Not deleted: ${problem.message}`);
+      notify(problem.status === 412 ? 'Not deleted: the key was modified concurrently. Review the new value and retry.' : `Not deleted: ${problem.message}`);
     }
     load();
   }

@@ -1,17 +1,17 @@
-// How quick and how large the page is with a million keys: figures to be read, not a test that fails.
+// Measures load time and memory of the web UI with a million keys. The results have no pass threshold.
 
-import { open } from './hands.mjs';
+import { open } from './helpers.mjs';
 import { pause, startAlone } from './members.mjs';
 
 const KEYS = 1e6;
 const BATCH = 125;
 const WRITERS = 16;
 const LOADS = 9;
-/** Writes a second while the page watches. */
+/** Writes per second during the memory measurement. */
 const RATE = 20;
 
 const padded = n => String(n).padStart(6, '0');
-/** Half of them side by side, half in a thousand folders. */
+/** Half of the keys are at the top level, and half are in 1,000 folders. */
 const keyOf = n => (n % 2 ? `user-${padded(n)}` : `tree/${padded(n % 2000)}/${padded(n)}`);
 
 async function fill(member) {
@@ -39,8 +39,8 @@ async function keepWriting(member, end) {
   return count;
 }
 
-const middle = times => times.sort((a, b) => a - b)[Math.floor(times.length / 2)];
-const said = times => `${Math.round(middle(times))} ms in the middle of ${times.length}, ${Math.round(times.at(-1))} ms at worst`;
+const median = times => times.sort((a, b) => a - b)[Math.floor(times.length / 2)];
+const summary = times => `${Math.round(median(times))} ms (median of ${times.length}), ${Math.round(times.at(-1))} ms (maximum)`;
 
 export async function figures({ openWindow, binary, minutes }) {
   const member = await startAlone(binary, 'log.level=warn');
@@ -66,8 +66,8 @@ export async function figures({ openWindow, binary, minutes }) {
       }));
       await context.close();
     }
-    console.log(`first list of ${KEYS.toLocaleString('en')} keys, nothing cached: ${said(lists)} (goal: 300 ms)`);
-    console.log(`a folder with half of them: ${said(folders)}`);
+    console.log(`first list of ${KEYS.toLocaleString('en')} keys, nothing cached: ${summary(lists)} (goal: 300 ms)`);
+    console.log(`a folder with half of the keys: ${summary(folders)}`);
 
     const { context, page, wrong } = await openWindow();
     const devtools = await context.newCDPSession(page);

@@ -1,14 +1,15 @@
-// What people do with the page. Each journey has its own keys, and finds the cluster whole and leaves it so.
+// User journeys. Each journey uses its own keys and must leave all members running.
 
 import assert from 'node:assert/strict';
 
-import { area, button, open, put, read, shows, tree } from './hands.mjs';
+import { area, button, open, put, read, shows, tree } from './helpers.mjs';
 import { looks } from './looks.mjs';
-import { pause, until } from './members.mjs';
+import { freePairs, pause, until } from './members.mjs';
+import { sessions } from './sessions.mjs';
 import { states } from './states.mjs';
 
 export const journeys = {
-  /** Down the tree with the mouse and with the keyboard; what is stored is text, whatever it looks like. */
+  /** The tree works with mouse and keyboard. Stored HTML is displayed as text. */
   async browse({ page, cluster: { members: [, member] } }) {
     const evil = '<img src=x onerror=alert(1)>';
     await put(member, 'browse/%3Cb%3Ebold', evil);
@@ -29,7 +30,7 @@ export const journeys = {
     await page.waitForURL(/#\/history\/browse\/deep\/er/);
   },
 
-  /** What others change appears by itself; hidden, the page asks nothing. */
+  /** Changes appear automatically. A hidden tab sends no requests. */
   async live({ page, cluster: { members: [first, member] } }) {
     await put(member, 'live/a', 'one');
     await open(page, member, '#/value/live/a');
@@ -69,18 +70,18 @@ export const journeys = {
     await page.getByRole('link', { name: 'find/needle' }).first().waitFor();
     await page.getByRole('searchbox').fill('NEEDLE');
     await page.keyboard.press('Enter');
-    await shows(page, /Looked at all .* 1 found/);
-    await page.getByLabel('in values, too').check();
-    await shows(page, /Looked at all .* 2 found/);
+    await shows(page, /Searched all .* 1 found/);
+    await page.getByLabel('Include values').check();
+    await shows(page, /Searched all .* 2 found/);
     await page.getByRole('link', { name: 'find/one' }).click();
     await shows(page, 'a needle in here');
   },
 
-  /** Two windows edit a key: both see it, nothing typed is lost, nobody's change either. */
+  /** Concurrent edits in two windows are detected and can be merged. */
   async conflict({ page, context, cluster: { members: [member, other] } }) {
     await put(member, 'conflict', 'one\ntwo\nthree\nfour\n');
     const second = await context.newPage();
-    // As somebody who saves before the news arrives.
+    // Block the watch, so that the conflict is detected by the write.
     await page.route('**/v1/watch**', route => route.abort());
     for (const [window, at, text] of [[page, member, 'mine\ntwo\nthree\nfour\n'], [second, other, 'one\ntwo\nthree\ntheirs\n']]) {
       await open(window, at, '#/edit/conflict');
@@ -90,16 +91,16 @@ export const journeys = {
     await second.keyboard.press('Control+Enter');
     await second.waitForURL(/#\/value\/conflict/);
     await page.keyboard.press('Control+Enter');
-    await shows(page, /Somebody saved revision/);
+    await shows(page, /Conflict: the key was modified/);
     assert.equal((await read(member, 'conflict')).value, 'one\ntwo\nthree\ntheirs\n');
     await shows(page, 'theirs');
-    await button(page, 'Use both changes').click();
+    await button(page, 'Merge').click();
     await page.keyboard.press('Control+Enter');
     await page.waitForURL(/#\/value\/conflict/);
     assert.equal((await read(other, 'conflict')).value, 'mine\ntwo\nthree\ntheirs\n');
   },
 
-  /** No byte changes that nobody typed: line ends, large numbers, and a lease. */
+  /** Editing preserves line endings, large numbers and the TTL. */
   async bytes({ page, cluster: { members: [member] } }) {
     await put(member, 'bytes', 'a\r\n{"n":12345678901234567890}\r\n', '?ttl=500s');
     await open(page, member, '#/edit/bytes');
@@ -114,30 +115,30 @@ export const journeys = {
 
     await put(member, 'bytes/%FF', Uint8Array.of(0, 255, 10));
     await open(page, member, '#/edit/bytes/%FF');
-    await shows(page, /This value is no text: 3 bytes/);
+    await shows(page, /This value is binary: 3 bytes/);
     assert.ok(await area(page).isHidden());
-    await page.getByLabel('A file as the value').setInputFiles({ name: 'x', mimeType: '', buffer: Buffer.of(255, 0) });
+    await page.getByLabel('File to upload').setInputFiles({ name: 'x', mimeType: '', buffer: Buffer.of(255, 0) });
     await shows(page, /ff 00/);
     await button(page, 'Save over').click();
     await shows(page, /binary · 2 bytes/);
     assert.equal((await read(member, 'bytes/%FF')).value_base64, '/wA=');
   },
 
-  /** What was it yesterday? Put it back. */
+  /** A previous version can be restored. */
   async history({ page, cluster: { members: [member] } }) {
     await put(member, 'history', '{"port":1}');
     await put(member, 'history', '{"port":2}');
     await open(page, member, '#/value/history');
     await page.getByRole('link', { name: 'History', exact: true }).click();
     await page.locator('.diff .gone', { hasText: '"port": 1' }).waitFor();
-    await page.getByRole('link', { name: 'Put this back' }).click();
+    await page.getByRole('link', { name: 'Restore' }).click();
     await page.locator('.diff .added', { hasText: '"port": 1' }).waitFor();
     await button(page, 'Save over').click();
     await page.waitForURL(/#\/value\/history/);
     assert.equal((await read(member, 'history')).value, '{"port":1}');
   },
 
-  /** The same without a mouse, from the page's head to the old value. */
+  /** A version can be restored with the keyboard alone. */
   async keyboard({ page, cluster: { members: [member] } }) {
     await put(member, 'keyboard/port', 'old');
     await put(member, 'keyboard/port', 'new');
@@ -150,19 +151,19 @@ export const journeys = {
         await page.keyboard.press(key);
       }
     };
-    await to('Tab', 'Folders end with');
+    await to('Tab', 'Delimiter');
     await page.keyboard.press('Tab');
     await to('ArrowDown', 'keyboard/');
     await page.keyboard.press('ArrowRight');
     await tree(page).getByRole('link', { name: 'port' }).waitFor();
     await page.keyboard.press('ArrowDown');
     await page.keyboard.press('?');
-    await page.getByRole('dialog').getByText('its history').waitFor();
+    await page.getByRole('dialog').getByText('show the history').waitFor();
     await page.keyboard.press('Escape');
     assert.equal(await focused(), 'port');
     await page.keyboard.press('h');
     await shows(page, /From revision/);
-    await to('Tab', 'Put this back');
+    await to('Tab', 'Restore');
     await page.keyboard.press('Enter');
     await until('the old value', async () => (await area(page).inputValue()) === 'old');
     await page.keyboard.press('Control+Enter');
@@ -175,12 +176,12 @@ export const journeys = {
     await until('the value', async () => (await area(page).inputValue()) === 'old');
     await page.keyboard.type('typed ');
     await page.keyboard.press('Escape');
-    await page.getByRole('dialog').getByText('would be lost').waitFor();
+    await page.getByRole('dialog').getByText('will be lost').waitFor();
     await page.keyboard.press('Escape');
     assert.match(await area(page).inputValue(), /typed/);
   },
 
-  /** However many keys there are, the page has 2,000 rows at most. */
+  /** The tree shows at most 2,000 rows. */
   async rows({ page, cluster: { members: [member] } }) {
     for (let n = 0; n < 2400; n += 120) {
       const then = Array.from({ length: 120 }, (_, at) => ({ put: { key: `rows/${n + at}`, value: '' } }));
@@ -197,10 +198,10 @@ export const journeys = {
     await shows(page, '2,000 rows are shown');
     assert.equal(await rows.count(), 2000);
     await fetch(`${member.url}/v1/kv?prefix=rows/`, { method: 'DELETE' });
-    await until('that they go', async () => await rows.count() < 100);
+    await until('the removal of the rows', async () => await rows.count() < 100);
   },
 
-  /** A key and a folder are deleted, and come back. */
+  /** The deletion of a key or folder can be undone. */
   async remove({ page, cluster: { members: [member] } }) {
     for (let n = 0; n < 130; n++) await put(member, `remove/all/${n}`, `value ${n}`);
     await open(page, member, '#/value/remove/all/7');
@@ -212,7 +213,7 @@ export const journeys = {
     assert.equal((await read(member, 'remove/all/7')).value, 'value 7');
 
     await open(page, member, '#/folder/remove/all/');
-    await button(page, 'Delete all of it').click();
+    await button(page, 'Delete folder').click();
     const dialog = page.getByRole('dialog');
     await dialog.getByText('130 keys').first().waitFor();
     const yes = dialog.getByRole('button', { name: 'Delete' });
@@ -222,7 +223,7 @@ export const journeys = {
     await shows(page, 'Deleted 130 of 130 keys.');
     assert.equal(await read(member, 'remove/all/9'), undefined);
     await button(page, 'Undo').click();
-    await shows(page, /Put back 130 keys, /);
+    await shows(page, /Restored 130 keys without leases/);
     assert.equal((await read(member, 'remove/all/129')).value, 'value 129');
   },
 
@@ -230,31 +231,34 @@ export const journeys = {
     const { id } = await (await fetch(`${member.url}/v1/leases`, { method: 'POST', body: '{"ttl":500}' })).json();
     await put(member, 'leases', 'x', `?lease=${id}`);
     await open(page, member, '#/leases');
-    await page.getByRole('button', { name: `End lease ${id}`, exact: true }).click();
+    await page.getByRole('button', { name: `Revoke lease ${id}`, exact: true }).click();
     await page.getByRole('dialog').getByText('leases').first().waitFor();
-    await page.getByRole('dialog').getByRole('button', { name: 'End it' }).click();
-    await shows(page, /has ended; 1 key went with it/);
+    await page.getByRole('dialog').getByRole('button', { name: 'Revoke' }).click();
+    await shows(page, /Revoked lease \d+ and deleted 1 key/);
     assert.equal(await read(member, 'leases'), undefined);
   },
 
-  /** Somebody else leads; a learner comes and goes; each change says what it does to the majority. */
+  /** Leadership transfer, and adding and removing a learner. The dialog shows the effect on the quorum. */
   async members({ page, cluster }) {
     const member = cluster.members[0];
     await open(page, member, '#/cluster');
     const next = cluster.members.find(({ id }) => id !== 1 && id !== 0);
     const leader = await cluster.leader();
     const to = leader === next ? cluster.members[2] : next;
-    await page.getByRole('button', { name: `Lead node${to.id}` }).click();
-    await page.getByRole('dialog').getByRole('button', { name: 'Hand over' }).click();
+    await page.getByRole('button', { name: `Transfer leadership node${to.id}` }).click();
+    await page.getByRole('dialog').getByRole('button', { name: 'Transfer leadership' }).click();
     await until('the transfer', async () => (await cluster.leader()).id === to.id);
-    await shows(page, `node${to.id} leads term`);
+    await shows(page, `node${to.id} is the leader in term`);
 
-    await button(page, 'Add a member').click();
+    await button(page, 'Add member').click();
     const dialog = page.getByRole('dialog');
-    await dialog.getByText('Now 3 voters, of which 1 may fail; then 4, of which 1 may fail.').waitFor();
-    await dialog.getByLabel('Its peer address').fill('http://127.0.0.1:9');
+    await dialog.getByText('3 voters, tolerates 1 failure. After the change: 4 voters, tolerates 1 failure.').waitFor();
+    // Cancel works although a required field is empty.
+    await button(dialog, 'Cancel').click();
+    await button(page, 'Add member').click();
+    await dialog.getByLabel('Peer URL').fill(`http://127.0.0.1:${(await freePairs(1))[0]}`);
     await dialog.getByLabel('Name').fill('visitor');
-    await dialog.getByLabel('Becomes').selectOption('learner');
+    await dialog.getByLabel('Role').selectOption('learner');
     await dialog.getByRole('button', { name: 'Add' }).click();
     await page.getByRole('button', { name: 'Remove… visitor' }).click();
     await dialog.getByRole('textbox').fill('visitor');
@@ -262,7 +266,7 @@ export const journeys = {
     await until('the removal', async () => (await (await fetch(`${member.url}/members`)).json()).members.length === 3);
   },
 
-  /** With users on the page asks for a name and a password. Signing out ends what it was given for them. */
+  /** If authentication is enabled, a login is required. Logging out revokes the login token. */
   async users({ page, cluster: { members: [first, member] } }) {
     let root;
     const auth = async (method, path, body) => {
@@ -283,23 +287,23 @@ export const journeys = {
       await dialog.getByLabel('Name').fill('alice');
       for (const [password, then] of [['battery staple', /not valid/], ['correct horse', 'for alice']]) {
         await dialog.getByLabel('Password or token').fill(password);
-        await dialog.getByRole('button', { name: 'Sign in' }).click();
+        await dialog.getByRole('button', { name: 'Log in' }).click();
         await shows(page, then);
       }
       const logins = async () => (await auth('GET', '/tokens')).tokens.filter(({ user }) => user === 'alice').length;
       assert.equal(await logins(), 1);
       await button(page, 'Sign out').click();
       await dialog.waitFor();
-      await until('the end of the login', async () => (await logins()) === 0);
+      await until('the revocation of the login', async () => (await logins()) === 0);
       await dialog.getByLabel('Password or token').fill(root);
-      await dialog.getByRole('button', { name: 'Sign in' }).click();
+      await dialog.getByRole('button', { name: 'Log in' }).click();
       await shows(page, 'for alice');
     } finally {
       await auth('PUT', '', { enabled: false });
     }
   },
 
-  /** The leader dies while somebody saves: it is saved once. */
+  /** A save during a leader crash is applied once. */
   async failover({ page, cluster }) {
     const leader = await cluster.leader();
     const member = cluster.members.find(other => other !== leader);
@@ -316,7 +320,7 @@ export const journeys = {
     await leader.ready();
   },
 
-  /** The page's own member dies: what was there stays, with the way to the others. */
+  /** If the connected member crashes, the data stays visible, with links to its peers. */
   async gone({ page, cluster }) {
     const [first, member] = cluster.members;
     await put(member, 'gone', 'still here');
@@ -324,7 +328,7 @@ export const journeys = {
     await shows(page, 'still here');
     await pause(2500);
     await member.kill();
-    await shows(page, /has not answered for/);
+    await shows(page, /has been unreachable for/);
     await shows(page, 'still here');
     await page.getByRole('link', { name: 'node1' }).click();
     await page.waitForURL(`${first.url}/ui#/value/gone`);
@@ -334,13 +338,15 @@ export const journeys = {
   },
 
   ...states,
+  ...sessions,
   looks,
 };
 
-/** Put in on purpose: a test that does not notice them is none. */
+/** Injected bugs. Each bug must make its journey fail. */
 export const faults = [
   { name: 'no condition', journey: 'conflict', file: 'api.js', from: 'kv ? { \'If-Match\': `"${kv.mod_revision}"` }', to: 'kv ? {}' },
-  { name: 'a write under another name', journey: 'unknown', file: 'api.js', from: 'headers: named,', to: "headers: { ...named, 'Idempotency-Key': newId() }," },
+  { name: 'a new idempotency key per retry', journey: 'unknown', file: 'api.js', from: 'headers: named,', to: "headers: { ...named, 'Idempotency-Key': newId() }," },
   { name: 'values as HTML', journey: 'browse', file: 'dom.js', from: 'node.append(...present(children));', to: 'node.innerHTML = present(children).map(child => child.outerHTML ?? child).join("");' },
   { name: 'a stream left open when hidden', journey: 'live', file: 'live.js', from: 'watching?.abort();', to: '' },
+  { name: 'a late 401 ends the new session', journey: 'expired', file: 'api.js', from: 'token === session.get(TOKEN)', to: 'true' },
 ];

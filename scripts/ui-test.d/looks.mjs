@@ -1,21 +1,21 @@
-// Each view and its dialogs in both colour schemes, on a phone and on a desk: axe finds nothing, and nothing is wider than the window.
+// Checks each view and dialog for accessibility violations (axe) and horizontal overflow, in both themes, at phone and desktop widths.
 
 import assert from 'node:assert/strict';
 
-import { area, button, open, shows } from './hands.mjs';
+import { area, button, open, shows } from './helpers.mjs';
 import { until } from './members.mjs';
 
-/** Addresses, and what is pressed there. */
-const VIEWS = [['#/keys'], ['#/folder/looks/'], ['#/folder/looks/', 'Delete all of it'], ['#/value/looks/config'], ['#/value/looks/config', 'Delete'], ['#/edit/looks/config'],
-  ['#/new/looks/'], ['#/history/looks/config'], ['#/find/looks'], ['#/leases'], ['#/cluster'], ['#/cluster', 'Add a member'], ['#/keys', 'Keyboard'], ['#/edit/looks/config', conflict]];
+/** URL fragments, each with an optional button or action. */
+const VIEWS = [['#/keys'], ['#/folder/looks/'], ['#/folder/looks/', 'Delete folder'], ['#/value/looks/config'], ['#/value/looks/config', 'Delete'], ['#/edit/looks/config'],
+  ['#/new/looks/'], ['#/history/looks/config'], ['#/find/looks'], ['#/leases'], ['#/cluster'], ['#/cluster', 'Add member'], ['#/keys', 'Keyboard'], ['#/edit/looks/config', conflict]];
 const RULES = ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice'];
 
-/** Somebody else saves while something is typed. */
+/** Causes an edit conflict. */
 async function conflict(page, put) {
   await until('the value', async () => (await area(page).inputValue()).includes('port'));
   await area(page).fill('{"port":82}');
   await put('config', `{"port":83,"hosts":["a","b"],"on":true,"at":${Date.now()}}`);
-  await shows(page, /Somebody saved revision/);
+  await shows(page, /Conflict: the key was modified/);
 }
 
 export async function looks({ page, cluster: { members: [member] }, axe, pictures }) {
@@ -51,6 +51,6 @@ export async function looks({ page, cluster: { members: [member] }, axe, picture
   await page.goto('about:blank');
   await page.emulateMedia({ reducedMotion: 'reduce' });
   await open(page, member, '#/cluster');
-  await page.getByRole('columnheader', { name: 'Most entries behind' }).waitFor();
-  assert.equal(await page.locator('main svg').count(), 0, 'figures in place of a graph');
+  await page.getByRole('columnheader', { name: 'Maximum lag' }).waitFor();
+  assert.equal(await page.locator('main svg').count(), 0, 'reduced motion must hide the chart');
 }

@@ -1,4 +1,4 @@
-// Members on free ports of this machine, each of which can be killed and started again.
+// Test servers on free loopback ports.
 
 import { execFileSync, spawn } from 'node:child_process';
 import { mkdtempSync, openSync, readFileSync, rmSync } from 'node:fs';
@@ -8,12 +8,12 @@ import { join } from 'node:path';
 
 export const pause = ms => new Promise(resolve => setTimeout(resolve, ms));
 
-/** Waits for a condition; throws with its name when it does not come true. */
+/** Waits for a condition. Throws on timeout. */
 export async function until(what, check, within = 30000) {
   for (const end = Date.now() + within; Date.now() < end; await pause(50)) {
     if (await Promise.resolve().then(check).catch(() => false)) return;
   }
-  throw new Error(`waited in vain for: ${what}`);
+  throw new Error(`timed out waiting for: ${what}`);
 }
 
 const listen = port => new Promise((resolve, reject) => {
@@ -21,8 +21,8 @@ const listen = port => new Promise((resolve, reject) => {
 });
 const close = servers => Promise.all(servers.map(server => new Promise(resolve => server.close(resolve))));
 
-/** Ports of members: for clients, and the next one for peers. */
-async function freePairs(count) {
+/** Returns free client ports. The peer port of each member is the following port. */
+export async function freePairs(count) {
   const servers = [];
   const ports = [];
   while (ports.length < count) {
@@ -43,12 +43,12 @@ const running = new Set();
 process.on('exit', () => running.forEach(child => child.kill('SIGKILL')));
 
 /** A process of `metcd serve` in a directory. */
-function member(binary, place, id, port, args) {
+function member(binary, directory, id, port, args) {
   const url = `http://127.0.0.1:${port}`;
   const one = { id, url, port, process: undefined };
   one.start = () => {
-    const log = openSync(join(place, `${id}.log`), 'a');
-    one.process = spawn(binary, ['serve', ...args], { cwd: place, stdio: ['ignore', log, log] });
+    const log = openSync(join(directory, `${id}.log`), 'a');
+    one.process = spawn(binary, ['serve', ...args], { cwd: directory, stdio: ['ignore', log, log] });
     running.add(one.process);
   };
   one.kill = () => new Promise(resolve => {
@@ -60,50 +60,50 @@ function member(binary, place, id, port, args) {
   return one;
 }
 
-const newPlace = () => mkdtempSync(join(tmpdir(), 'metcd-ui-'));
+const newDirectory = () => mkdtempSync(join(tmpdir(), 'metcd-ui-'));
 const listens = port => ['--listen-client', `127.0.0.1:${port}`, '--listen-peer', `127.0.0.1:${port + 1}`];
 
-/** Stops members and removes what they wrote. */
-const ending = (place, members) => async () => {
+/** Returns a function that stops the members and deletes their data. */
+const cleanup = (directory, members) => async () => {
   await Promise.all(members.map(one => one.kill()));
-  rmSync(place, { recursive: true, force: true });
+  rmSync(directory, { recursive: true, force: true });
 };
 
 export async function startCluster(binary) {
-  const place = newPlace();
+  const directory = newDirectory();
   const ports = await freePairs(3);
-  const founders = ports.flatMap((port, at) => ['--member', `${at + 1}=http://127.0.0.1:${port + 1}`]);
-  const members = ports.map((port, at) => member(binary, place, at + 1, port, ['--id', String(at + 1), '--data-dir', `${at + 1}`, ...listens(port), ...founders]));
+  const initialMembers = ports.flatMap((port, at) => ['--member', `${at + 1}=http://127.0.0.1:${port + 1}`]);
+  const members = ports.map((port, at) => member(binary, directory, at + 1, port, ['--id', String(at + 1), '--data-dir', `${at + 1}`, ...listens(port), ...initialMembers]));
   for (const one of members) one.start();
   await Promise.all(members.map(one => one.ready()));
   return {
     members,
     leader: async () => members[(await (await fetch(`${members[0].url}/leader`)).json()).id - 1],
-    stop: ending(place, members),
+    stop: cleanup(directory, members),
   };
 }
 
-/** A server of its own with options like `http.ui=off`. */
+/** Starts a single member with settings such as `http.ui=off`. */
 export async function startAlone(binary, ...options) {
-  const place = newPlace();
+  const directory = newDirectory();
   const [port] = await freePairs(1);
-  const one = member(binary, place, 1, port, ['--data-dir', 'data', ...listens(port), ...options.flatMap(option => ['--set', option])]);
+  const one = member(binary, directory, 1, port, ['--data-dir', 'data', ...listens(port), ...options.flatMap(option => ['--set', option])]);
   one.start();
   await one.ready();
-  return Object.assign(one, { stop: ending(place, [one]) });
+  return Object.assign(one, { stop: cleanup(directory, [one]) });
 }
 
-/** One with TLS and users, as `metcd cert new` makes it; `run` gives a client command root's token, and its output back. */
+/** Starts a member with TLS and authentication. `run` executes a client command as root and returns its output. */
 export async function startSecure(binary) {
-  const place = newPlace();
+  const directory = newDirectory();
   const [port] = await freePairs(1);
   const url = `https://127.0.0.1:${port}`;
-  execFileSync(binary, ['cert', 'new', 'secure', '--member', `1=https://127.0.0.1:${port + 1}`], { cwd: place });
-  const one = member(binary, place, 1, port, ['--config', 'secure/member1/metcd.toml']);
-  const token = readFileSync(join(place, 'secure/root.token'), 'utf8').trim();
-  const options = { cwd: place, env: { ...process.env, METCD_TOKEN: token }, stdio: ['ignore', 'pipe', 'pipe'], encoding: 'utf8' };
+  execFileSync(binary, ['cert', 'new', 'secure', '--member', `1=https://127.0.0.1:${port + 1}`], { cwd: directory });
+  const one = member(binary, directory, 1, port, ['--config', 'secure/member1/metcd.toml']);
+  const token = readFileSync(join(directory, 'secure/root.token'), 'utf8').trim();
+  const options = { cwd: directory, env: { ...process.env, METCD_TOKEN: token }, stdio: ['ignore', 'pipe', 'pipe'], encoding: 'utf8' };
   const run = (...args) => execFileSync(binary, ['--cacert', 'secure/ca.pem', '--endpoints', url, ...args], options).trim();
   one.start();
-  await until('users', () => run('auth', 'status', '--timeout', '1s') === 'authentication is enabled');
-  return Object.assign(one, { url, token, run, stop: ending(place, [one]) });
+  await until('authentication', () => run('auth', 'status', '--timeout', '1s') === 'authentication is enabled');
+  return Object.assign(one, { url, token, run, stop: cleanup(directory, [one]) });
 }

@@ -1,4 +1,4 @@
-// Runs the journeys, one browser window after the other, and then the faults.
+// Runs each journey in a new browser context, then checks that injected bugs are detected.
 
 import { readFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
@@ -18,12 +18,12 @@ const at = wanted.indexOf('--pictures');
 const pictures = at >= 0 ? wanted.splice(at, 2)[1] : undefined;
 const minutes = option('--figures') && Number(wanted.shift() ?? 10);
 
-// Names below .test are this machine, as they are to somebody with a line in /etc/hosts.
+// Resolve *.test to loopback for the tests of host names.
 const args = ['--host-resolver-rules=MAP *.test 127.0.0.1', '--no-proxy-server', ...(process.getuid() === 0 ? ['--no-sandbox'] : [])];
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, args });
 let failed = 0;
 
-/** A window that notices what must never happen: errors, and writes of keys without a condition or a name. */
+/** Opens a window that records script errors, and writes without a precondition or idempotency key. */
 async function openWindow(fault, options = {}) {
   const context = await browser.newContext({ viewport: { width: 1440, height: 900 }, ignoreHTTPSErrors: true, ...options });
   const wrong = [];
@@ -36,7 +36,7 @@ async function openWindow(fault, options = {}) {
     });
   }
   context.on('console', message => {
-    // A status that is no 200 is the page's business; it stands in the console all the same.
+    // The browser logs every HTTP error, even if the web UI handles it.
     if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) wrong.push(message.text());
   });
   context.on('weberror', error => wrong.push(String(error.error().stack)));
@@ -45,7 +45,7 @@ async function openWindow(fault, options = {}) {
     const headers = request.headers();
     const isKey = ['PUT', 'DELETE'].includes(request.method()) && request.url().includes('/v1/kv/');
     if (isKey && !headers['if-match'] && !headers['if-none-match']) wrong.push(`a write without a condition: ${request.url()}`);
-    if (isKey && !headers['idempotency-key']) wrong.push(`a write without a name: ${request.url()}`);
+    if (isKey && !headers['idempotency-key']) wrong.push(`a write without an idempotency key: ${request.url()}`);
   });
   const page = await context.newPage();
   page.setDefaultTimeout(20000);
@@ -71,7 +71,7 @@ async function run(name, journey, fault) {
   const took = `${((Date.now() - start) / 1000).toFixed(1)} s`;
   if (Boolean(error) === Boolean(fault)) return console.log(`ok      ${name} (${took})`);
   failed++;
-  console.log(`FAILED  ${name} (${took})\n${fault ? 'the fault was not noticed' : `${error.stack}\n${wrong.join('\n')}\nsee ${process.env.TOOLS}/failed.png`}`);
+  console.log(`FAILED  ${name} (${took})\n${fault ? 'the fault was not detected' : `${error.stack}\n${wrong.join('\n')}\nsee ${process.env.TOOLS}/failed.png`}`);
 }
 
 if (minutes) {
@@ -84,7 +84,7 @@ try {
     if (!wanted.length || wanted.includes(name)) await run(name, journey);
   }
   if (!withoutFaults && !wanted.length) {
-    for (const fault of faults) await run(`noticed: ${fault.name}`, journeys[fault.journey], fault);
+    for (const fault of faults) await run(`detected: ${fault.name}`, journeys[fault.journey], fault);
   }
 } finally {
   await browser.close();

@@ -1,24 +1,24 @@
-// What the page says and offers when something is not as it should be, or is set up otherwise.
+// Journeys with failures and non-default configurations.
 
 import assert from 'node:assert/strict';
 
-import { area, button, open, put, read, shows, tree } from './hands.mjs';
+import { area, button, open, put, read, shows, tree } from './helpers.mjs';
 import { pause, until } from './members.mjs';
 
-const problem = (status, code, outcome) => ({ status, contentType: 'application/problem+json', body: JSON.stringify({ status, code, outcome, title: code, detail: `made up: ${code}` }) });
+const problem = (status, code, outcome) => ({ status, contentType: 'application/problem+json', body: JSON.stringify({ status, code, outcome, title: code, detail: `injected: ${code}` }) });
 
 export const states = {
-  /** Two of three members are gone: reads go on and say how old they are, writes wait and are done once. */
+  /** During quorum loss, reads are marked as stale. A write is retried and applied once. */
   async leaderless({ page, cluster }) {
     const [member, ...others] = cluster.members;
     await put(member, 'leaderless', 'before');
     await open(page, member, '#/edit/leaderless');
     await until('the value', async () => (await area(page).inputValue()) === 'before');
     await Promise.all(others.map(other => other.kill()));
-    await shows(page, /Nobody leads since .*; writes wait\. Reads are as of revision \d+ on member 1/);
+    await shows(page, /No leader for .*\. Writes are delayed\. Showing revision \d+ on member 1/);
     await area(page).fill('after');
     await page.keyboard.press('Control+Enter');
-    await shows(page, /Asking again until it is known whether it is saved/);
+    await shows(page, /Retrying/);
     const second = await page.context().newPage();
     await open(second, member, '#/value/leaderless');
     await second.locator('pre', { hasText: 'before' }).waitFor();
@@ -27,12 +27,12 @@ export const states = {
     await page.waitForURL(/#\/value\/leaderless/);
     assert.deepEqual(Object.values(await read(member, 'leaderless')).slice(1, 2), ['after']);
     assert.equal((await read(member, 'leaderless')).version, 2);
-    // Nothing old is left when there is a leader again.
+    // Stale data is refreshed after the election.
     await second.locator('pre', { hasText: 'after' }).waitFor();
     await until('no banner', async () => !(await second.locator('.banner').textContent()));
   },
 
-  /** An answer that is lost: asked for under the same name, also when somebody stopped waiting in between. */
+  /** After a lost response, retries use the same idempotency key, even if the user stops and saves again. */
   async unknown({ page, cluster: { members: [member] } }) {
     await put(member, 'unknown', 'before');
     await open(page, member, '#/edit/unknown');
@@ -47,8 +47,8 @@ export const states = {
     });
     await area(page).fill('after');
     await page.keyboard.press('Control+Enter');
-    await button(page, 'Stop waiting').click();
-    await shows(page, /It may be saved or not/);
+    await button(page, 'Stop retrying').click();
+    await shows(page, /The write may have been applied/);
     isLost = false;
     await page.keyboard.press('Control+Enter');
     await page.waitForURL(/#\/value\/unknown/);
@@ -56,7 +56,7 @@ export const states = {
     assert.equal((await read(member, 'unknown')).version, 2);
   },
 
-  /** A full store still deletes and compacts, and the page says so. */
+  /** A full store can be freed by deletion and compaction. */
   async full({ page, alone }) {
     const member = await alone('limits.max_store_bytes=100KiB');
     await put(member, 'big', 'x'.repeat(90_000));
@@ -65,29 +65,29 @@ export const states = {
     await area(page).fill('y'.repeat(10_000));
     await page.keyboard.press('Control+Enter');
     await shows(page, /Not saved/);
-    const [room] = await Promise.all([page.context().waitForEvent('page'), page.getByRole('link', { name: 'Make room' }).click()]);
-    await open(room, member, '#/value/big');
-    await button(room, 'Delete').click();
-    await room.getByRole('dialog').getByRole('button', { name: 'Delete' }).click();
-    await shows(room, /Deleted at revision/);
-    await open(room, member, '#/cluster');
-    await button(room, 'Forget old versions').click();
-    await room.getByRole('dialog').getByRole('button', { name: 'Forget them' }).click();
-    await shows(room, /History begins at revision/);
+    const [tab] = await Promise.all([page.context().waitForEvent('page'), page.getByRole('link', { name: 'Free up space' }).click()]);
+    await open(tab, member, '#/value/big');
+    await button(tab, 'Delete').click();
+    await tab.getByRole('dialog').getByRole('button', { name: 'Delete' }).click();
+    await shows(tab, /Deleted at revision/);
+    await open(tab, member, '#/cluster');
+    await button(tab, 'Compact history').click();
+    await tab.getByRole('dialog').getByRole('button', { name: 'Compact' }).click();
+    await shows(tab, /History compacted to revision/);
     await until('saved', async () => {
       if (page.url().includes('#/value/more')) return true;
       await page.keyboard.press('Control+Enter');
       await pause(500);
       return false;
     });
-    // The version that is kept because it still held when history was forgotten can be put back.
+    // The version that was current at the compacted revision can be restored.
     await put(member, 'small', 'new');
     await open(page, member, '#/history/small');
-    await page.getByRole('link', { name: 'Put this back' }).click();
+    await page.getByRole('link', { name: 'Restore' }).click();
     await until('the old value', async () => (await area(page).inputValue()).startsWith('xxx'));
   },
 
-  /** With TLS and users: signing in, what somebody may not, and signing out. */
+  /** Login, permissions and logout over TLS. */
   async secured({ page, secure }) {
     const server = await secure();
     const { run } = server;
@@ -97,18 +97,18 @@ export const states = {
     const alice = run('token', 'new', 'alice');
 
     const dialog = page.getByRole('dialog');
-    const signIn = async token => {
+    const logIn = async token => {
       await dialog.getByLabel('Token').fill(token);
-      await dialog.getByRole('button', { name: 'Sign in' }).click();
+      await dialog.getByRole('button', { name: 'Log in' }).click();
     };
     await open(page, server, '');
-    await dialog.getByRole('button', { name: 'Not now' }).click();
+    await dialog.getByRole('button', { name: 'Cancel' }).click();
     await pause(3000);
-    assert.equal(await dialog.count(), 0, 'it does not ask again by itself');
-    await page.getByRole('button', { name: 'Sign in' }).click();
-    await signIn('mct_9_wrong');
+    assert.equal(await dialog.count(), 0, 'a cancelled dialog must not reopen');
+    await page.getByRole('button', { name: 'Log in' }).click();
+    await logIn('mct_9_wrong');
     await dialog.getByRole('alert').filter({ hasText: /./ }).waitFor();
-    await signIn(server.token);
+    await logIn(server.token);
     await tree(page).getByRole('link', { name: 'other' }).click();
     await page.locator('pre', { hasText: 'secret' }).waitFor();
     await shows(page, /by root/);
@@ -123,7 +123,7 @@ export const states = {
 
     await page.getByRole('button', { name: 'Sign out' }).click();
     assert.equal(await page.evaluate(() => sessionStorage.length), 0);
-    await signIn(alice);
+    await logIn(alice);
     await tree(page).getByRole('link', { name: 'port' }).click();
     await page.locator('pre', { hasText: '80' }).waitFor();
     assert.equal(await tree(page).getByText('other').count(), 0);
@@ -136,7 +136,7 @@ export const states = {
     assert.equal(run('get', 'app/port'), '82');
   },
 
-  /** Plain HTTP under a name: refused with what to configure; once that is done it says that nothing is encrypted, and all works. */
+  /** A plaintext host name must be in `http.allowed_hosts`. The web UI then works outside a secure context and shows a warning. */
   async named({ page, alone }) {
     const member = await alone('http.allowed_hosts=["metcd.test"]');
     const named = { url: `http://metcd.test:${member.port}` };
@@ -157,7 +157,7 @@ export const states = {
     assert.equal((await read(member, 'named')).value, `curl '${named.url}/v1/kv/named'`);
   },
 
-  /** Nothing that writes, and a word on what that is worth. */
+  /** Read-only mode hides all controls that write. */
   async readOnly({ page, alone }) {
     const member = await alone('http.ui=read-only');
     await put(member, 'a/b', 'one');
@@ -166,9 +166,9 @@ export const states = {
       await open(page, member, view);
       await page.locator('main h1').waitFor();
       await shows(page, /revision/);
-      assert.equal(await page.getByText(/^(Edit|New key.*|Delete.*|Put this back|Save.*|Add a member.*|Remove.*|Forget.*)$/).filter({ visible: true }).count(), 0, view);
+      assert.equal(await page.getByText(/^(Edit|New key.*|Delete.*|Restore|Save.*|Add member.*|Remove.*|Compact.*)$/).filter({ visible: true }).count(), 0, view);
     }
     await button(page, 'read-only').click();
-    await shows(page, /guards against slips, not against people/);
+    await shows(page, /not access control/);
   },
 };

@@ -1,4 +1,4 @@
-// What journeys do again and again: with the page, and beside it.
+// Browser and API helpers for the tests.
 
 export const put = (member, key, body, query = '') => fetch(`${member.url}/v1/kv/${key}${query}`, { method: 'PUT', body });
 

@@ -1,0 +1,91 @@
+// Journeys with expired sessions and unavailable browser storage.
+
+import assert from 'node:assert/strict';
+
+import { area, button, open, put, shows } from './helpers.mjs';
+import { until } from './members.mjs';
+
+const PASSWORD = 'correct horse';
+
+/** Starts a member with one key and authentication. `auth` sends a request to /v1/auth as root. */
+async function startWithUsers(alone) {
+  const member = await alone();
+  const headers = {};
+  const auth = async (method, path, body) => {
+    const response = await fetch(`${member.url}/v1/auth${path}`, { method, headers, body: JSON.stringify(body) });
+    assert.ok(response.ok, `${method} ${path}: ${response.status}`);
+    return response.status === 204 ? undefined : response.json();
+  };
+  await put(member, 'greeting', 'hello');
+  await auth('PUT', '/users/root', { roles: ['root'] });
+  await auth('PUT', '/users/alice', { roles: ['root'], password: PASSWORD });
+  headers.authorization = `Bearer ${(await auth('POST', '/tokens', { user: 'root' })).token}`;
+  await auth('PUT', '', { enabled: true });
+  const tokens = async () => (await auth('GET', '/tokens')).tokens.filter(({ user }) => user === 'alice');
+  return { member, auth, tokens };
+}
+
+async function logIn(page, user = 'alice', secret = PASSWORD) {
+  const dialog = page.getByRole('dialog');
+  await dialog.getByLabel('User name').fill(user);
+  await dialog.getByLabel('Password or token').fill(secret);
+  await dialog.getByRole('button', { name: 'Log in' }).click();
+  await button(page, 'Sign out').waitFor();
+}
+
+/** Returns a journey that logs in, changes the theme and logs out after `breakStorage` has run in the browser. */
+const withBrokenStorage = breakStorage => async ({ page, alone }) => {
+  const { member, tokens } = await startWithUsers(alone);
+  await page.addInitScript(breakStorage);
+  await open(page, member, '#/value/greeting');
+  await logIn(page);
+  await shows(page, 'hello');
+  await button(page, 'Theme: system').click();
+  await button(page, 'Theme: light').waitFor();
+  await button(page, 'Sign out').click();
+  await page.getByRole('dialog').waitFor();
+  await until('the revocation of the login', async () => (await tokens()).length === 0);
+};
+
+export const sessions = {
+  storageBlocked: withBrokenStorage(() => {
+    for (const name of ['localStorage', 'sessionStorage']) {
+      Object.defineProperty(window, name, { get() { throw new DOMException('blocked', 'SecurityError'); } });
+    }
+  }),
+
+  storageFull: withBrokenStorage(() => {
+    Storage.prototype.setItem = () => { throw new DOMException('full', 'QuotaExceededError'); };
+  }),
+
+  /** One login restores an expired session and keeps the edit, even if a 401 for the old session arrives afterwards. */
+  async expired({ page, alone }) {
+    const { member, auth, tokens } = await startWithUsers(alone);
+    await open(page, member, '#/value/greeting');
+    await logIn(page);
+    for (const method of ['password', 'token']) {
+      await page.getByRole('link', { name: 'Edit' }).click();
+      await button(page, 'Save over').waitFor();
+      await area(page).fill(`saved with a ${method}`);
+      for (const { id } of await tokens()) await auth('DELETE', `/tokens/${id}`);
+      await page.getByRole('dialog').waitFor();
+
+      let held;
+      await page.route('**/leader', route => (held = route), { times: 1 });
+      await page.evaluate(() => {
+        window.lateRead = import('/ui/api.js').then(api => api.call('GET', 'leader'));
+      });
+      await until('a request of the old session', () => held);
+      if (method === 'token') await logIn(page, '', (await auth('POST', '/tokens', { user: 'alice' })).token);
+      else await logIn(page);
+      await held.continue();
+      assert.equal((await page.evaluate(() => window.lateRead)).id, member.id);
+
+      await button(page, 'Save over').click();
+      await page.locator('pre', { hasText: `saved with a ${method}` }).waitFor();
+      assert.equal(await button(page, 'Log in').count(), 0);
+    }
+    await page.reload();
+    await shows(page, 'saved with a token');
+  },
+};

@@ -1,0 +1,81 @@
+//! The Rust program of `docs/clients.md`. `scripts/client-test` checks that both are identical.
+#![allow(clippy::print_stdout)]
+
+use std::time::Duration;
+
+use metcd::client::watch::{EventKind, Message, WatchOptions};
+use metcd::client::{Client, ClientError, Condition, ListOptions, PutOptions, Range};
+
+type Error = Box<dyn std::error::Error>;
+
+/// Compare-and-swap: repeats the update until no other writer interferes.
+async fn increment(client: &Client, key: &[u8]) -> Result<u64, Error> {
+    let mut options = PutOptions::default();
+    loop {
+        let (mut value, mut condition) = (1, Condition::Absent);
+        if let Some(kv) = client.get(key).await? {
+            value += String::from_utf8(kv.value)?.parse::<u64>()?;
+            condition = Condition::Revision(kv.mod_revision);
+        }
+        options.condition = condition;
+        match client.put_with(key, value.to_string(), &options).await {
+            Err(error) if error.code() == Some("precondition_failed") => {}
+            result => return Ok(result.map(|_| value)?),
+        }
+    }
+}
+
+/// Acquires a lock for at most 60 s and returns the fencing token.
+async fn lock(client: &Client, key: &[u8]) -> Result<u64, ClientError> {
+    let options = PutOptions {
+        ttl: Some(Duration::from_secs(60)),
+        condition: Condition::Absent,
+        ..PutOptions::default()
+    };
+    loop {
+        match client.put_with(key, "", &options).await {
+            Err(error) if error.code() == Some("precondition_failed") => {}
+            result => return Ok(result?.revision),
+        }
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+/// Prints all keys of a range, then its changes. The watch resumes automatically.
+async fn list_and_watch(client: &Client, range: Range) -> Result<(), ClientError> {
+    let mut scan = client.scan(&range, &ListOptions::default()).await?;
+    while let Some(kv) = scan.next().await? {
+        println!("list {}", kv.key.escape_ascii());
+    }
+    let mut options = WatchOptions::range(range);
+    options.from_revision = scan.revision().map(|revision| revision + 1);
+    let mut watch = client.watch(options).await?;
+    loop {
+        if let Message::Change { events, .. } = watch.next().await? {
+            for event in events {
+                let kind = if event.kind == EventKind::Put { "put" } else { "delete" };
+                println!("{kind} {}", event.kv.key.escape_ascii());
+            }
+        }
+    }
+}
+
+#[tokio::main]
+async fn main() -> Result<(), Error> {
+    let client = Client::new(std::env::args().skip(1))?.with_timeout(Duration::from_secs(30));
+    client.put(b"my app/greeting", "hello").await?;
+    let kv = client.get(b"my app/greeting").await?.ok_or("key not found")?;
+    println!("get {}", kv.value.escape_ascii());
+    println!("counter {}", increment(&client, b"counter").await?);
+
+    let token = lock(&client, b"job-lock").await?;
+    println!("lock {token}");
+    client.delete(b"job-lock", Condition::Revision(token)).await?;
+
+    loop {
+        match list_and_watch(&client, Range::Prefix("my app/".into())).await {
+            Err(error) if error.code() == Some("compacted") => {}
+            result => result?,
+        }
+    }
+}

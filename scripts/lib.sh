@@ -1,8 +1,8 @@
-# Sourced by the scripts here: where the repository is, where cargo builds, which binary is meant.
+# Paths and functions shared by the scripts.
 
 root=$(cd "$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/.." && pwd)
 
-# Runs of CI keep one target directory between them (RocksDB's C++ takes minutes to compile); elsewhere it is cargo's own choice.
+# CI runs share a target directory, because RocksDB takes minutes to compile.
 if [ -z "${CARGO_TARGET_DIR:-}" ] && [ -n "${CI:-}${CI_CACHE:-}" ]; then
     export CARGO_TARGET_DIR="${CI_CACHE:-${HOME:-/var/tmp}/.cache}/metcd-target"
 fi
@@ -14,21 +14,21 @@ die() {
     exit 1
 }
 
-# Whether RocksDB's bindings can be made here.
+# Succeeds if libclang, which generates RocksDB's bindings, is installed.
 has_libclang() {
     compgen -G '/usr/lib/llvm-*/lib/libclang*.so*' >/dev/null || compgen -G '/usr/lib/*/libclang*.so*' >/dev/null || [ -n "${LIBCLANG_PATH:-}" ]
 }
 
-# Prints the binary: $METCD_BIN, else the newest one built, else one that is built now.
+# Prints the path of the binary: $METCD_BIN or the newest build. Builds a release binary if none exists.
 metcd_binary() {
     if [ -n "${METCD_BIN:-}" ]; then
-        [ -x "$METCD_BIN" ] || die "METCD_BIN=$METCD_BIN is not a program"
+        [ -x "$METCD_BIN" ] || die "METCD_BIN=$METCD_BIN is not executable"
         printf '%s\n' "$METCD_BIN"
         return
     fi
     local release=$target_dir/release/metcd debug=$target_dir/debug/metcd
     if [ ! -x "$release" ] && [ ! -x "$debug" ]; then
-        say "no binary yet: building one (some minutes the first time)"
+        say "building metcd (the first build takes several minutes)"
         (cd "$root" && cargo build --release --bin metcd >&2) || die "the build failed"
     fi
     if [ -x "$release" ] && { [ ! -x "$debug" ] || [ "$release" -nt "$debug" ]; }; then
@@ -36,4 +36,15 @@ metcd_binary() {
     else
         printf '%s\n' "$debug"
     fi
+}
+
+# Exports CHROMIUM, the browser, and TOOLS, the directory of the npm packages for browser tests. Installs missing packages.
+browser_tools() {
+    CHROMIUM=${CHROMIUM:-$(command -v chromium || command -v google-chrome || true)}
+    export CHROMIUM TOOLS=$target_dir/ui-test
+    [ -n "$CHROMIUM" ] || die "no browser found: apt-get install chromium"
+    command -v npm >/dev/null || die "npm not found: apt-get install nodejs npm"
+    [ ! -d "$TOOLS/node_modules/typescript" ] || return 0
+    mkdir -p "$TOOLS"
+    npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$TOOLS" playwright-core@1 axe-core@4 typescript@5 || die "npm install failed"
 }

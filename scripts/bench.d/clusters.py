@@ -1,4 +1,4 @@
-"""The servers that are measured: clusters of metcd and of etcd, and what they are held against, Redis and a bare HTTP server."""
+"""Servers under test: metcd, and the baselines etcd, Redis and a minimal HTTP server."""
 
 import base64
 import json
@@ -28,24 +28,24 @@ def free_ports(count):
 def get(url, timeout=2, data=None, method=None):
     token = os.environ.get("METCD_TOKEN")
     request = urllib.request.Request(url, data=data, method=method, headers={"Authorization": f"Bearer {token}"} if token else {})
-    with urllib.request.urlopen(request, timeout=timeout) as answer:
-        return answer.read()
+    with urllib.request.urlopen(request, timeout=timeout) as response:
+        return response.read()
 
 
 def opened(sock, request, word):
-    """A stream whose first message, with this word in it, was read."""
+    """Opens a stream and reads until `word` arrives."""
     sock.sendall(request)
     head = b""
     while word not in head:
-        piece = sock.recv(4096)
-        if not piece or b" 200 " not in (head + piece)[:20]:
-            raise SystemExit("a watch was refused: " + (head + piece).decode(errors="replace"))
-        head += piece
+        chunk = sock.recv(4096)
+        if not chunk or b" 200 " not in (head + chunk)[:20]:
+            raise SystemExit("a watch was rejected: " + (head + chunk).decode(errors="replace"))
+        head += chunk
     return sock
 
 
 class Cluster:
-    """Processes of one server program; subclasses say how to start, ask and load them."""
+    """The processes of one cluster. Subclasses define the start command and the requests."""
 
     name = "?"
 
@@ -64,9 +64,9 @@ class Cluster:
             try:
                 self.leader_index = self.find_leader()
                 return self
-            except Exception:  # not up yet; the deadline below speaks
+            except Exception:  # Still starting. Retry until the deadline.
                 time.sleep(0.1)
-        raise SystemExit(f"{self.name} did not come up in 30 s; its logs are in {self.directory}")
+        raise SystemExit(f"{self.name} did not start within 30 s; its logs are in {self.directory}")
 
     def __exit__(self, *_):
         for process in self.processes:
@@ -96,7 +96,7 @@ class Cluster:
         return self.url((self.leader_index + 1) % self.nodes)
 
     def peak_rss(self, index):
-        """The most bytes that a member's process had resident."""
+        """Returns the peak resident memory of a member in bytes."""
         with open(f"/proc/{self.processes[index].pid}/status") as status:
             return next(int(line.split()[1]) * 1024 for line in status if line.startswith("VmHWM:"))
 
@@ -123,8 +123,8 @@ class Metcd(Cluster):
             "--set", "limits.max_connections=12000", *members, *self.settings(index),
         ])
 
-    def take_in(self, keys):
-        """The keys that the fill script writes, in less time."""
+    def import_keys(self, keys):
+        """Imports the keys of the fill script, which is faster than running it."""
         command = [self.options.bin, "import", "--endpoints", self.leader()]
         with subprocess.Popen(command, stdin=subprocess.PIPE, text=True) as importing:
             for number in range(1, keys + 1):
@@ -134,7 +134,7 @@ class Metcd(Cluster):
             raise SystemExit("metcd import failed")
 
     def settings(self, _index):
-        """More arguments for a member."""
+        """Returns additional arguments for a member."""
         return []
 
     def find_leader(self, ask=0):
@@ -147,7 +147,7 @@ class Metcd(Cluster):
     watches_in_base64 = False
 
     def open_watch(self, connect):
-        """A watch of all keys that begin with k."""
+        """Opens a watch on the prefix k."""
         return opened(connect(self.leader()), b"GET /v1/watch?prefix=k HTTP/1.1\r\nHost: 127.0.0.1\r\nAccept: text/event-stream\r\n\r\n", b"event: open")
 
     def applied(self, index):
@@ -167,7 +167,7 @@ class Metcd(Cluster):
     fill = ("metcd_fill.lua", "")
 
     def prepare_reads(self):
-        """The key that is read is there."""
+        """Creates the key that the read scenarios use."""
         get(self.leader() + "/k000000000000001", timeout=10, data=b"v" * 256, method="PUT")
 
     def is_readable(self):
@@ -190,7 +190,7 @@ class Etcd(Cluster):
     watches_in_base64 = True
 
     def open_watch(self, connect):
-        """A watch of all keys that begin with k."""
+        """Opens a watch on the prefix k."""
         body = json.dumps({"create_request": {"key": base64.b64encode(b"k").decode(), "range_end": base64.b64encode(b"l").decode()}}).encode()
         head = f"POST /v3/watch HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {len(body)}\r\n\r\n".encode()
         return opened(connect(self.leader()), head + body, b'"created":true')
@@ -216,7 +216,7 @@ class Etcd(Cluster):
         return int(json.loads(get(self.url(index) + "/v3/maintenance/status", data=b"{}"))["raftAppliedIndex"])
 
     def index_of(self, ask, member):
-        """The place of a member, which etcd knows by name."""
+        """Maps an etcd member ID to its index by the member's name."""
         members = json.loads(get(self.url(ask) + "/v3/cluster/member/list", data=b"{}"))["members"]
         return next(int(known["name"][1:]) for known in members if known["ID"] == member)
 
@@ -242,7 +242,7 @@ class Etcd(Cluster):
 
 
 class Single(Cluster):
-    """One process, which leads by being alone."""
+    """A standalone process, treated as the leader."""
 
     def find_leader(self, ask=0):
         with socket.create_connection(("127.0.0.1", self.client_ports[ask]), timeout=1):
@@ -250,7 +250,7 @@ class Single(Cluster):
 
 
 class Redis(Single):
-    """Redis with an append-only file that is synced before every answer. Driven by redis-benchmark, as it speaks no HTTP."""
+    """Redis with an append-only file that is synced before each response. redis-benchmark generates the load."""
 
     name = "redis"
 
@@ -277,7 +277,7 @@ class Redis(Single):
 
 
 class Ceiling(Single):
-    """A bare axum server (examples/ceiling.rs): what HTTP alone allows here."""
+    """A minimal axum server (examples/ceiling.rs), the upper bound for HTTP throughput."""
 
     name = "axum"
 
@@ -291,4 +291,4 @@ class Ceiling(Single):
     read = read_serializable = ("metcd_get.lua", "")
 
     def prepare_reads(self):
-        """It answers every GET."""
+        """Needs no keys, because every GET succeeds."""

@@ -2,7 +2,7 @@
 value = string.rep("v", 256)
 key_space = 100000
 
--- Of a cluster with users.
+-- Token for clusters with authentication.
 local token = os.getenv("METCD_TOKEN")
 if token then wrk.headers["Authorization"] = "Bearer " .. token end
 
@@ -10,7 +10,7 @@ function new_key()
    return string.format("k%015d", math.random(key_space))
 end
 
--- One of those that the fill script wrote.
+-- Returns one of the keys that the fill script wrote.
 function filled_key()
    return string.format("f%015d", math.random(key_space))
 end

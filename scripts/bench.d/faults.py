@@ -1,4 +1,4 @@
-"""Loads while something is wrong: a follower dead, slow or catching up, the leader killed or stopped."""
+"""Scenarios with faults: a crashed, slow or recovering follower, and a leader crash or shutdown."""
 
 import http.client
 import signal
@@ -16,23 +16,23 @@ def follower_of(cluster):
 
 
 def with_dead_follower(scenario):
-    """One follower was killed before."""
+    """Runs the scenario after a follower crash."""
 
     def run(cluster, seconds):
         quiet = scenario(cluster, seconds)
         cluster.kill(follower_of(cluster))
-        return beside(quiet, scenario(cluster, seconds))
+        return with_ratio(quiet, scenario(cluster, seconds))
 
     return run
 
 
-def beside(quiet, faulty):
-    """What the fault leaves of the rate that the same cluster had just before it."""
+def with_ratio(quiet, faulty):
+    """Adds the ratio of the rates with and without the fault."""
     return {**faulty, "of_quiet": faulty["rate"] / quiet["rate"]}
 
 
 def with_slow_follower(scenario):
-    """One follower stands still nine tenths of the time."""
+    """Runs the scenario while one follower is paused 90 % of the time."""
 
     def run(cluster, seconds):
         quiet = scenario(cluster, seconds)
@@ -47,7 +47,7 @@ def with_slow_follower(scenario):
         thread = threading.Thread(target=stutter)
         thread.start()
         try:
-            return beside(quiet, scenario(cluster, seconds))
+            return with_ratio(quiet, scenario(cluster, seconds))
         finally:
             over.set()
             thread.join()
@@ -56,8 +56,8 @@ def with_slow_follower(scenario):
 
 
 def with_returning_follower(scenario, away=8):
-    """One follower comes back while the load runs. It was down for `away` times as long: for more entries than the log keeps, or fewer. It is quiet when it
-    has caught up: one member less would leave the others more of the processors."""
+    """Runs the scenario while a follower catches up. Its downtime is `away` times the duration, which determines whether it needs a
+    snapshot. The baseline is measured after the catch-up, because a stopped member would leave more CPU time to its peers."""
 
     def run(cluster, seconds):
         behind = follower_of(cluster)
@@ -66,26 +66,26 @@ def with_returning_follower(scenario, away=8):
         cluster.start(behind)
         returning = scenario(cluster, seconds)
         wait_until_applied(cluster, behind, cluster.applied(cluster.leader_index))
-        return beside(scenario(cluster, seconds), returning)
+        return with_ratio(scenario(cluster, seconds), returning)
 
     return run
 
 
 def wait_until_applied(cluster, index, target):
-    """Until a member, which may not be up yet, has applied so much."""
+    """Waits until a member has started and applied the index `target`."""
     deadline = time.time() + 300
     while time.time() < deadline:
         try:
             if cluster.applied(index) >= target:
                 return
-        except OSError:  # the deadline speaks
+        except OSError:  # Still starting.
             pass
         time.sleep(0.05)
     raise SystemExit(f"{cluster.name}: the follower did not catch up within 300 s")
 
 
 def catch_up(fill, scenario):
-    """A follower that missed a million keys returns; how long until it has applied what the leader had, and what that costs it and others."""
+    """Measures the catch-up of a follower that missed a million keys: duration, peak memory and effect on throughput."""
 
     def run(cluster, seconds):
         behind = follower_of(cluster)
@@ -101,7 +101,7 @@ def catch_up(fill, scenario):
 
         waiting = threading.Thread(target=wait)
         waiting.start()
-        result.update(beside(quiet, scenario(cluster, 4 * seconds)))
+        result.update(with_ratio(quiet, scenario(cluster, 4 * seconds)))
         waiting.join()
         if "catch_up_s" not in result:
             raise SystemExit(f"{cluster.name}: the follower did not catch up within 300 s")
@@ -112,11 +112,11 @@ def catch_up(fill, scenario):
 
 
 class Writers:
-    """Connections that put one value after another and note when each was answered. A connection that breaks is opened again."""
+    """Connections that send sequential puts and record the time of each success. Failed connections are reopened."""
 
     def __init__(self, cluster, urls):
         self.cluster, self.over, self.errors = cluster, threading.Event(), []
-        self.answered = [[time.monotonic()] for _ in range(WRITERS)]
+        self.completed = [[time.monotonic()] for _ in range(WRITERS)]
         self.threads = [threading.Thread(target=self.write, args=(index, urls[index % len(urls)])) for index in range(WRITERS)]
 
     def __enter__(self):
@@ -137,20 +137,20 @@ class Writers:
             count += 1
             try:
                 connection.request(*self.cluster.put_request(f"w{index:03}-{count:010}"))
-                answer = connection.getresponse()
-                answer.read()
-                if answer.status >= 300:
-                    self.errors.append(answer.status)
+                response = connection.getresponse()
+                response.read()
+                if response.status >= 300:
+                    self.errors.append(response.status)
                 else:
-                    self.answered[index].append(time.monotonic())
+                    self.completed[index].append(time.monotonic())
             except (OSError, http.client.HTTPException) as error:
                 self.errors.append(str(error))
                 connection.close()
 
     def longest_gap(self, begin, end):
-        """The longest pause of any connection that reaches into this time."""
+        """Returns the longest pause of any connection that overlaps the interval."""
         longest = 0
-        for times in self.answered:
+        for times in self.completed:
             near = [at for at in times if begin - 5 <= at <= end]
             pauses = [after - before for before, after in zip(near, near[1:]) if after >= begin]
             longest = max([longest, *pauses])
@@ -158,8 +158,8 @@ class Writers:
 
 
 def interrupted(cluster, how):
-    """Writers on the followers while the leader goes, again and again; it comes back each time."""
-    gaps, errors, answered, begun = [], 0, 0, time.time()
+    """Stops and restarts the leader repeatedly while clients write to the followers."""
+    gaps, errors, completed, begun = [], 0, 0, time.time()
     for _ in range(KILLS):
         leader = cluster.leader_index
         others = [index for index in range(cluster.nodes) if index != leader]
@@ -170,17 +170,17 @@ def interrupted(cluster, how):
             time.sleep(5)
             gaps.append(writers.longest_gap(at, time.monotonic()))
         errors += len(writers.errors)
-        answered += sum(map(len, writers.answered))
+        completed += sum(map(len, writers.completed))
         cluster.start(leader)
         await_all(cluster, others[0])
     return {
-        "rate": answered / (time.time() - begun), "p50_ms": 0, "p99_ms": 0, "cpu_ms_per_1000": 0, "rss_mb": cluster.usage()[1] / 1e6,
+        "rate": completed / (time.time() - begun), "p50_ms": 0, "p99_ms": 0, "cpu_ms_per_1000": 0, "rss_mb": cluster.usage()[1] / 1e6,
         "errors": errors, "gap_median_s": statistics.median(gaps), "gap_max_s": max(gaps),
     }
 
 
 def await_all(cluster, ask):
-    """Every member is back and a leader is known."""
+    """Waits until all members know a leader."""
     deadline = time.time() + 30
     while True:
         try:
@@ -188,9 +188,9 @@ def await_all(cluster, ask):
                 cluster.find_leader(index)
             cluster.leader_index = cluster.find_leader(ask)
             return
-        except Exception as error:  # not back yet; the deadline speaks
+        except Exception as error:  # Still starting. Retry until the deadline.
             if time.time() > deadline:
-                raise SystemExit(f"{cluster.name} did not come back within 30 s: {error}") from error
+                raise SystemExit(f"{cluster.name} did not recover within 30 s: {error}") from error
             time.sleep(0.1)
 
 

@@ -2,7 +2,7 @@ local here = debug.getinfo(1, "S").source:match("@(.*/)")
 dofile(here .. "common.lua")
 
 local n = 0
--- wrk makes a request to look at before it begins, which is never sent.
+-- wrk generates one request for validation and does not send it.
 function init(args) n = (tonumber(args[1]) or 0) - 2 end
 function request()
    n = n + 1

@@ -4,5 +4,5 @@ dofile(here .. "common.lua")
 local query = ""
 function init(args) seed(args); query = args[1] or "" end
 function request() return wrk.format("GET", "/k000000000000001" .. query) end
--- The key may be absent; an answer is an answer.
+-- The key does not need to exist. Every response counts.
 function response(status) end

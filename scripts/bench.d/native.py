@@ -1,4 +1,4 @@
-"""etcd's own benchmark against both, over gRPC: `tests/compat/etcd-tools FOLDER` builds it, and etcd 3.7; with that folder on the PATH both are found."""
+"""gRPC scenarios with etcd's benchmark tool. Build the tool and etcd 3.7 with `tests/compat/etcd-tools FOLDER`, and add FOLDER to the PATH."""
 
 import re
 import resource
@@ -11,7 +11,7 @@ VALUE = ["--key-size", "16", "--val-size", "256", "--key-space-size", "100000"]
 
 
 def run(cluster, arguments, total):
-    """What it prints of so many requests."""
+    """Runs the benchmark tool and returns its output."""
     program = shutil.which("benchmark")
     if not program:
         raise SystemExit("etcd's benchmark is not on the PATH: tests/compat/etcd-tools FOLDER builds it")
@@ -27,7 +27,7 @@ def figures(printed):
     def last(pattern):
         found = re.findall(pattern, printed)
         if not found:
-            raise SystemExit("benchmark said nothing of what was asked for:\n" + printed)
+            raise SystemExit("unexpected output of benchmark:\n" + printed)
         return float(found[-1])
 
     errors = re.findall(r"\[(\d+)\]\s", printed.partition("Error distribution")[2])
@@ -40,13 +40,13 @@ def figures(printed):
 
 
 def children_cpu_s():
-    """What the programs that have ended used: the server runs on."""
+    """Returns the CPU time of exited child processes, which excludes the running servers."""
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
 
 
 def load(*arguments):
-    """As many requests as take some seconds; who is measured first shows how many that are."""
+    """Returns a scenario whose request count is calibrated on the first measured server."""
 
     def scenario(cluster, measured, seconds):
         if arguments[0] != "put":
@@ -56,7 +56,7 @@ def load(*arguments):
         total = max(1000, int(rate * seconds))
         before = children_cpu_s()
         result = measured(cluster, lambda: figures(run(cluster, [*CLIENTS, *arguments], ["--total", str(total)])))
-        # For 1,000 requests, as the server's: the generator takes from the same processors.
+        # CPU time of the load generator per 1,000 requests. The generator shares the cores with the servers.
         result["generator_ms"] = 1e6 * (children_cpu_s() - before) / total
         return result
 
@@ -64,7 +64,7 @@ def load(*arguments):
 
 
 def watch_latency(cluster, measured, seconds):
-    """From a put to each of 100 watches of its key, at 1,000 puts a second."""
+    """Measures the latency from a put to 100 watchers of its key, at 1,000 puts per second."""
     arguments = ["watch-latency", "--put-rate", "1000", "--val-size", "256"]
     return measured(cluster, lambda: figures(run(cluster, arguments, ["--put-total", str(1000 * seconds)])))
 
@@ -75,7 +75,7 @@ SCENARIOS = {
     "grpc-txn-mixed-64": load("txn-mixed", *VALUE, "--limit", "10"),
     "grpc-keepalive-64": load("lease-keepalive"),
     "grpc-watch-latency": watch_latency,
-    # Beside a server that answers each call at once with next to nothing.
+    # The baseline is a server that returns a minimal response immediately.
     "one-grpc-range-64-axum": load("range", "k000000000000001"),
     "one-grpc-keepalive-64-axum": load("lease-keepalive"),
 }

@@ -1,4 +1,4 @@
-"""What TLS and users cost, and what a flood of wrong passwords and of handshakes does to everybody else."""
+"""Overhead of TLS and authentication, and the effect of password and handshake floods on other clients."""
 
 import collections
 import http.client
@@ -15,24 +15,24 @@ import time
 
 from clusters import Metcd, get
 
-# Of each kind a second, on the way to all members together.
+# Attempts of each kind per second, for the entire cluster.
 FLOOD = 1000
-# Connections that try passwords; who waits for an answer sends nothing.
+# Connections that guess passwords, each with one request in flight.
 GUESSERS = 32
-# Handshakes that are begun and left so, on each port.
+# Incomplete handshakes that stay open on each port.
 HELD = 100
-# It begins so many seconds after the load, which is about requests on connections that are there.
+# Delay of the flood in seconds, so that the measured load uses established connections.
 BEGINS_AFTER = 1
 
 
 class Secure(Metcd):
-    """metcd with `options.parts`: "tls" for clients, "peertls" between the members, and "token" for users and rights."""
+    """metcd with `options.parts`: "tls" for clients, "peertls" between the members, and "token" for authentication."""
 
     def __enter__(self):
         self.files = self.directory + "-files"
         members = [f"--member={index + 1}=https://127.0.0.1:{port}" for index, port in enumerate(self.peer_ports)]
         subprocess.run([self.options.bin, "cert", "new", self.files, *members], check=True, stdout=subprocess.DEVNULL)
-        # Whoever speaks to the cluster finds both there: urllib, common.lua.
+        # urllib and common.lua read both settings from the environment.
         os.environ["SSL_CERT_FILE"] = os.path.join(self.files, "ca.pem")
         if "token" in self.options.parts:
             with open(os.path.join(self.files, "root.token")) as token:
@@ -64,7 +64,7 @@ class Secure(Metcd):
         return url.replace("http:", "https:") if "tls" in self.options.parts else url
 
     def token_with_rights(self):
-        """Of a user who may use the keys of the load scripts, and has other rights besides."""
+        """Returns the token of a user with permissions for the benchmark keys and for additional ranges."""
         prefixes = ["k", "f", "w", *(f"team{number}/" for number in range(20))]
         permissions = [{"access": "readwrite", "prefix": prefix} for prefix in prefixes]
         for method, path, body in (
@@ -72,12 +72,12 @@ class Secure(Metcd):
             ("PUT", "users/load", {"roles": ["load"]}),
             ("POST", "tokens", {"user": "load"}),
         ):
-            answer = get(f"{self.leader()}/v1/auth/{path}", timeout=10, data=json.dumps(body).encode(), method=method)
-        return json.loads(answer)["token"]
+            response = get(f"{self.leader()}/v1/auth/{path}", timeout=10, data=json.dumps(body).encode(), method=method)
+        return json.loads(response)["token"]
 
 
 def client_hello():
-    """What a client of TLS says first."""
+    """Returns a TLS ClientHello."""
     sent = ssl.MemoryBIO()
     client = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), sent, server_hostname="localhost")
     try:
@@ -88,7 +88,7 @@ def client_hello():
 
 
 class Flood:
-    """Guesses passwords and begins handshakes, on both ports of this cluster alone, until it is left."""
+    """Context manager that sends wrong passwords and incomplete handshakes to the ports of this cluster."""
 
     def __init__(self, cluster):
         self.cluster, self.over, self.hello = cluster, threading.Event(), client_hello()
@@ -107,7 +107,7 @@ class Flood:
             thread.join()
 
     def paced(self, rate):
-        """Numbers, so many a second; what was missed is not made up for."""
+        """Yields numbers at a fixed rate, without bursts after a delay."""
         self.over.wait(BEGINS_AFTER)
         due = time.monotonic()
         for number in itertools.count():
@@ -122,20 +122,20 @@ class Flood:
         for number in self.paced(FLOOD / GUESSERS):
             try:
                 connection.request("POST", "/v1/auth/login", json.dumps({"user": "load", "password": f"guess {guesser} {number}"}))
-                answer = connection.getresponse()
-                answer.read()
+                response = connection.getresponse()
+                response.read()
             except (OSError, http.client.HTTPException):
                 connection.close()
                 continue
-            if answer.status not in (401, 429):
-                raise SystemExit(f"a wrong password was answered {answer.status}")
+            if response.status not in (401, 429):
+                raise SystemExit(f"a wrong password returned {response.status}")
             self.guesses += 1
 
     def greet(self, ports):
         held = collections.deque()
         for number in self.paced(FLOOD):
             sock = socket.socket()
-            # Closed with a reset, or soon no port would be left for the next one.
+            # Close with a reset, because sockets in TIME_WAIT would exhaust the ephemeral ports.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             sock.settimeout(1)
             held.append(sock)
@@ -156,7 +156,7 @@ def terms(cluster):
 
 
 def flooded(load):
-    """The same load before the flood and in it."""
+    """Measures the same load before and during the flood."""
 
     def run(cluster, seconds):
         quiet, before = load(cluster, seconds), max(terms(cluster))

@@ -1,6 +1,6 @@
-"""Scenarios of the revision store: a large list, watchers idle, many, and stopped, and leases. Each returns a dictionary of figures.
+"""Scenarios for lists, compaction, watches and leases. Each returns a dictionary of metrics.
 
-They use plain sockets: what a client library would cost is not the server's.
+They use raw sockets to exclude the overhead of a client library.
 """
 
 import base64
@@ -26,7 +26,7 @@ def address(url):
 
 
 def status_field(pid, field):
-    """A memory figure of a process, in bytes."""
+    """Returns a memory metric of a process in bytes."""
     with open(f"/proc/{pid}/status") as status:
         for line in status:
             if line.startswith(field + ":"):
@@ -41,7 +41,7 @@ def disk_of_store(cluster):
 
 
 def forget_peak(pid):
-    """The peak of resident memory counts from now on."""
+    """Resets the peak resident memory."""
     with open(f"/proc/{pid}/clear_refs", "w") as clear:
         clear.write("5")
 
@@ -60,15 +60,15 @@ def request(sock, path, accept):
 
 
 def open_watch(url, path, accept="text/event-stream", receive_buffer=None):
-    """A watch whose `open` message was read."""
+    """Opens a watch and reads its `open` message."""
     sock = connect(url, receive_buffer)
     request(sock, path, accept)
     head = b""
     while b"open" not in head:
-        piece = sock.recv(4096)
-        if not piece or b" 200 " not in (head + piece)[:20]:
-            raise SystemExit("a watch was refused: " + (head + piece).decode(errors="replace"))
-        head += piece
+        chunk = sock.recv(4096)
+        if not chunk or b" 200 " not in (head + chunk)[:20]:
+            raise SystemExit("a watch was rejected: " + (head + chunk).decode(errors="replace"))
+        head += chunk
     return sock
 
 
@@ -78,41 +78,41 @@ def percentile(values, percent):
 
 
 def request_once(connection, method, path, body):
-    """Seconds that it took."""
+    """Returns the latency of a request in seconds."""
     begun = time.perf_counter()
     connection.request(method, path, body)
-    answer = connection.getresponse()
-    answer.read()
-    if answer.status >= 300:
-        raise SystemExit(f"{method} {path} was answered {answer.status}")
+    response = connection.getresponse()
+    response.read()
+    if response.status >= 300:
+        raise SystemExit(f"{method} {path} returned {response.status}")
     return time.perf_counter() - begun
 
 
 def put_once(connection, path, body):
-    """Seconds that a PUT took."""
+    """Returns the latency of a PUT in seconds."""
     return request_once(connection, "PUT", path, body)
 
 
 # Connections that fill a store.
 FILLING = 256
-# More keys than this come by an import where there is one, all but the last.
+# Above this number, most keys are imported if the server supports imports.
 MANY_KEYS = 1_000_000
 
 
 def fill(cluster, wrk, keys):
-    """The keys f000000000000001 and on, so many and few more; returns how many there are, and the figures of the last seconds."""
+    """Writes sequential keys from f000000000000001. Returns their number and the metrics of the last run."""
     script, _ = cluster.fill
     written, seconds = 0, 5
-    if keys > MANY_KEYS and hasattr(cluster, "take_in"):
-        cluster.take_in(keys)
+    if keys > MANY_KEYS and hasattr(cluster, "import_keys"):
+        cluster.import_keys(keys)
         written, seconds = keys, 1
-    # The count is of what wrk's rate and time say, which is off by some: the last ones may not be there.
+    # The count is estimated from wrk's rate and time, so the last keys may be missing.
     while written < keys + FILLING:
-        # wrk numbers its requests as it sends them, and its end cuts off what is under way: those are sent again.
+        # wrk drops its in-flight requests when it exits. Send those keys again.
         result = wrk([cluster.leader()], script, str(max(0, written - FILLING)), FILLING, seconds)
         more = int(result["rate"] * seconds) - min(written, FILLING)
         if more <= 0:
-            raise SystemExit(f"{cluster.name} takes too few keys to be filled: {result}")
+            raise SystemExit(f"{cluster.name} is too slow to be filled: {result}")
         written += more
         left = (keys + FILLING - written) / max(1.0, result["rate"])
         seconds = max(1, min(5, math.ceil(left)))
@@ -120,7 +120,7 @@ def fill(cluster, wrk, keys):
 
 
 def list_million(cluster, wrk, seconds):
-    """All keys of a store with a million of them, as one NDJSON stream."""
+    """Streams a million keys as NDJSON."""
     pid = cluster.processes[0].pid
     fill(cluster, wrk, 1_000_000)
     time.sleep(5)
@@ -134,7 +134,7 @@ def list_million(cluster, wrk, seconds):
     while not tail.endswith(b"0\r\n\r\n"):
         count = sock.recv_into(buffer)
         if count == 0:
-            raise SystemExit("the list broke off")
+            raise SystemExit("the list was aborted")
         first = first or time.perf_counter() - begun
         received += count
         tail = (tail + buffer[max(0, count - 80):count])[-80:]
@@ -148,14 +148,14 @@ def list_million(cluster, wrk, seconds):
 
 
 def pages(keys):
-    """Pages of 100 keys with the count of their range, from anywhere in a store with so many; counts alone; and folders. One after the other."""
+    """Measures sequential requests for pages of 100 keys with their range count, for counts only, and for folders."""
 
     def run(cluster, wrk, seconds):
         written, _ = fill(cluster, wrk, keys)
         connection, figures = http.client.HTTPConnection(*address(cluster.leader()), timeout=60), {"keys": written}
         for name, query in (("page", "start=f{:015}&limit=100"), ("count", "start=f{:015}&count_only=true"), ("folders", "prefix=f&delimiter=9&limit=100")):
             took, begun = [], time.perf_counter()
-            # Ever somewhere else, and the same places whatever is compared.
+            # The positions vary, but are identical for all compared servers.
             while len(took) < 1000 and time.perf_counter() < begun + seconds:
                 place = len(took) * 7_919_791 % written
                 took.append(request_once(connection, "GET", "/v1/kv?consistency=serializable&" + query.format(place), None))
@@ -166,7 +166,7 @@ def pages(keys):
 
 
 def disk_after_compaction(cluster, wrk, seconds):
-    """A million keys, written again, seven tenths deleted, history compacted: what the disk holds for each byte that is left a minute later."""
+    """Measures space amplification one minute after overwriting a million keys, deleting 70 % and compacting."""
     leader, directory = cluster.leader(), os.path.join(cluster.directory, "data0")
     disk = lambda names: sum(
         os.path.getsize(os.path.join(at, file)) for name in names for at, _, files in os.walk(os.path.join(directory, name)) for file in files)
@@ -181,7 +181,7 @@ def disk_after_compaction(cluster, wrk, seconds):
     revision = json.loads(http_get(leader + "/status"))["revision"]
     connection.request("POST", "/v1/compact", json.dumps({"revision": revision}))
     if connection.getresponse().status != 200:
-        raise SystemExit("the compaction was refused")
+        raise SystemExit("the compaction was rejected")
     time.sleep(60)
     left = json.loads(http_get(leader + "/v1/kv?prefix=f&count_only=true"))["count"]
     live = left * (16 + len(VALUE))
@@ -192,7 +192,7 @@ def disk_after_compaction(cluster, wrk, seconds):
 
 
 def reclaim(cluster, wrk, seconds):
-    """A million keys, all deleted, history compacted: what comes back of the memory, and what a put takes meanwhile."""
+    """Measures the released memory and the put latency when a million keys are deleted and compacted."""
     pid, leader = cluster.processes[0].pid, cluster.leader()
     empty = status_field(pid, "VmRSS")
     fill(cluster, wrk, 1_000_000)
@@ -209,10 +209,10 @@ def reclaim(cluster, wrk, seconds):
 
     def compact():
         connection.request("POST", "/v1/compact", json.dumps({"revision": revision}))
-        answer = connection.getresponse()
-        answer.read()
-        if answer.status != 200:
-            raise SystemExit(f"the compaction was answered {answer.status}")
+        response = connection.getresponse()
+        response.read()
+        if response.status != 200:
+            raise SystemExit(f"the compaction returned {response.status}")
         time.sleep(15)
 
     meanwhile = probed(cluster, compact)
@@ -231,7 +231,7 @@ def reclaim(cluster, wrk, seconds):
 
 
 def idle_watchers(cluster, wrk, seconds):
-    """10,000 watches of prefixes in which nothing happens."""
+    """Measures 10,000 idle prefix watches."""
     watchers, pid = 10_000, cluster.processes[cluster.leader_index].pid
     open_watch(cluster.leader(), "/v1/watch?prefix=warm/").close()
     time.sleep(1)
@@ -261,7 +261,7 @@ def idle_watchers(cluster, wrk, seconds):
 
 
 class Drain(threading.Thread):
-    """Reads many streams. Of most the kernel throws the bytes away; a few are looked at for the time that probes carry."""
+    """Drains many streams. The kernel discards the data, except for a sample that is searched for probe timestamps."""
 
     def __init__(self, socks, sampled, is_base64=False):
         super().__init__(daemon=True)
@@ -284,14 +284,14 @@ class Drain(threading.Thread):
                     if fd not in self.tails:
                         self.received += sock.recv_into(scratch, len(scratch), MSG_TRUNC)
                         continue
-                    piece = sock.recv(1 << 18)
+                    chunk = sock.recv(1 << 18)
                 except BlockingIOError:
                     continue
-                self.received += len(piece)
-                self.look(fd, piece)
+                self.received += len(chunk)
+                self.look(fd, chunk)
 
-    def look(self, fd, piece):
-        now, text, at = time.perf_counter(), self.tails[fd] + piece, 0
+    def look(self, fd, chunk):
+        now, text, at = time.perf_counter(), self.tails[fd] + chunk, 0
         while True:
             begin = text.find(self.begin, at)
             value = begin + len(self.begin)
@@ -305,7 +305,7 @@ class Drain(threading.Thread):
 
 
 class Probes(threading.Thread):
-    """A put every 20 ms, whose value says when it was sent."""
+    """Puts a timestamp every 20 ms."""
 
     def __init__(self, cluster):
         super().__init__(daemon=True)
@@ -320,7 +320,7 @@ class Probes(threading.Thread):
 
 
 def probed(cluster, work):
-    """Seconds that each put of a probe took while `work` was done."""
+    """Returns the latencies of probe puts during `work`, in seconds."""
     probes = Probes(cluster)
     probes.start()
     work()
@@ -329,12 +329,12 @@ def probed(cluster, work):
     return probes.took
 
 
-# Puts a second that a single connection of this process makes.
+# Puts per second that one connection of this process can send.
 ONE_CONNECTION = 1000
 
 
 def fanout(watchers, rate):
-    """Watchers of the prefix into which 64 writers write: as fast as they can, or at a rate (a low one: one of them)."""
+    """Measures watchers of a prefix with 64 writers, optionally rate-limited. A low rate uses one writer."""
 
     def run(cluster, wrk, seconds):
         script, argument = cluster.put
@@ -386,7 +386,7 @@ def fanout(watchers, rate):
 
 
 def fanout_beside(watchers):
-    """Watchers of the prefix into which 64 writers write as fast as they can, and what that is with etcd: puts, and how long one takes to a watcher."""
+    """Compares put rate and event latency with etcd, for watchers of a prefix with 64 unthrottled writers."""
 
     def run(cluster, wrk, seconds):
         socks = [cluster.open_watch(connect) for _ in range(watchers)]
@@ -405,7 +405,7 @@ def fanout_beside(watchers):
         result["caught_up_s"] = time.time() - ended
         drain.stopping = True
         drain.join()
-        # Whoever has not come by now took at least so long.
+        # For undelivered probes, the elapsed time is a lower bound.
         took = drain.latencies + [120.0] * (expected - len(drain.latencies))
         result.update(p50_ms=1e3 * percentile(took, 50), p99_ms=1e3 * percentile(took, 99), rss_mb=cluster.usage()[1] / 1e6)
         for sock in socks:
@@ -416,14 +416,14 @@ def fanout_beside(watchers):
 
 
 def count_revisions(sock, until):
-    """Reads a stopped watch to its end: the number of changes, and whether their revisions have gaps."""
+    """Drains a stalled watch. Returns the number of changes and whether their revisions have gaps."""
     text, changes, last, gaps = b"", 0, None, 0
     sock.settimeout(60)
     while last is None or last < until:
-        piece = sock.recv(1 << 20)
-        if not piece:
+        chunk = sock.recv(1 << 20)
+        if not chunk:
             break
-        *lines, text = (text + piece).split(b"\n")
+        *lines, text = (text + chunk).split(b"\n")
         for line in lines:
             if line.startswith(b'{"type":"change"'):
                 revision = int(line[line.index(b'"revision":') + 11:line.index(b",", 17)])
@@ -433,11 +433,11 @@ def count_revisions(sock, until):
 
 
 def stopped_readers(cluster, wrk, seconds):
-    """100 watchers that read nothing while 64 writers write, against the same without them; then one of them reads on."""
+    """Measures 64 writers with and without 100 stalled watchers. One watcher then resumes reading."""
     script, argument = cluster.put
     pid = cluster.processes[cluster.leader_index].pid
     grown, socks, begin = {}, [], 0
-    # The first time with them fills the memory that all watchers share; after that nothing more may come of them.
+    # The first run with watchers fills their shared buffer. Later runs must not add memory for watchers.
     for kind in ("warm", "without", "filling", "with"):
         if kind == "filling":
             socks = [open_watch(cluster.leader(), "/v1/watch?prefix=k", "application/x-ndjson", 4096) for _ in range(100)]
@@ -445,7 +445,7 @@ def stopped_readers(cluster, wrk, seconds):
         before = status_field(pid, "VmRSS")
         rate = wrk([cluster.leader()], script, argument, 64, seconds)["rate"]
         time.sleep(1)
-        # History itself costs memory: what a put costs is compared.
+        # The history also uses memory, so compare the growth per put.
         grown[kind] = (status_field(pid, "VmRSS") - before) / (rate * seconds)
     until = json.loads(http_get(cluster.leader() + "/status"))["revision"]
     begun = time.perf_counter()
@@ -466,7 +466,7 @@ def http_get(url):
 
 
 def leases(with_keys):
-    """100,000 leases: granted, kept alive, idle, and all expired while somebody writes; alone, or each with a key (`?ttl=`)."""
+    """Measures grant, renewal, idle cost and expiry under load for 100,000 leases, optionally with one key each (`?ttl=`)."""
     ttl, wanted = 60, 100_000
     script = "metcd_ttl.lua" if with_keys else "metcd_grant.lua"
 
@@ -488,7 +488,7 @@ def leases(with_keys):
         cpu, looked = cluster.usage()[0], 0
         while count > 0:
             if time.perf_counter() > begun + grant_s + ttl * 3:
-                raise SystemExit(f"{count} leases do not end")
+                raise SystemExit(f"{count} leases did not expire")
             took.append(put_once(connection, "/writer", VALUE))
             time.sleep(0.005)
             if time.perf_counter() - looked > 0.5:
@@ -524,7 +524,7 @@ SCENARIOS = {
 
 
 def report(name, results):
-    """One figure a line: its median, and its spread if there are several."""
+    """Prints the median and range of each metric."""
     for key in results[0] if results else ():
         values = [result[key] for result in results]
         spread = f"  ({min(values):.4g}..{max(values):.4g})" if len(values) > 1 else ""

@@ -1,4 +1,4 @@
-"""How long the slowest puts of one client take, beside what the disk alone takes for the same writes."""
+"""Tail latency of one client's puts, compared with the same writes directly to the disk."""
 
 import ctypes
 import http.client
@@ -10,21 +10,21 @@ from store import address, percentile, request_once
 
 BLOCK = 4096
 JOURNAL_BYTES = 8 << 20
-# A put in RocksDB's log, about.
+# Approximate size of a put in RocksDB's log.
 RECORD = 400
 FALLOC_FL_KEEP_SIZE = 1
-# Between two paced puts. A virtual machine that uses all of its share of the processors stands still until its host's next period (100 ms with
-# Linux): puts without a pause show that machine's stalls, paced ones the server's.
+# Interval between paced puts. A virtual machine that exhausts its CPU quota is throttled until the next period (100 ms on Linux).
+# Unpaced puts therefore show stalls of the machine, and paced puts show stalls of the server.
 PAUSE_S = 0.002
 
 
 def tail_of(name, took):
-    """Middle and end of a distribution, in milliseconds."""
+    """Returns the percentiles and the maximum in milliseconds."""
     return {f"{name}_{label}_ms": 1e3 * percentile(took, percent) for label, percent in (("p50", 50), ("p99", 99), ("p999", 99.9), ("max", 100))}
 
 
 def synced(path, file, write, seconds, pause):
-    """How long each write took with its flush. The file goes afterwards."""
+    """Returns the latency of each write including its sync, then deletes the file."""
     took, until = [], time.perf_counter() + seconds
     while time.perf_counter() < until:
         begun = time.perf_counter()
@@ -38,7 +38,7 @@ def synced(path, file, write, seconds, pause):
 
 
 def of_disk(directory, seconds, pause):
-    """Blocks written over a file that is there and synced, one after the other: the least that any log does."""
+    """Overwrites and syncs blocks of an existing file. This is the lower bound for any log."""
     path = os.path.join(directory, "disk-alone")
     with open(path, "wb") as file:
         file.write(b"\1" * JOURNAL_BYTES)
@@ -50,7 +50,7 @@ def of_disk(directory, seconds, pause):
 
 
 def of_growing_file(directory, seconds, pause):
-    """The same at the end of a file, which has its room already, but not its length: so RocksDB writes its log, and a flush then writes the length, too."""
+    """Appends to a preallocated file, as RocksDB does. Each sync must also write the file length."""
     path = os.path.join(directory, "disk-alone")
     file = os.open(path, os.O_WRONLY | os.O_CREAT)
     fallocate = ctypes.CDLL(None, use_errno=True).fallocate
@@ -60,7 +60,7 @@ def of_growing_file(directory, seconds, pause):
 
 
 def puts(cluster, seconds, pause):
-    """A put at a time, by one connection."""
+    """Sends sequential puts on one connection."""
     connection, took, until = http.client.HTTPConnection(*address(cluster.leader()), timeout=60), [], time.perf_counter() + seconds
     while time.perf_counter() < until:
         took.append(request_once(connection, *cluster.put_request(f"k{len(took):015}")))
@@ -69,11 +69,11 @@ def puts(cluster, seconds, pause):
 
 
 def tail(cluster, _wrk, seconds):
-    """Puts without a pause and with one, then the disk with nothing else to do, in both ways of writing a log."""
+    """Measures unpaced and paced puts, then overwrites and appends on the idle disk."""
     took, paced = puts(cluster, seconds, 0), puts(cluster, seconds, PAUSE_S)
     for index in range(len(cluster.processes)):
         cluster.kill(index)
-    # As often as a member wrote.
+    # Use the same number of writes as a member.
     disk = of_disk(cluster.directory, seconds, percentile(took, 50))
     growing = of_growing_file(cluster.directory, seconds, percentile(took, 50))
     return {"puts": len(took), **tail_of("put", took), **tail_of("paced", paced), **tail_of("disk", disk), **tail_of("growing", growing)}

@@ -1,7 +1,7 @@
 //! Metadata common to all requests and to all write results.
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -34,6 +34,11 @@ impl Caller {
         self.credentials().and_then(Credentials::token_id)
     }
 
+    /// Returns the user name that came with an unverified password.
+    pub fn password_user(&self) -> Option<&str> {
+        self.password().map(|(user, _)| user)
+    }
+
     /// Returns the user name and password if the password is not verified yet.
     pub(super) fn password(&self) -> Option<(&str, &str)> {
         self.credentials()?.password()
@@ -50,6 +55,22 @@ impl Caller {
 /// Response extension with the caller that the request authenticated.
 #[derive(Debug, Clone)]
 pub struct SignedIn(pub Caller);
+
+/// Request extension of a login. The handler stores the user name from the body, so that the audit log has it after a failure.
+#[derive(Debug, Clone, Default)]
+pub struct ClaimedUser(Arc<OnceLock<String>>);
+
+impl ClaimedUser {
+    /// Stores the name. Only the first call has an effect.
+    pub fn set(&self, user: &str) {
+        self.0.get_or_init(|| user.to_owned());
+    }
+
+    /// Returns the name, or `None` if the request failed before its body was parsed.
+    pub fn get(&self) -> Option<&str> {
+        self.0.get().map(String::as_str)
+    }
+}
 
 /// Caller, deadline and options of a request.
 #[derive(Debug, Clone)]

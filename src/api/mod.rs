@@ -42,7 +42,7 @@ use self::access::Access;
 pub use self::access::Request;
 pub use self::auth::{AuthStatus, NewToken};
 pub use self::backup::Backup;
-pub use self::context::{Applied, Caller, Consistency, Context, IdempotencyKey, SignedIn};
+pub use self::context::{Applied, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, SignedIn};
 pub use self::figures::Figures;
 pub use self::kv::{Deleted, MAX_KEY_BYTES, Replaced, Seen, check_key, check_key_size};
 pub use self::lease::{Granted, Lease, Leases, MAX_TTL};

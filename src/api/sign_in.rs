@@ -110,6 +110,12 @@ impl Api {
         is_known
     }
 
+    /// Returns whether the local state contains this user. The result must not be revealed to clients.
+    pub fn user_exists(&self, name: &str) -> bool {
+        let node = self.0.access.look(&Caller::Local, Request::Oneself);
+        node.is_ok_and(|node| node.reader().user(name).is_some())
+    }
+
     /// Returns a login token for a user's password or token. Ignores the caller in `context`.
     pub async fn login(&self, context: &Context<'_>, user: &str, password: &str, lasting: Lasting) -> Result<NewToken, Refused> {
         let mut context = context.clone();

@@ -91,6 +91,9 @@ impl Front {
     /// A token that is sent as the password is returned unchanged. This lets clients that support only passwords use tokens.
     async fn authenticate(&self, call: &Call, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
         let AuthenticateRequest { name, password } = request;
+        if let Some(claimed) = &self.claimed_user {
+            claimed.set(&name);
+        }
         let mut context = call.context();
         // A lagging member may not have applied `auth enable` yet.
         if !self.api.has_users() && !self.api.auth_status(&context).await.map_err(error::refused)?.enabled {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::message::{Answer, Stream};
 use super::status::Status;
 use super::{Front, error};
-use crate::api::{Api, Caller, Consistency, Context, Credentials, Stages};
+use crate::api::{Api, Caller, ClaimedUser, Consistency, Context, Credentials, Stages};
 use crate::serve::Remote;
 
 static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
@@ -26,13 +26,18 @@ static HAS_LEADER: HeaderName = HeaderName::from_static("hasleader");
 pub(super) struct Head<'a> {
     pub(super) headers: &'a HeaderMap,
     pub(super) address: Option<SocketAddr>,
+    pub(super) claimed_user: Option<&'a ClaimedUser>,
 }
 
 impl<'a> Head<'a> {
     /// `headers` are the request headers or, for JSON, their translation to gRPC metadata.
-    pub(super) fn of(parts: &Parts, headers: &'a HeaderMap) -> Head<'a> {
+    pub(super) fn of(parts: &'a Parts, headers: &'a HeaderMap) -> Head<'a> {
         let address = parts.extensions.get::<Remote>().map(|remote| remote.addr);
-        Head { headers, address }
+        Head {
+            headers,
+            address,
+            claimed_user: parts.extensions.get(),
+        }
     }
 }
 

@@ -69,7 +69,8 @@ impl Etcd {
     /// Serves a gRPC call.
     pub async fn grpc(&self, request: Request<Body>) -> Response {
         let (parts, mut body) = request.into_parts();
-        let name = parts.uri.path().trim_start_matches('/');
+        // Exactly one slash, as in `Kind::of`. Otherwise a call could bypass the audit log.
+        let name = parts.uri.path().strip_prefix('/').unwrap_or_default();
         let front = &self.front;
         // Unauthenticated callers get no read-ahead memory and keep the write timeout.
         let is_accepted = || front.accepts(&caller_of(&parts.headers));

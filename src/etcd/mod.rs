@@ -45,7 +45,7 @@ pub use self::call::caller_of;
 pub use self::grpc::{check_health, is_grpc, is_health_check, unavailable};
 pub use self::json::{caller_of_json, is_call};
 pub use self::services::Kind;
-use crate::api::{Api, Caller};
+use crate::api::{Api, Caller, ClaimedUser};
 use crate::config::Config;
 
 /// The etcd version reported to clients, which use it for feature detection.
@@ -67,6 +67,8 @@ struct Front {
     caller: Caller,
     /// Client address, if known.
     address: Option<SocketAddr>,
+    /// Receives the user name of `Authenticate` for the audit log.
+    claimed_user: Option<ClaimedUser>,
     shared: Arc<Resources>,
 }
 
@@ -88,6 +90,7 @@ impl Etcd {
                 config,
                 caller: Caller::Anybody,
                 address: None,
+                claimed_user: None,
                 shared: Arc::default(),
             },
             json: Arc::new(json::Calls::new(&descriptions)),

@@ -11,7 +11,7 @@ use super::message::{Answer, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
 use super::{Etcd, Front, error, health};
 use crate::api::Caller;
-use crate::telemetry::AUDIT_TARGET;
+use crate::telemetry::{AUDIT_TARGET, admit_rejection};
 
 impl Etcd {
     /// Serves a method such as `etcdserverpb.KV/Range` within the client's deadline.
@@ -19,6 +19,7 @@ impl Etcd {
         let front = Front {
             caller: caller_of(head.headers),
             address: head.address,
+            claimed_user: head.claimed_user.cloned(),
             ..self.front.clone()
         };
         let answer = match Bounds::of(&front.api, head.headers) {
@@ -141,6 +142,9 @@ impl Front {
         let Front { api, caller, address, .. } = self;
         let client = address.map(tracing::field::display);
         let (user, token) = (api.name_of(caller), caller.token());
+        if !admit_rejection(address.map(|address| address.ip()), user.as_deref()) {
+            return;
+        }
         tracing::info!(target: AUDIT_TARGET, client, user, token, route = format!("/{name}"), refused = true);
     }
 

@@ -1,6 +1,10 @@
-//! What a cluster with users remembers of its requests: refusals, and what administrators asked for. Events with who asked, from where, and what came
-//! of it; without values and secrets, and with keys only if `log.audit_keys` says so. What became of users, each member notes when it applies it.
+//! Audit events for rejected requests, logins and administrative requests, while authentication is enabled.
+//!
+//! An event has the caller, the client address and the status. It never has values or secrets, and has keys only with `log.audit_keys`.
+//! `user` is an authenticated user. `claimed_user` is the name in credentials that were not accepted. Events for rejected requests are
+//! rate-limited ([`admit_rejection`]). Changes of users are logged separately by each member at apply.
 
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
 use axum::response::Response;
@@ -9,35 +13,91 @@ use http::{Method, StatusCode};
 
 use super::App;
 use super::route::Route;
+use super::sign_in::basic_user;
 use super::trace::TraceContext;
-use crate::api::{Caller, SignedIn};
+use crate::api::{Caller, ClaimedUser, SignedIn};
 use crate::etcd::{self, Kind};
 use crate::serve::Remote;
-use crate::telemetry::AUDIT_TARGET;
+use crate::telemetry::{AUDIT_TARGET, admit_rejection};
 
-/// Where a refusal of gRPC says what it is.
+/// A gRPC call that fails before its first message has this response header.
 const GRPC_STATUS: &str = "grpc-status";
+/// Limit for logged text that a client controls.
+const MAX_FIELD_CHARS: usize = 256;
 
-/// Logs the request if it is of those that are remembered; before it is answered.
-pub(super) fn note(app: &App, route: Route, parts: &Parts, response: &Response, trace: &TraceContext) {
-    let status = response.status();
-    let kind = (route == Route::Etcd).then(|| Kind::of(parts.uri.path()));
-    let is_refused = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
-        || kind.is_some_and(|kind| is_from_nobody(app, kind, &app.caller_at(route, parts)));
-    if !is_refused && !kind.map_or_else(|| is_for_administrators(route, &parts.method), Kind::is_remembered) {
-        return;
-    }
-    let signs_in = kind == Some(Kind::SignIn) || route == Route::Login;
-    let caller = who(response, signs_in, || app.caller_at(route, parts));
-    let (user, token) = (app.api.name_of(&caller), caller.token());
-    let client = parts.extensions.get::<Remote>().map(|remote| tracing::field::display(remote.addr));
-    let (method, status) = (&parts.method, status.as_u16());
-    let url = app.config.log.audit_keys.then(|| tracing::field::display(&parts.uri));
-    tracing::info!(target: AUDIT_TARGET, client, user, token, %method, route = route.template(), url, status, trace_id = %trace.trace);
+/// The sender of an audited request.
+struct Subject {
+    client: Option<SocketAddr>,
+    user: Option<String>,
+    claimed_user: Option<String>,
+    token: Option<u64>,
 }
 
-/// The same of a call by gRPC. One without credentials is counted if it was served.
-pub(super) fn note_grpc(app: &App, parts: &Parts, response: &Response) {
+impl Subject {
+    fn of(app: &App, parts: &Parts, response: &Response, caller: Caller) -> Subject {
+        // A login ignores the credentials in its headers, which are often an expired token.
+        let (caller, claimed_user) = match (response.extensions().get(), parts.extensions.get::<ClaimedUser>()) {
+            (Some(SignedIn(caller)), _) => (caller.clone(), None),
+            (None, Some(login)) => (Caller::Anybody, login.get().map(str::to_owned)),
+            (None, None) => {
+                let name = caller.password_user().map(str::to_owned).or_else(|| basic_user(&parts.headers));
+                (caller, name)
+            }
+        };
+        let user = app.api.name_of(&caller);
+        Subject {
+            client: parts.extensions.get::<Remote>().map(|remote| remote.addr),
+            // `curl -u TOKEN:` sends a secret as the name.
+            claimed_user: claimed_user.filter(|name| user.is_none() && !name.contains("mct_")),
+            user,
+            token: caller.token(),
+        }
+    }
+
+    /// Applies the rate limit to a failed request. A user's request that may still be applied is always logged.
+    fn admit_failure(&self, app: &App, may_be_applied: bool) -> bool {
+        if may_be_applied && self.user.is_some() {
+            return true;
+        }
+        let claimed_user = self.claimed_user.as_deref().filter(|name| app.api.user_exists(name));
+        admit_rejection(self.client.map(|client| client.ip()), self.user.as_deref().or(claimed_user))
+    }
+}
+
+/// Logs an HTTP request if it is subject to auditing. Returns false if the rate limit suppressed the line, in which
+/// case the access log omits the request too.
+pub(super) fn note(app: &App, route: Route, parts: &Parts, response: &Response, trace: &TraceContext) -> bool {
+    let status = response.status();
+    let kind = (route == Route::Etcd).then(|| Kind::of(parts.uri.path()));
+    let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+        || kind.is_some_and(|kind| lacks_credentials(app, kind, &app.caller_at(route, parts)));
+    if !is_denied && !kind.map_or_else(|| is_administrative(route, &parts.method), Kind::is_remembered) {
+        return true;
+    }
+    let subject = Subject::of(app, parts, response, app.caller_at(route, parts));
+    // OPTIONS succeeds without credentials and has no effect.
+    let is_served = status.is_success() && !is_denied && parts.method != Method::OPTIONS;
+    if !is_served && !subject.admit_failure(app, matches!(status.as_u16(), 500 | 503 | 504)) {
+        return false;
+    }
+    let url = app.config.log.audit_keys.then(|| parts.uri.to_string());
+    tracing::info!(
+        target: AUDIT_TARGET,
+        client = subject.client.map(tracing::field::display),
+        user = subject.user,
+        claimed_user = subject.claimed_user.as_deref().map(truncated),
+        token = subject.token,
+        method = %truncated(parts.method.as_str()),
+        route = route.template(),
+        url = url.as_deref().map(|url| tracing::field::display(if is_served { url } else { truncated(url) })),
+        status = status.as_u16(),
+        trace_id = %trace.trace,
+    );
+    true
+}
+
+/// Like [`note`], for a gRPC call. Also counts served anonymous calls.
+pub(super) fn note_grpc(app: &App, parts: &Parts, response: &Response) -> bool {
     let code = response
         .headers()
         .get(GRPC_STATUS)
@@ -45,48 +105,52 @@ pub(super) fn note_grpc(app: &App, parts: &Parts, response: &Response) {
         .unwrap_or("0");
     let (caller, kind) = (etcd::caller_of(&parts.headers), Kind::of(parts.uri.path()));
     // PermissionDenied, Unauthenticated
-    let is_refused = matches!(code, "7" | "16") || is_from_nobody(app, kind, &caller);
-    if code == "0" && kind == Kind::Ordinary && caller == Caller::Anybody && !is_refused {
+    let is_denied = matches!(code, "7" | "16") || lacks_credentials(app, kind, &caller);
+    let is_served = code == "0" && !is_denied;
+    if is_served && kind == Kind::Ordinary && caller == Caller::Anybody {
         app.anonymous.fetch_add(1, Ordering::Relaxed);
     }
-    if is_refused || kind.is_remembered() {
-        let caller = who(response, kind == Kind::SignIn, || caller);
-        let (user, token) = (app.api.name_of(&caller), caller.token());
-        let client = parts.extensions.get::<Remote>().map(|remote| tracing::field::display(remote.addr));
-        let trace_id = TraceContext::of(&parts.headers).trace;
-        tracing::info!(target: AUDIT_TARGET, client, user, token, route = parts.uri.path(), grpc_status = code, %trace_id);
+    if !is_denied && !kind.is_remembered() {
+        return true;
     }
+    let subject = Subject::of(app, parts, response, caller);
+    // DeadlineExceeded, Unavailable
+    if !is_served && !subject.admit_failure(app, matches!(code, "4" | "14")) {
+        return false;
+    }
+    tracing::info!(
+        target: AUDIT_TARGET,
+        client = subject.client.map(tracing::field::display),
+        user = subject.user,
+        claimed_user = subject.claimed_user.as_deref().map(truncated),
+        token = subject.token,
+        route = truncated(parts.uri.path()),
+        grpc_status = code,
+        trace_id = %TraceContext::of(&parts.headers).trace,
+    );
+    true
 }
 
-/// Who asked. Whoever signs in may still send what it had before: what counts is whom it signed in as.
-fn who(response: &Response, signs_in: bool, asks: impl FnOnce() -> Caller) -> Caller {
-    match response.extensions().get() {
-        Some(SignedIn(caller)) => caller.clone(),
-        None if signs_in => Caller::Anybody,
-        None => asks(),
-    }
+/// Limits the length of request data in a log line.
+pub(super) fn truncated(text: &str) -> &str {
+    text.char_indices().nth(MAX_FIELD_CHARS).map_or(text, |(at, _)| &text[..at])
 }
 
-/// Whether a call of etcd's clients was refused because nobody signed in: etcd calls that an invalid argument.
-fn is_from_nobody(app: &App, kind: Kind, caller: &Caller) -> bool {
+/// Returns whether an etcd call lacks required credentials. Its status is ambiguous, because etcd uses `InvalidArgument` for this error.
+fn lacks_credentials(app: &App, kind: Kind, caller: &Caller) -> bool {
     *caller == Caller::Anybody && !kind.is_open() && !app.api.knows(caller)
 }
 
-/// Whether such a request changes the cluster rather than its content, or takes all of it away.
-fn is_for_administrators(route: Route, method: &Method) -> bool {
+/// Returns whether a request logs in, reconfigures the cluster, compacts history or downloads a backup.
+fn is_administrative(route: Route, method: &Method) -> bool {
     let reads = matches!(*method, Method::GET | Method::HEAD);
-    let is_theirs = matches!(
+    let is_auth = matches!(
         route,
-        Route::Auth
-            | Route::Login
-            | Route::User
-            | Route::Role
-            | Route::Tokens
-            | Route::Token
-            | Route::Members
-            | Route::Replace
-            | Route::Member
-            | Route::Promote
+        Route::Auth | Route::Login | Route::User | Route::Role | Route::Tokens | Route::Token
     );
-    matches!(route, Route::Compact | Route::Snapshot) || !reads && (is_theirs || matches!(route, Route::Leader | Route::DebugLog))
+    let is_cluster = matches!(
+        route,
+        Route::Members | Route::Replace | Route::Member | Route::Promote | Route::Leader
+    );
+    matches!(route, Route::Compact | Route::Snapshot) || !reads && (is_auth || is_cluster || route == Route::DebugLog)
 }

@@ -13,8 +13,8 @@ use super::lease::ttl_ms;
 use super::params::decimal;
 use super::{respond, span};
 use crate::api::{
-    AuthStatus, Caller, Context, DeleteNamed, KeyAccess, KeySpan, Lasting, NewPassword, NewToken, Permission, PutRole, PutUser, RoleInfo,
-    RoleNames, SignedIn, UserInfo, check_key,
+    AuthStatus, Caller, ClaimedUser, Context, DeleteNamed, KeyAccess, KeySpan, Lasting, NewPassword, NewToken, Permission, PutRole,
+    PutUser, RoleInfo, RoleNames, SignedIn, UserInfo, check_key,
 };
 
 #[derive(Deserialize)]
@@ -143,6 +143,9 @@ pub(super) async fn login(call: &mut Call<'_>) -> Reply {
     call.params.finish()?;
     call.refuse_conditions()?;
     let LoginJson { user, password } = call.read_login(context.deadline).await?;
+    if let Some(claimed) = call.parts.extensions.get::<ClaimedUser>() {
+        claimed.set(&user);
+    }
     let made = call.app.api.login(&context, &user, &password, Lasting::HalfADay).await?;
     let mut response = describe_new(&made);
     response.extensions_mut().insert(SignedIn(Caller::with_token(&made.text)));

@@ -88,9 +88,9 @@ impl Guard {
     }
 
     /// Checks the host and origin. Returns the origin for the CORS headers if `http.allowed_origins` lists it.
-    pub(super) fn check(&self, parts: &Parts, has_users: bool) -> Result<Option<HeaderValue>, ApiError> {
-        let signs_in = has_users && parts.headers.contains_key(header::AUTHORIZATION);
-        let authority = self.check_host(parts, signs_in)?;
+    /// `any_host` is set for requests that are served only with valid credentials.
+    pub(super) fn check(&self, parts: &Parts, any_host: bool) -> Result<Option<HeaderValue>, ApiError> {
+        let authority = self.check_host(parts, any_host)?;
         let site = Site::of(&parts.headers);
         let mut origins = parts.headers.get_all(ORIGIN).iter();
         let Some(origin) = origins.next() else {
@@ -121,7 +121,7 @@ impl Guard {
     }
 
     /// Checks and returns the authority of the request, which is empty if the request has none.
-    fn check_host<'a>(&self, parts: &'a Parts, signs_in: bool) -> Result<&'a str, ApiError> {
+    fn check_host<'a>(&self, parts: &'a Parts, any_host: bool) -> Result<&'a str, ApiError> {
         let authority = match parts.uri.authority() {
             // `:authority` in HTTP/2 and the absolute form in HTTP/1 override `Host`.
             Some(authority) => authority.as_str(),
@@ -136,7 +136,7 @@ impl Guard {
         let host = host_of(authority);
         // With TLS, the client has verified the name.
         let is_sure = parts.extensions.get::<OverTls>().is_some();
-        if !authority.contains('@') && (is_sure || signs_in || self.knows(host)) {
+        if !authority.contains('@') && (is_sure || any_host || self.knows(host)) {
             return Ok(authority);
         }
         let shown: String = host.chars().take(80).collect();
@@ -378,10 +378,10 @@ mod tests {
             }
             request.body(()).unwrap().into_parts().0
         };
-        let check = |headers: &[(&str, &str)], has_users| guard("127.0.0.1:3379").check(&request(headers), has_users).is_ok();
+        let check = |headers: &[(&str, &str)], any_host| guard("127.0.0.1:3379").check(&request(headers), any_host).is_ok();
         let (host, token) = (("host", "kv.shop.example"), ("authorization", "Bearer x"));
         assert!(check(&[host, token], true));
-        assert!(!check(&[host, token], false) && !check(&[host], true));
+        assert!(!check(&[host, token], false));
         assert!(!check(&[host, token, ("origin", "http://evil.example")], true));
     }
 

@@ -76,7 +76,7 @@ use self::params::Params;
 use self::route::{Route, Target};
 use self::slow::SlowRequests;
 use self::trace::TraceContext;
-use crate::api::{Api, Caller, Stages};
+use crate::api::{Api, Caller, ClaimedUser, Stages};
 use crate::config::Config;
 use crate::etcd::{self, Etcd};
 use crate::serve::{Remote, ServeStats};
@@ -176,16 +176,20 @@ async fn serve_grpc(app: &App, request: Request<Body>) -> Response {
         return app.etcd.grpc(request).await;
     }
     let (arrived, received) = (Instant::now(), request.body().size_hint().lower());
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
+    if is_about_users && etcd::Kind::of(parts.uri.path()) == etcd::Kind::SignIn {
+        parts.extensions.insert(ClaimedUser::default());
+    }
     protect_connection(app, has_users, &parts, || etcd::caller_of(&parts.headers));
     let response = app.etcd.grpc(Request::from_parts(parts.clone(), body)).await;
     if is_about_users {
         app.connections.tell_addresses();
     }
+    let mut is_logged = app.config.log.access_log;
     if has_users || app.api.has_users() {
-        audit::note_grpc(app, &parts, &response);
+        is_logged &= audit::note_grpc(app, &parts, &response);
     }
-    if app.config.log.access_log {
+    if is_logged {
         log_access(&parts, &response, received, arrived.elapsed(), &TraceContext::of(&parts.headers));
     }
     response
@@ -208,7 +212,7 @@ fn protect_connection(app: &App, has_users: bool, parts: &Parts, caller: impl Fn
 
 async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
     let had_users = app.api.has_users();
-    let (parts, body) = request.into_parts();
+    let (mut parts, body) = request.into_parts();
     let arrived = parts.extensions.get().map_or_else(Instant::now, |&Arrived(at)| at);
     let mut trace = TraceContext::of(&parts.headers);
     let span = trace.span(&parts, app.config.log.access_log);
@@ -228,7 +232,10 @@ async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
     // An oversized or undecodable path counts as an invalid key.
     let route = target.as_ref().map_or(Route::ShortKey, |target| target.route);
     protect_connection(app, had_users, &parts, || app.caller_at(route, &parts));
-    let (cors, reply) = match (app.guard.check(&parts, had_users), target) {
+    if sign_in::is_login(route, &parts) {
+        parts.extensions.insert(ClaimedUser::default());
+    }
+    let (cors, reply) = match (app.check_origin(route, &parts, had_users).await, target) {
         (Err(refused), _) => (None, Err(refused)),
         (Ok(cors), Err(invalid)) => (cors, Err(invalid)),
         (Ok(cors), Ok(target)) => {
@@ -256,12 +263,13 @@ async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
     if is_about_users(parts.uri.path()) {
         app.connections.tell_addresses();
     }
+    let mut is_logged = app.config.log.access_log;
     if had_users || app.api.has_users() {
         // A password is known only after it was verified.
         protect_connection(app, app.api.has_users(), &parts, || app.caller_at(route, &parts));
-        audit::note(app, route, &parts, &response, &trace);
+        is_logged &= audit::note(app, route, &parts, &response, &trace);
     }
-    if app.config.log.access_log {
+    if is_logged {
         log_access(&parts, &response, received, took, &trace);
     }
     if !span.is_disabled() {

@@ -7,14 +7,59 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue, USER_AGENT, WWW_AUTHENTICATE};
 use http::request::Parts;
+use tokio::time::Instant;
 
 use super::App;
+use super::error::{ApiError, Problem};
 use super::route::Route;
-use crate::api::{Caller, Credentials};
-use crate::etcd;
+use crate::api::{Caller, Consistency, Context, Credentials, Stages};
+use crate::etcd::{self, Kind};
 use crate::serve::Remote;
 
+/// Headers that show that a proxy forwarded the request.
+const PROXY_HEADERS: [&str; 6] = [
+    "forwarded",
+    "via",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-proto",
+    "x-real-ip",
+];
+
 impl App {
+    /// Checks the host and origin of a request. Returns the origin for the CORS headers.
+    ///
+    /// If authentication is enabled, valid credentials replace the host check, because a page that uses DNS rebinding has none. A login
+    /// ignores `Authorization`, so its host is always checked.
+    pub(super) async fn check_origin(&self, route: Route, parts: &Parts, has_users: bool) -> Result<Option<HeaderValue>, ApiError> {
+        let checks_credentials = has_users && parts.headers.contains_key(AUTHORIZATION) && !is_login(route, parts);
+        let is_open = || route.is_open(&parts.method) || route == Route::Etcd && Kind::of(parts.uri.path()).is_open();
+        // All other routes verify the credentials later.
+        let checked = self.guard.check(parts, checks_credentials && !is_open());
+        let is_unknown_host = checked
+            .as_ref()
+            .is_err_and(|error| matches!(error.problem, Problem::UnknownHost(_)));
+        if is_unknown_host && checks_credentials && Box::pin(self.has_valid_credentials(route, parts)).await {
+            return self.guard.check(parts, true);
+        }
+        checked
+    }
+
+    /// Verifies credentials against the local state, because probes must work without a quorum.
+    async fn has_valid_credentials(&self, route: Route, parts: &Parts) -> bool {
+        let context = Context {
+            caller: self.caller_at(route, parts),
+            address: parts.extensions.get::<Remote>().map(|remote| remote.addr.ip()),
+            deadline: self.api.deadline(Instant::now(), None),
+            consistency: Consistency {
+                serializable: true,
+                min_revision: 0,
+            },
+            stages: &Stages::default(),
+        };
+        self.api.sign_in(&context).await.is_ok()
+    }
+
     /// Returns the claimed identity, using etcd's header syntax on etcd routes.
     pub(super) fn caller_at(&self, route: Route, parts: &Parts) -> Caller {
         if route == Route::Etcd {
@@ -59,8 +104,11 @@ impl App {
         !self.api.has_users() || self.api.knows(&self.caller_of(parts))
     }
 
-    /// Returns whether a request comes from this machine.
+    /// Returns whether a request comes directly from this machine. A local proxy also connects from a local address.
     fn is_from_here(&self, parts: &Parts) -> bool {
+        if PROXY_HEADERS.iter().any(|name| parts.headers.contains_key(*name)) {
+            return false;
+        }
         let remote = parts.extensions.get::<Remote>().map(|remote| remote.addr.ip().to_canonical());
         let own = self.config.listen.client.ip().to_canonical();
         remote.is_some_and(|remote| remote.is_loopback() || remote == own)
@@ -112,6 +160,16 @@ fn read(header: &HeaderValue) -> Option<(Option<String>, Cow<'_, str>)> {
     let pair = String::from_utf8(STANDARD.decode(value).ok()?).ok()?;
     let (user, token) = pair.split_once(':')?;
     Some((Some(user.to_owned()), token.to_owned().into()))
+}
+
+/// Returns the unverified user name of Basic credentials.
+pub(super) fn basic_user(headers: &HeaderMap) -> Option<String> {
+    only(headers).and_then(read)?.0
+}
+
+/// Returns whether the request is a login through the HTTP API or the JSON gateway.
+pub(super) fn is_login(route: Route, parts: &Parts) -> bool {
+    route == Route::Login || route == Route::Etcd && Kind::of(parts.uri.path()) == Kind::SignIn
 }
 
 /// Returns whether `Authorization` lacks the scheme or the credentials.

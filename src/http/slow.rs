@@ -9,6 +9,7 @@ use http::StatusCode;
 use http::request::Parts;
 
 use super::App;
+use super::audit::truncated;
 use super::route::Route;
 use super::trace::TraceContext;
 use crate::api::{StageTimes, WalShare};
@@ -33,8 +34,12 @@ impl SlowRequests {
     }
 
     /// Counts a slow request and returns whether to log it.
-    fn admit(&self, second: u64) -> bool {
+    fn admit(&self, second: u64, status: StatusCode) -> bool {
         self.total.fetch_add(1, Ordering::Relaxed);
+        // Any client can cause these with wrong passwords, which are slow to check by design.
+        if matches!(status.as_u16(), 400 | 401 | 403 | 429) {
+            return false;
+        }
         let admit = |state: u64| match (state >> 16 == second, state & 0xffff) {
             (false, _) => Some(second << 16 | 1),
             (true, said) if said < MAX_PER_SECOND => Some(state + 1),
@@ -46,10 +51,10 @@ impl SlowRequests {
 
 /// Logs a warning if the request was slow.
 pub(super) fn check(app: &App, route: Route, parts: &Parts, status: StatusCode, took: Duration, times: &StageTimes, trace: &TraceContext) {
-    if took <= SLOW || !is_slow(route, took, times) || !app.slow.admit(app.started.elapsed().as_secs()) {
+    if took <= SLOW || !is_slow(route, took, times) || !app.slow.admit(app.started.elapsed().as_secs(), status) {
         return;
     }
-    let now = Instant::now();
+    let (now, target) = (Instant::now(), parts.uri.to_string());
     let replicated = now.checked_sub(times.apply + times.apply_wait).unwrap_or(now);
     let since = replicated.checked_sub(times.replicate).unwrap_or(replicated);
     let wal = if times.replicate.is_zero() {
@@ -60,8 +65,8 @@ pub(super) fn check(app: &App, route: Route, parts: &Parts, status: StatusCode, 
     let ms = |duration: Duration| duration.as_millis() as u64;
     tracing::warn!(
         trace_id = %trace.trace,
-        method = %parts.method,
-        target = %parts.uri,
+        method = %truncated(parts.method.as_str()),
+        target = %truncated(&target),
         status = status.as_u16(),
         took_ms = ms(took),
         receive_ms = ms(times.receive),
@@ -100,8 +105,9 @@ mod tests {
     #[test]
     fn all_slow_requests_are_counted_and_warnings_are_limited() {
         let slow = SlowRequests::default();
-        let said = |second| (0..100).filter(|_| slow.admit(second)).count() as u64;
+        let said = |second| (0..100).filter(|_| slow.admit(second, StatusCode::OK)).count() as u64;
         assert_eq!((said(0), said(0), said(7)), (MAX_PER_SECOND, 0, MAX_PER_SECOND));
-        assert_eq!(slow.total(), 300);
+        assert!(!slow.admit(8, StatusCode::UNAUTHORIZED));
+        assert_eq!(slow.total(), 301);
     }
 }

@@ -4,8 +4,9 @@
 //! `metcd-20261121T000000Z.000001.log` within the same second. `tracing-appender` cannot rotate by size, and the crates that can use other
 //! file names.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
@@ -46,7 +47,7 @@ impl RotatingFile {
         keep_files: usize,
         clock: fn() -> SystemTime,
     ) -> io::Result<Self> {
-        fs::create_dir_all(directory)?;
+        DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
         let file = open_for_append(&directory.join(format!("{stem}.log")))?;
         let meta = file.metadata()?;
         // An existing file belongs to the period of its last write. The first line of a later period rotates it.
@@ -179,8 +180,16 @@ impl Write for RotatingFile {
     }
 }
 
+/// Logs contain keys, user names and addresses, so only the owner and the group can read them.
 fn open_for_append(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+    let file = OpenOptions::new().create(true).append(true).mode(0o640).open(path)?;
+    let meta = file.metadata()?;
+    let mode = meta.permissions().mode();
+    if meta.is_file() && mode & 0o007 != 0 {
+        // Earlier releases created world-readable files. If another user owns the file, its mode stays unchanged.
+        let _ = file.set_permissions(Permissions::from_mode(mode & 0o770));
+    }
+    Ok(file)
 }
 
 /// Returns the number of the hour or day since 1970, or 0 without rotation by time.

@@ -7,6 +7,7 @@
 //! - The filter does not apply to [`ACCESS_TARGET`]. `log.access_log` enables these events. With a log directory they have a separate file.
 //! - With a log directory, [`AUDIT_TARGET`] also bypasses the filter and has a separate file, which is always in JSON Lines format.
 
+mod audit;
 mod files;
 mod format;
 
@@ -22,6 +23,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, reload};
 
 use crate::config::{LogConfig, LogFormat, parse_filter};
+pub use audit::admit_rejection;
 use files::RotatingFile;
 pub use files::reopen_files;
 use format::{JsonLines, NodeName, TextLines};
@@ -97,6 +99,7 @@ impl LogHandle {
 
     /// Flushes the queues and stops logging, within about one second. Call it before the process exits.
     pub fn close(&self) {
+        audit::close_window();
         self.inner.guards.lock().clear();
     }
 }

@@ -9,7 +9,7 @@ use prost_reflect::DescriptorPool;
 use super::support::{Server, TIMEOUT, wait_until};
 
 /// Makes a gRPC call. Returns the framed response messages and the status.
-fn grpc(server: &Server, path: &str, message: &[u8]) -> (Vec<u8>, String) {
+pub fn grpc(server: &Server, path: &str, message: &[u8]) -> (Vec<u8>, String) {
     let mut frame = vec![0, 0, 0, 0, message.len() as u8];
     frame.extend_from_slice(message);
     let request = http::Request::post(format!("http://some.name.elsewhere{path}"))

@@ -22,5 +22,6 @@ mod operations;
 mod probes;
 mod promql;
 mod ranges;
+mod rejections;
 mod schema;
 mod watches;

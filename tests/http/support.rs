@@ -142,6 +142,12 @@ impl Server {
         wait_until(|| self.get("/status").json()["feature_level"].as_u64() >= Some(level));
     }
 
+    /// Shuts the server down gracefully, which flushes its logs.
+    pub fn stop(&mut self) {
+        rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), rustix::process::Signal::TERM).unwrap();
+        wait_until(|| self.child.try_wait().unwrap().is_some());
+    }
+
     /// Kills the process and keeps its data directory.
     pub fn kill(&mut self) {
         self.child.kill().unwrap();

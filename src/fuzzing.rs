@@ -60,8 +60,9 @@ fn read_again<T: Serialize + DeserializeOwned + PartialEq + Debug>(data: &[u8]) 
     }
 }
 
-/// Lines of `name: value`, as headers of a client and of a peer.
+/// Reads the input as HTTP/2 frames, and as lines of `name: value` with the headers of a client and of a peer.
 fn headers(data: &[u8]) {
+    crate::serve::fuzzing::http2(data);
     let headers = header_map(data);
     crate::http::fuzzing::headers(&headers);
     crate::transport::fuzzing::headers(&headers);

@@ -28,6 +28,7 @@ mod body;
 mod connection;
 mod date;
 mod frames;
+pub(crate) mod fuzzing;
 mod io;
 mod others;
 mod pacing;

@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use prost_reflect::MessageDescriptor;
 
+use super::json::scanner::Scanner;
 use super::json::{codec, descriptions};
 use super::message::{FRAME_HEAD, decode};
 use super::{kv, range, txn, watch};
@@ -22,6 +23,7 @@ static MESSAGES: LazyLock<Vec<MessageDescriptor>> = LazyLock::new(|| {
 
 /// Decodes the input as a protobuf request and as a JSON request. For JSON, the first byte selects the message type.
 pub(crate) fn messages(data: &[u8]) {
+    scan(data);
     parse(&Bytes::copy_from_slice(data));
     let Some((&which, json)) = data.split_first() else { return };
     let descriptor = &MESSAGES[usize::from(which) % MESSAGES.len()];
@@ -31,6 +33,16 @@ pub(crate) fn messages(data: &[u8]) {
     let written = codec::write(descriptor.clone(), frame.into());
     let again = written.and_then(|json| codec::read(descriptor, &json));
     assert_eq!(again, Ok(message), "the JSON round trip changed the message");
+}
+
+/// Checks that the scanner finds the same end as the parser when it gets one byte at a time.
+fn scan(data: &[u8]) {
+    let mut scanner = Scanner::default();
+    let end = (0..=data.len()).find_map(|length| scanner.find_end(&data[..length]));
+    let mut documents = serde_json::Deserializer::from_slice(data).into_iter::<serde::de::IgnoredAny>();
+    if data.starts_with(b"{") && matches!(documents.next(), Some(Ok(_))) {
+        assert_eq!(end, Some(documents.byte_offset()));
+    }
 }
 
 /// Runs all request conversions. They must not panic.

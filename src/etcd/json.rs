@@ -3,7 +3,7 @@
 
 pub(super) mod codec;
 mod once;
-mod scanner;
+pub(super) mod scanner;
 mod stream;
 
 use std::collections::HashMap;

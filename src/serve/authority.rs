@@ -119,7 +119,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_value_is_valid_after_one_rewrite(value in prop::collection::vec(any::<u8>(), 0..127), flag in prop::sample::select(&[0, 0x80][..])) {
+        fn any_value_is_valid_after_one_rewrite(
+            value in prop::collection::vec(any::<u8>(), 0..127),
+            flag in prop::sample::select(&[0, 0x80][..]),
+        ) {
             let block = [&[0x41, flag | value.len() as u8][..], &value].concat();
             if let Some(rewritten) = AuthorityRewriter::default().rewrite(&block) {
                 prop_assert!(Authority::try_from(&rewritten[2..]).is_ok());

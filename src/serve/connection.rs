@@ -113,7 +113,7 @@ async fn secure(socket: TcpStream, remote: SocketAddr, shared: &Shared) -> Optio
         Ok(Ok(Accepted::Served(socket))) => return Some(socket),
         Ok(Ok(Accepted::Plain(socket))) => problem::refuse_plain(socket, remote, &shared.limits.member, tls).await,
         Ok(Err(error)) if tls.is_for_members() && tls.may_warn() => {
-            tracing::warn!(%remote, %error, "TLS handshake failed on the peer port: check that all members have the same secret (tls.peer.secret_file)");
+            tracing::warn!(%remote, %error, "TLS handshake failed on the peer port: all members need the same tls.peer.secret_file");
         }
         Ok(Err(error)) => tracing::debug!(%remote, %error, "TLS handshake failed"),
         Err(_elapsed) => shared.stats.note_head_timeout(),

@@ -10,7 +10,7 @@ use std::{borrow::Cow, io};
 
 use super::authority::AuthorityRewriter;
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEADER_BYTES: usize = 9;
 /// The server's `SETTINGS_MAX_FRAME_SIZE`.
 pub(super) const MAX_PAYLOAD_BYTES: usize = 16 << 10;
@@ -282,7 +282,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_frames_keep_their_data(frames in vec((0..10_u8, 0..64_u8, 1..3_u8, vec(any::<u8>(), 0..20)), 0..200), chunk_bytes in 1..300_usize) {
+        fn arbitrary_frames_keep_their_data(
+            frames in vec((0..10_u8, 0..64_u8, 1..3_u8, vec(any::<u8>(), 0..20)), 0..200),
+            chunk_bytes in 1..300_usize,
+        ) {
             let data_of = |mut bytes: &[u8]| {
                 let data = std::iter::from_fn(|| read_frame(&mut bytes)).filter(|(header, _)| header.kind == DATA);
                 data.flat_map(|(header, payload)| payload.iter().map(move |&byte| (header.stream, byte))).collect::<Vec<_>>()

@@ -2,7 +2,7 @@
 
 /// Tracks strings and nesting. The parser validates the syntax afterwards.
 #[derive(Default)]
-pub(super) struct Scanner {
+pub(in crate::etcd) struct Scanner {
     scanned: usize,
     depth: usize,
     in_string: bool,
@@ -12,7 +12,7 @@ pub(super) struct Scanner {
 impl Scanner {
     /// Returns the length of the object at the start of `buffer` once it is complete, and resets the scanner. Any other first byte
     /// is returned as a document, so that the parser rejects it immediately.
-    pub(super) fn find_end(&mut self, buffer: &[u8]) -> Option<usize> {
+    pub(in crate::etcd) fn find_end(&mut self, buffer: &[u8]) -> Option<usize> {
         for &byte in buffer.get(self.scanned..)? {
             self.scanned += 1;
             match byte {

@@ -114,20 +114,29 @@ impl Client {
 
     /// Returns a copy of this client with different endpoints.
     ///
-    /// The copy keeps the token only if all `endpoints` are endpoints of this client. Other URLs may come from the member list, where any
-    /// user with the role `join` can register one. To authenticate to them, call [`with_token`](Client::with_token) on the copy.
+    /// The copy keeps the token if each URL uses HTTPS or is an endpoint of this client. Pass only trusted URLs: any user with the role
+    /// `join` can add a URL to the member list.
     ///
     /// # Errors
     /// See [`new`](Client::new).
     pub fn with_endpoints<E: AsRef<str>>(&self, endpoints: impl IntoIterator<Item = E>) -> Result<Client, ClientError> {
         let endpoints = Endpoints::parse(endpoints)?;
-        let is_configured = |url: &str| self.endpoints().any(|known| known == url);
-        let authorization = self.authorization.clone().filter(|_| endpoints.urls().all(is_configured));
+        let is_trusted = |url: &str| url.starts_with("https:") || self.endpoints().any(|known| known == url);
+        let authorization = self.authorization.clone().filter(|_| endpoints.urls().all(is_trusted));
         Ok(Client {
             endpoints: Arc::new(endpoints),
             authorization,
             ..self.clone()
         })
+    }
+
+    /// Returns a client for a URL from the member list. It has the token only if the URL is an endpoint of this client.
+    pub(crate) fn with_discovered_endpoint(&self, url: &str) -> Result<Client, ClientError> {
+        let mut client = self.with_endpoints([url])?;
+        if !client.endpoints().all(|url| self.endpoints().any(|known| known == url)) {
+            client.authorization = None;
+        }
+        Ok(client)
     }
 
     /// Sets the request timeout. For streams, it applies only until the first message.

@@ -186,7 +186,7 @@ fn is_elsewhere(member: &Member, urls: &[String]) -> bool {
 
 async fn look_at(client: &Client, urls: Vec<String>, timeout: Duration) -> Result<Vec<Seen>, CliError> {
     let looks = urls.into_iter().map(|url| async move {
-        let client = client.with_endpoints([&url])?.with_timeout(timeout);
+        let client = client.with_discovered_endpoint(&url)?.with_timeout(timeout);
         let status = client.status().await;
         Ok(Seen { url, status, known: None })
     });

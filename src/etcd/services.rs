@@ -152,7 +152,8 @@ impl Front {
         let front = self;
         let call = &front.call(bounds);
         if !front.api.is_auth_state_current() && !name.starts_with("grpc.health.") {
-            Box::pin(front.api.wait_for_auth_state(&call.context()))
+            let context = call.read(name == "etcdserverpb.Maintenance/Status");
+            Box::pin(front.api.wait_for_auth_state(&context))
                 .await
                 .map_err(error::refused)?;
         }

@@ -301,5 +301,5 @@ async fn member_advertises_its_entry_in_the_member_list_at_every_start() {
     }
     let log = cluster.node(1).log_text();
     assert_eq!(log.matches(&format!("peer={named}")).count(), 3, "{log}");
-    assert!(!log.contains("member update"), "{log}");
+    assert!(!log.contains("has moved"), "{log}");
 }

@@ -67,6 +67,8 @@ pub async fn found_users(node: Node, hash: [u8; 32], is_restored: bool, awaits_u
             tracing::warn!("requests are rejected until authentication is enabled: start all initial members");
         }
         tokio::select! {
+            // Another member has succeeded. A retry could undo a subsequent `auth disable`.
+            () = node.reader().wait_users() => break,
             () = sleep(RETRY) => {}
             _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
         }

@@ -10,9 +10,9 @@ use crate::consensus::View;
 use crate::consensus::proposals::{Gate, Proposal};
 use crate::runtime::{Event, Reply};
 use crate::state::auth::command::CallerId;
-use crate::state::command::{Body, Command, Idempotency, Txn, TxnOpBody};
+use crate::state::command::{Body, Command, Idempotency};
 use crate::state::outcome::{Outcome, Refusal};
-use crate::state::{SnapshotView, StateReader};
+use crate::state::{SnapshotView, StateReader, facts};
 use crate::transport::{PeerMetrics, Transport};
 
 pub use crate::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, Role};
@@ -234,7 +234,7 @@ impl Node {
         if !self.shared.life.can_commit() {
             return Err(ProposeError::ShuttingDown);
         }
-        let refused = if grows(body) {
+        let refused = if facts::grows(body) {
             self.shared.quota.check(self.shared.reader.logical_bytes())
         } else {
             Ok(())
@@ -368,33 +368,5 @@ impl Node {
         let mut phases = self.shared.phases();
         // An error means that the member has already stopped.
         let _ = phases.wait_for(|phase| *phase != Phase::Running).await;
-    }
-}
-
-/// Whether any branch of the transaction contains a put.
-fn has_put(txn: &Txn) -> bool {
-    txn.then.iter().chain(&txn.or_else).any(|op| match &op.body {
-        Some(TxnOpBody::Put(_)) => true,
-        Some(TxnOpBody::Txn(txn)) => has_put(txn),
-        Some(TxnOpBody::Get(_) | TxnOpBody::Delete(_)) | None => false,
-    })
-}
-
-/// Whether a command can grow the store. Only these commands are rejected when the quota is exceeded.
-fn grows(body: &Body) -> bool {
-    match body {
-        Body::Put(_) | Body::LeaseGrant(_) => true,
-        Body::Txn(txn) => has_put(txn),
-        Body::Delete(_)
-        | Body::DeleteRange(_)
-        | Body::LeaseRevoke(_)
-        | Body::LeaseExpire(_)
-        | Body::Compact(_)
-        | Body::Leap(_)
-        | Body::Evict(_)
-        | Body::MemberUpdate(_)
-        | Body::HashReport(_)
-        // Auth commands are small, and an operator must be able to log in to free space.
-        | Body::Auth(_) => false,
     }
 }

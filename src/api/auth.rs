@@ -111,13 +111,7 @@ impl Api {
     pub(super) async fn change(&self, context: &Context<'_>, change: AuthChange) -> Result<Applied<AuthDone>, Refused> {
         let command = Body::Auth(AuthCommand { change: Some(change) });
         let applied = self.0.access.propose(context, command, None).await?;
-        applied.of_kind(|success| {
-            if let Success::Auth(done) = success {
-                Ok(done)
-            } else {
-                Err(success)
-            }
-        })
+        applied.of_kind(Success::into_auth)
     }
 
     /// Returns the parts of `wanted` that the user lacks. The default user is the caller.

@@ -6,26 +6,10 @@ use super::context::{Applied, Context, IdempotencyKey};
 use super::refusal::{Refusal, Refused};
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Delete, Put};
-use crate::state::outcome::{KeyValue, Success};
+use crate::state::outcome::{DeleteResult, KeyValue, PutResult, Success};
 
 /// Maximum key length.
 pub const MAX_KEY_BYTES: usize = 4096;
-
-/// The result of a put.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Replaced {
-    /// The key did not exist before.
-    pub created: bool,
-    /// The previous key-value, if requested.
-    pub prev: Option<KeyValue>,
-}
-
-/// The result of a delete.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Deleted {
-    /// The previous key-value, if requested.
-    pub prev: Option<KeyValue>,
-}
 
 /// The result of a get.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,16 +38,10 @@ pub fn check_key_size(key: &[u8]) -> Result<(), Refusal> {
 
 impl Api {
     /// Sets a key.
-    pub async fn put(&self, context: &Context<'_>, put: Put, idempotency: Option<IdempotencyKey>) -> Result<Applied<Replaced>, Refused> {
+    pub async fn put(&self, context: &Context<'_>, put: Put, idempotency: Option<IdempotencyKey>) -> Result<Applied<PutResult>, Refused> {
         check_put(&put, &self.0.config.limits)?;
         let applied = self.0.access.propose(context, Body::Put(put), idempotency).await?;
-        applied.of_kind(|success| {
-            if let Success::Put { created, prev, .. } = success {
-                Ok(Replaced { created, prev })
-            } else {
-                Err(success)
-            }
-        })
+        applied.of_kind(Success::into_put)
     }
 
     /// Deletes a key.
@@ -72,16 +50,10 @@ impl Api {
         context: &Context<'_>,
         delete: Delete,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<Applied<Deleted>, Refused> {
+    ) -> Result<Applied<DeleteResult>, Refused> {
         check_key(&delete.key)?;
         let applied = self.0.access.propose(context, Body::Delete(delete), idempotency).await?;
-        applied.of_kind(|success| {
-            if let Success::Delete { prev } = success {
-                Ok(Deleted { prev })
-            } else {
-                Err(success)
-            }
-        })
+        applied.of_kind(Success::into_delete)
     }
 
     /// Reads a key at the given revision, or at the current revision.

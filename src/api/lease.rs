@@ -13,7 +13,7 @@ use crate::node::{LeaderReply, LeaderRequest};
 use crate::state::StateReader;
 use crate::state::auth::share::Tier;
 use crate::state::command::{Body, LeaseGrant, LeaseRevoke};
-use crate::state::outcome::Success;
+use crate::state::outcome::{LeaseGrantResult, Success};
 use crate::state::reader::LeaseInfo;
 
 /// Maximum TTL of a lease: 285 years, as in etcd.
@@ -21,15 +21,6 @@ pub const MAX_TTL: Duration = Duration::from_secs(9_000_000_000);
 
 /// Maximum number of leases of a user without permission on any key. Such a user cannot attach keys.
 const MAX_UNPRIVILEGED_LEASES: u64 = 100;
-
-/// The result of a lease grant.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Granted {
-    /// The lease ID.
-    pub id: u64,
-    /// The granted TTL.
-    pub ttl_ms: u64,
-}
 
 /// The leases at a revision of the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,16 +51,10 @@ impl Api {
         context: &Context<'_>,
         grant: LeaseGrant,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<Applied<Granted>, Refused> {
+    ) -> Result<Applied<LeaseGrantResult>, Refused> {
         self.check_lease_limit(context, idempotency.as_ref()).await?;
         let applied = self.0.access.propose(context, Body::LeaseGrant(grant), idempotency).await?;
-        applied.of_kind(|success| {
-            if let Success::LeaseGrant { id, ttl_ms } = success {
-                Ok(Granted { id, ttl_ms })
-            } else {
-                Err(success)
-            }
-        })
+        applied.of_kind(Success::into_lease_grant)
     }
 
     /// Enforces `limits.max_leases_per_user`. Like the store quota, it is checked before the proposal, so grants in flight can exceed it.
@@ -105,13 +90,7 @@ impl Api {
     pub async fn revoke_lease(&self, context: &Context<'_>, id: u64, idempotency: Option<IdempotencyKey>) -> Result<Applied<u64>, Refused> {
         let revoke = Body::LeaseRevoke(LeaseRevoke { id });
         let applied = self.0.access.propose(context, revoke, idempotency).await?;
-        applied.of_kind(|success| {
-            if let Success::LeaseRevoke { deleted } = success {
-                Ok(deleted)
-            } else {
-                Err(success)
-            }
-        })
+        applied.of_kind(Success::into_lease_revoke)
     }
 
     /// Renews a lease and returns its granted TTL in milliseconds. `left_ms` caps the new remaining TTL.

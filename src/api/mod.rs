@@ -44,12 +44,12 @@ pub use self::auth::{AuthStatus, NewToken};
 pub use self::backup::Backup;
 pub use self::context::{Applied, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, SignedIn};
 pub use self::figures::Figures;
-pub use self::kv::{Deleted, MAX_KEY_BYTES, Replaced, Seen, check_key, check_key_size};
-pub use self::lease::{Granted, Lease, Leases, MAX_TTL};
+pub use self::kv::{MAX_KEY_BYTES, Seen, check_key, check_key_size};
+pub use self::lease::{Lease, Leases, MAX_TTL};
 use self::logins::Logins;
 pub use self::member::{Changed, Health, Leader, Member, Members, Progress};
 use self::permits::{Permit, Permits};
-pub use self::range::{CHUNK_BYTES, DeletedRange, RangeStream};
+pub use self::range::{CHUNK_BYTES, RangeStream};
 pub use self::refusal::{Late, Outcome, Refusal, Refused};
 use self::sign_in::Renewals;
 pub use self::sign_in::{Lasting, NewPassword};
@@ -57,7 +57,7 @@ pub use self::standing::Standing;
 pub use self::status::Status;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub(crate) use self::txn::check_txn;
-pub use self::txn::{MAX_TXN_DEPTH, TxnList, TxnResult, changes_each_key_once};
+pub use self::txn::{MAX_TXN_DEPTH, TxnList, changes_each_key_once};
 pub use self::watch::{NewWatch, Watch};
 use crate::config::Config;
 pub use crate::node::NewMember;
@@ -74,7 +74,9 @@ pub use crate::state::command::{
 };
 pub use crate::state::folders::{FolderPage, FolderQuery};
 pub use crate::state::history::{HistoryPage, HistoryQuery, PastChange};
-pub use crate::state::outcome::{ConflictCode, KeyValue, TxnResponse};
+pub use crate::state::outcome::{
+    ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, TxnResponse, TxnResult,
+};
 pub use crate::state::reader::{LeaseInfo, RangePage, RangeQuery};
 pub use crate::state::watch::{Change, Changes, Encoded, Event, EventKind, WatchFilter, WatchMark};
 pub use crate::transport::{PeerMetrics, StreamMetrics};

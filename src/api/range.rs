@@ -9,22 +9,13 @@ use super::refusal::{Refusal, Refused};
 use super::txn::max_answer_bytes;
 use super::{Api, blocking};
 use crate::state::command::{Body, DeleteRange};
-use crate::state::outcome::{KeyValue, Success};
+use crate::state::outcome::{DeleteRangeResult, Success};
 use crate::state::reader::{Pin, RangePage, RangeQuery};
 
 /// Maximum number of keys in a chunk of a stream.
 const CHUNK_KEYS: usize = 512;
 /// Approximate size limit of the keys and values in a chunk of a stream.
 pub const CHUNK_BYTES: usize = 256 << 10;
-
-/// The result of a range delete.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DeletedRange {
-    /// Number of keys deleted.
-    pub deleted: u64,
-    /// The deleted key-values, if requested.
-    pub prev: Vec<KeyValue>,
-}
 
 impl Api {
     /// Reads a page of a range. Reading and encoding a large page is slow, so both the read and `answer` run on the blocking thread pool,
@@ -74,18 +65,12 @@ impl Api {
         context: &Context<'_>,
         mut delete: DeleteRange,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<Applied<DeletedRange>, Refused> {
+    ) -> Result<Applied<DeleteRangeResult>, Refused> {
         let limits = &self.0.config.limits;
         delete.max_keys = limits.max_range_delete;
         delete.max_answer_bytes = if delete.want_prev { max_answer_bytes(limits) } else { 0 };
         let applied = self.0.access.propose(context, Body::DeleteRange(delete), idempotency).await?;
-        applied.of_kind(|success| {
-            if let Success::DeleteRange { deleted, prev } = success {
-                Ok(DeletedRange { deleted, prev })
-            } else {
-                Err(success)
-            }
-        })
+        applied.of_kind(Success::into_delete_range)
     }
 }
 

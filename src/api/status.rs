@@ -134,13 +134,13 @@ impl Api {
     ) -> Result<Applied<u64>, Refused> {
         let compact = Body::Compact(Compact { revision });
         let applied = self.0.access.propose(context, compact, idempotency).await?;
-        applied.of_kind(compacted)
+        applied.of_kind(Success::into_compact)
     }
 
     /// Jumps to a later revision, compacts all history and returns the compacted revision.
     pub async fn leap(&self, context: &Context<'_>, revision: u64, idempotency: Option<IdempotencyKey>) -> Result<Applied<u64>, Refused> {
         let applied = self.0.access.propose(context, Body::Leap(Leap { revision }), idempotency).await?;
-        applied.of_kind(compacted)
+        applied.of_kind(Success::into_compact)
     }
 
     /// Waits until this member has deleted the history that was compacted up to a revision.
@@ -159,14 +159,5 @@ impl Api {
         let hash = blocking(move || Ok(reader.hash(revision)?)).await?;
         self.0.access.confirm(&context.caller, Request::Hash)?;
         Ok(hash)
-    }
-}
-
-/// Extracts the result of a compaction or revision jump.
-fn compacted(success: Success) -> Result<u64, Success> {
-    if let Success::Compact { compacted_revision } = success {
-        Ok(compacted_revision)
-    } else {
-        Err(success)
     }
 }

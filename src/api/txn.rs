@@ -14,7 +14,7 @@ use super::refusal::{Refusal, Refused};
 use super::{Api, blocking};
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
-use crate::state::outcome::{Success, TxnResponse};
+use crate::state::outcome::{Success, TxnResult};
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
 const MAX_ANSWER_BYTES: u64 = 16 << 20;
@@ -38,15 +38,6 @@ pub enum TxnList {
     Else,
 }
 
-/// The result of a transaction.
-#[derive(Debug, Clone, PartialEq)]
-pub struct TxnResult {
-    /// All comparisons were true.
-    pub succeeded: bool,
-    /// One response per executed operation.
-    pub responses: Vec<TxnResponse>,
-}
-
 impl Api {
     /// Executes a transaction. Overwrites the limits in `txn`.
     pub async fn txn(
@@ -60,7 +51,7 @@ impl Api {
             return self.read_txn(context, txn).await;
         }
         let applied = self.0.access.propose(context, Body::Txn(txn), idempotency).await?;
-        applied.of_kind(into_result)
+        applied.of_kind(Success::into_txn)
     }
 
     async fn read_txn(&self, context: &Context<'_>, txn: Txn) -> Result<Applied<TxnResult>, Refused> {
@@ -79,15 +70,7 @@ impl Api {
             replayed: false,
             result,
         };
-        applied.of_kind(into_result)
-    }
-}
-
-fn into_result(success: Success) -> Result<TxnResult, Success> {
-    if let Success::Txn { succeeded, responses } = success {
-        Ok(TxnResult { succeeded, responses })
-    } else {
-        Err(success)
+        applied.of_kind(Success::into_txn)
     }
 }
 

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use metcd::state::command::{
     Body, Command, Compare, CompareOp, CompareTarget, Conditions, DeleteRange, KeySpan, Put, SortBy, Txn, TxnGet, TxnOpBody,
 };
-use metcd::state::outcome::{KeyValue, Outcome, Refusal, Success, TxnResponse};
+use metcd::state::outcome::{
+    DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, Outcome, PutResult, Refusal, Success, TxnResponse, TxnResult,
+};
 use metcd::state::watch::{Event, EventKind};
 
 pub type Keys = BTreeMap<Vec<u8>, KeyValue>;
@@ -228,16 +230,16 @@ impl Model {
                 }
                 let prev = self.now.get(&put.key[..]).filter(|_| put.want_prev).cloned();
                 let (created, lease) = self.set(put);
-                Ok(Success::Put { created, prev, lease })
+                Ok(Success::Put(PutResult { created, prev, lease }))
             }
             Body::Delete(delete) => {
                 let old = self.now.get(&delete.key[..]).cloned();
                 check(delete.conditions.as_ref(), old.as_ref())?;
                 let old = old.ok_or(Refusal::NotFound)?;
                 self.remove(&delete.key);
-                Ok(Success::Delete {
+                Ok(Success::Delete(DeleteResult {
                     prev: Some(old).filter(|_| delete.want_prev),
-                })
+                }))
             }
             Body::DeleteRange(delete) => {
                 let keys = self.keys_in(&delete.span);
@@ -249,7 +251,7 @@ impl Model {
                     });
                 }
                 let prev = self.delete_all(delete);
-                Ok(Success::DeleteRange { deleted: found, prev })
+                Ok(Success::DeleteRange(DeleteRangeResult { deleted: found, prev }))
             }
             Body::Txn(txn) => {
                 let mut path = Path::default();
@@ -257,13 +259,13 @@ impl Model {
                 self.check(&path, txn.max_keys)?;
                 let mut verdicts = path.verdicts.into_iter();
                 let (succeeded, responses) = self.txn(txn, &mut verdicts);
-                Ok(Success::Txn { succeeded, responses })
+                Ok(Success::Txn(TxnResult { succeeded, responses }))
             }
             Body::LeaseGrant(grant) if self.leases.contains_key(&grant.id) => Err(Refusal::LeaseExists { id: grant.id }),
-            Body::LeaseGrant(grant) => Ok(Success::LeaseGrant {
+            Body::LeaseGrant(grant) => Ok(Success::LeaseGrant(LeaseGrantResult {
                 id: self.grant(grant.id, grant.ttl_ms, false),
                 ttl_ms: grant.ttl_ms,
-            }),
+            })),
             Body::LeaseRevoke(revoke) => self.end_lease(revoke.id),
             Body::LeaseExpire(expire) if expire.term != term => Err(Refusal::Void),
             Body::LeaseExpire(expire) => self.end_lease(expire.id),

@@ -7,7 +7,7 @@ use metcd::state::command::{
     Body, Command, Compact, Compare, Conditions, Delete, DeleteRange, Evict, FEATURE_LEVEL, Idempotency, KeySpan, Leap, LeaseExpire,
     LeaseGrant, LeaseRevoke, Put, RevisionFilter, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use metcd::state::outcome::{Outcome, Refusal, Success, TxnResponse};
+use metcd::state::outcome::{DeleteRangeResult, DeleteResult, Outcome, PutResult, Refusal, Success, TxnResponse, TxnResult};
 use metcd::state::reader::{RangeQuery, ReadError};
 use metcd::state::watch::{Change, Event, EventKind, WatchFilter};
 use metcd::state::{State, StateReader};
@@ -273,9 +273,9 @@ pub fn log_of(steps: &[Step], first_index: u64, model: &mut Model) -> Vec<(Entry
 /// changes unless its revision is compacted.
 fn is_kept(outcome: &Outcome, compacted_revision: u64) -> bool {
     match &outcome.result {
-        Ok(Success::Put { prev, .. } | Success::Delete { prev }) => prev.is_none(),
-        Ok(Success::DeleteRange { prev, .. }) => prev.is_empty(),
-        Ok(Success::Txn { responses, .. }) => {
+        Ok(Success::Put(PutResult { prev, .. }) | Success::Delete(DeleteResult { prev })) => prev.is_none(),
+        Ok(Success::DeleteRange(DeleteRangeResult { prev, .. })) => prev.is_empty(),
+        Ok(Success::Txn(TxnResult { responses, .. })) => {
             let is_small = responses.iter().all(|response| match response {
                 TxnResponse::Put { prev, .. } => prev.is_none(),
                 TxnResponse::Delete { prev, .. } => prev.is_empty(),
@@ -564,11 +564,11 @@ fn duplicate_proposal_replays_the_stored_result() {
     let again = state.apply(&[entry(3, 2, &payload(1, 1, 1, commands))]).unwrap();
     assert_eq!(
         first[0].1.result,
-        Ok(Success::Put {
+        Ok(Success::Put(PutResult {
             created: true,
             prev: None,
             lease: 0
-        })
+        }))
     );
     assert_eq!(
         again[0],

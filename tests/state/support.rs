@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use metcd::state::command::{
     Body, Command, Delete, DeleteRange, EntryPayload, FEATURE_LEVEL, Idempotency, KeySpan, MemberRecord, Put, Stamp,
 };
-use metcd::state::outcome::{Outcome, Refusal, Success};
+use metcd::state::outcome::{Outcome, PutResult, Refusal, Success};
 use metcd::state::reader::RangeQuery;
 use metcd::state::watch::{Change, WatchFilter, Watcher};
 use metcd::state::{Record, State, StateReader, level};
@@ -231,7 +231,7 @@ pub fn drain(watcher: &mut Watcher) -> Vec<Change> {
 }
 
 pub fn created(outcome: &Outcome) -> bool {
-    matches!(outcome.result, Ok(Success::Put { created: true, .. }))
+    matches!(outcome.result, Ok(Success::Put(PutResult { created: true, .. })))
 }
 
 pub fn refusal(outcome: &Outcome) -> Option<&Refusal> {

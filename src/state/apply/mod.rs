@@ -21,7 +21,7 @@ use super::log::auth_command::CallerId;
 use super::log::command::{Body, Command, Conditions, Delete, DeleteRange, EntryPayload, LeaseGrant, Put, Stamp, hold_at};
 use super::log::level::THIRD;
 use super::log::needs::Need;
-use super::log::outcome::{KeyValue, Outcome, Refusal, Success};
+use super::log::outcome::{DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, Outcome, PutResult, Refusal, Success};
 use super::log::{ProposalId, facts};
 use super::mvcc::counts::{Counts, Life};
 use super::mvcc::key::{descending, push_escaped, row_key};
@@ -411,11 +411,11 @@ impl<'a> Batch<'a> {
         }
         let prev = self.load_if(put.want_prev, current.as_ref())?;
         let lease = self.put_key(put, current.as_ref())?;
-        Ok(Ok(Success::Put {
+        Ok(Ok(Success::Put(PutResult {
             created: current.is_none(),
             prev,
             lease,
-        }))
+        })))
     }
 
     /// Returns the lease that a put requests if it cannot be attached.
@@ -452,7 +452,7 @@ impl<'a> Batch<'a> {
         };
         let prev = self.load_if(delete.want_prev, Some(&current))?;
         self.delete_key(&delete.key, &current.version);
-        Ok(Ok(Success::Delete { prev }))
+        Ok(Ok(Success::Delete(DeleteResult { prev })))
     }
 
     fn delete_range(&mut self, delete: &DeleteRange) -> Result<Result<Success, Refusal>, StateError> {
@@ -476,10 +476,10 @@ impl<'a> Batch<'a> {
             }
             self.delete_key(key, &current.version);
         }
-        Ok(Ok(Success::DeleteRange {
+        Ok(Ok(Success::DeleteRange(DeleteRangeResult {
             deleted: keys.len() as u64,
             prev,
-        }))
+        })))
     }
 
     fn new_lease(&mut self, ttl_ms: u64, is_owned: bool) -> u64 {
@@ -505,7 +505,7 @@ impl<'a> Batch<'a> {
             self.core.leases.grant(grant.id, grant.ttl_ms, false, self.user);
             grant.id
         };
-        Ok(Success::LeaseGrant { id, ttl_ms: grant.ttl_ms })
+        Ok(Success::LeaseGrant(LeaseGrantResult { id, ttl_ms: grant.ttl_ms }))
     }
 
     /// Deletes a revoked or expired lease and its keys in one revision.

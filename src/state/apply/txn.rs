@@ -3,7 +3,7 @@
 use super::Batch;
 use crate::state::error::StateError;
 use crate::state::log::command::{Body, Command, DeleteRange, Put, Txn};
-use crate::state::log::outcome::{Outcome, Refusal, Success, TxnResponse};
+use crate::state::log::outcome::{Outcome, Refusal, Success, TxnResponse, TxnResult};
 use crate::state::mvcc::keyspace::Keyspace;
 use crate::state::mvcc::txn::{self, Bounds, Path, Step, Stop};
 
@@ -14,10 +14,10 @@ impl Batch<'_> {
             Err(Stop::Refused(refusal)) => return Ok(Err(refusal)),
             Err(Stop::Failed(error)) => return Err(error),
         };
-        Ok(Ok(Success::Txn {
+        Ok(Ok(Success::Txn(TxnResult {
             succeeded: path.succeeded,
             responses: self.run(&path)?,
-        }))
+        })))
     }
 
     /// Evaluates the comparisons and validates the selected operations.
@@ -67,10 +67,10 @@ impl Batch<'_> {
         let read = |keys: Keyspace<'_>, txn: &Txn| {
             let path = txn::decide(keys, txn, &mut Bounds::of(txn))?;
             txn::check_revisions(&path.operations(), compacted_revision, revision)?;
-            Ok(Success::Txn {
+            Ok(Success::Txn(TxnResult {
                 succeeded: path.succeeded,
                 responses: txn::read(keys, &path)?,
-            })
+            }))
         };
         let result = match &command.body {
             Some(Body::Txn(txn)) if revision >= compacted_revision => self.keys().at(Some(revision), |keys| match read(keys, txn) {

@@ -1,4 +1,7 @@
 //! Command results. They are determined at apply and equal on all members.
+//!
+//! The API layers receive these types unchanged. Types with protobuf tags are also stored (see `record`), so a new field needs a feature
+//! level.
 
 use bytes::Bytes;
 
@@ -19,40 +22,15 @@ pub struct Outcome {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Success {
     /// The result of a put.
-    Put {
-        /// The key was new.
-        created: bool,
-        /// The previous key-value, if requested.
-        prev: Option<KeyValue>,
-        /// The attached lease, 0 = none.
-        lease: u64,
-    },
+    Put(PutResult),
     /// The result of a single-key delete.
-    Delete {
-        /// The previous key-value, if requested.
-        prev: Option<KeyValue>,
-    },
+    Delete(DeleteResult),
     /// The result of a range delete. The revision increases only if keys were deleted.
-    DeleteRange {
-        /// Number of keys deleted.
-        deleted: u64,
-        /// The deleted key-values, if requested.
-        prev: Vec<KeyValue>,
-    },
+    DeleteRange(DeleteRangeResult),
     /// The result of a transaction.
-    Txn {
-        /// All comparisons were true.
-        succeeded: bool,
-        /// One response per executed operation.
-        responses: Vec<TxnResponse>,
-    },
+    Txn(TxnResult),
     /// A lease was granted.
-    LeaseGrant {
-        /// The lease ID.
-        id: u64,
-        /// The TTL in milliseconds.
-        ttl_ms: u64,
-    },
+    LeaseGrant(LeaseGrantResult),
     /// A lease and its keys were deleted.
     LeaseRevoke {
         /// Number of keys deleted.
@@ -69,14 +47,88 @@ pub enum Success {
     Done,
 }
 
+/// The result of a put.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct PutResult {
+    /// The key was new.
+    #[prost(bool, tag = "1")]
+    pub created: bool,
+    /// The previous key-value, if requested.
+    #[prost(message, optional, tag = "2")]
+    pub prev: Option<KeyValue>,
+    /// The attached lease, 0 = none.
+    #[prost(uint64, tag = "3")]
+    pub lease: u64,
+}
+
+/// The result of a single-key delete.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct DeleteResult {
+    /// The previous key-value, if requested.
+    #[prost(message, optional, tag = "1")]
+    pub prev: Option<KeyValue>,
+}
+
+/// The result of a range delete. The revision increases only if keys were deleted.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct DeleteRangeResult {
+    /// Number of keys deleted.
+    #[prost(uint64, tag = "1")]
+    pub deleted: u64,
+    /// The deleted key-values, if requested.
+    #[prost(message, repeated, tag = "2")]
+    pub prev: Vec<KeyValue>,
+}
+
+/// The result of a transaction.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TxnResult {
+    /// All comparisons were true.
+    pub succeeded: bool,
+    /// One response per executed operation.
+    pub responses: Vec<TxnResponse>,
+}
+
+/// The result of a lease grant.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct LeaseGrantResult {
+    /// The lease ID.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The TTL in milliseconds.
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+}
+
+/// Defines a method of [`Success`] for each variant that carries a result.
+macro_rules! accessors {
+    ($($name:ident -> $result:ty: $variant:pat => $value:ident;)*) => {$(
+        /// Returns the result, or `self` if it belongs to another command.
+        pub fn $name(self) -> Result<$result, Success> {
+            if let $variant = self { Ok($value) } else { Err(self) }
+        }
+    )*};
+}
+
 impl Success {
+    accessors! {
+        into_put -> PutResult: Success::Put(result) => result;
+        into_delete -> DeleteResult: Success::Delete(result) => result;
+        into_delete_range -> DeleteRangeResult: Success::DeleteRange(result) => result;
+        into_txn -> TxnResult: Success::Txn(result) => result;
+        into_lease_grant -> LeaseGrantResult: Success::LeaseGrant(result) => result;
+        into_lease_revoke -> u64: Success::LeaseRevoke { deleted } => deleted;
+        into_compact -> u64: Success::Compact { compacted_revision } => compacted_revision;
+        into_auth -> AuthDone: Success::Auth(result) => result;
+    }
+
     /// Returns whether the result contains key-values, which may be large.
     pub(in crate::state) fn has_key_values(&self) -> bool {
         match self {
-            Success::Put { prev, .. } | Success::Delete { prev } => prev.is_some(),
-            Success::DeleteRange { prev, .. } => !prev.is_empty(),
-            Success::Txn { responses, .. } => responses.iter().any(TxnResponse::has_key_values),
-            Success::LeaseGrant { .. } | Success::LeaseRevoke { .. } | Success::Compact { .. } | Success::Auth(_) | Success::Done => false,
+            Success::Put(PutResult { prev, .. }) | Success::Delete(DeleteResult { prev }) => prev.is_some(),
+            Success::DeleteRange(DeleteRangeResult { prev, .. }) => !prev.is_empty(),
+            Success::Txn(TxnResult { responses, .. }) => responses.iter().any(TxnResponse::has_key_values),
+            Success::LeaseGrant(_) | Success::LeaseRevoke { .. } | Success::Compact { .. } | Success::Auth(_) | Success::Done => false,
         }
     }
 }
@@ -169,19 +221,25 @@ pub enum ConflictCode {
 }
 
 /// One key-value with its metadata.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct KeyValue {
     /// Key bytes.
+    #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
     /// Value bytes. Empty with `keys_only`.
+    #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
     /// Revision that created the key.
+    #[prost(uint64, tag = "3")]
     pub create_revision: u64,
     /// Revision of this value.
+    #[prost(uint64, tag = "4")]
     pub mod_revision: u64,
     /// Number of writes since it was created, from 1.
+    #[prost(uint64, tag = "5")]
     pub version: u64,
     /// Attached lease, 0 = none.
+    #[prost(uint64, tag = "6")]
     pub lease: u64,
 }
 

@@ -2,9 +2,9 @@
 //!
 //! The encoding must not change: record sizes determine at apply whether the idempotency table is full.
 
-use bytes::Bytes;
-
-use super::outcome::{KeyValue, Outcome, Refusal, Success, TxnResponse};
+use super::outcome::{
+    DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, Outcome, PutResult, Refusal, Success, TxnResponse, TxnResult,
+};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(in crate::state) struct OutcomeRecord {
@@ -17,15 +17,15 @@ pub(in crate::state) struct OutcomeRecord {
 #[derive(Clone, PartialEq, prost::Oneof)]
 enum ResultRecord {
     #[prost(message, tag = "10")]
-    Put(PutRecord),
+    Put(PutResult),
     #[prost(message, tag = "11")]
-    Delete(DeleteRecord),
+    Delete(DeleteResult),
     #[prost(uint64, tag = "12")]
     DeleteRange(u64),
     #[prost(message, tag = "13")]
     Txn(TxnRecord),
     #[prost(message, tag = "14")]
-    LeaseGrant(LeaseGrantRecord),
+    LeaseGrant(LeaseGrantResult),
     #[prost(uint64, tag = "15")]
     LeaseRevoke(u64),
     #[prost(uint64, tag = "16")]
@@ -34,7 +34,7 @@ enum ResultRecord {
     Done(bool),
     /// A range delete with the deleted key-values.
     #[prost(message, tag = "18")]
-    DeletedRange(DeletedRecord),
+    DeletedRange(DeleteRangeResult),
     #[prost(bool, tag = "20")]
     NotFound(bool),
     /// The current revision, 0 if the key does not exist.
@@ -42,38 +42,6 @@ enum ResultRecord {
     PreconditionFailed(u64),
     #[prost(uint64, tag = "22")]
     LeaseNotFound(u64),
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct PutRecord {
-    #[prost(bool, tag = "1")]
-    created: bool,
-    #[prost(message, optional, tag = "2")]
-    prev: Option<KeyValueRecord>,
-    #[prost(uint64, tag = "3")]
-    lease: u64,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct DeleteRecord {
-    #[prost(message, optional, tag = "1")]
-    prev: Option<KeyValueRecord>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct DeletedRecord {
-    #[prost(uint64, tag = "1")]
-    deleted: u64,
-    #[prost(message, repeated, tag = "2")]
-    prev: Vec<KeyValueRecord>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct LeaseGrantRecord {
-    #[prost(uint64, tag = "1")]
-    id: u64,
-    #[prost(uint64, tag = "2")]
-    ttl_ms: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -100,9 +68,9 @@ enum ResponseBody {
     Delete(u64),
     /// A put with the previous key-value.
     #[prost(message, tag = "4")]
-    Replaced(KeyValueRecord),
+    Replaced(KeyValue),
     #[prost(message, tag = "5")]
-    DeletedRange(DeletedRecord),
+    DeletedRange(DeleteRangeResult),
     #[prost(message, tag = "6")]
     Txn(TxnRecord),
 }
@@ -110,69 +78,11 @@ enum ResponseBody {
 #[derive(Clone, PartialEq, prost::Message)]
 struct GetRecord {
     #[prost(message, repeated, tag = "1")]
-    kvs: Vec<KeyValueRecord>,
+    kvs: Vec<KeyValue>,
     #[prost(uint64, tag = "2")]
     count: u64,
     #[prost(bool, tag = "3")]
     more: bool,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct KeyValueRecord {
-    #[prost(bytes = "bytes", tag = "1")]
-    key: Bytes,
-    #[prost(bytes = "bytes", tag = "2")]
-    value: Bytes,
-    #[prost(uint64, tag = "3")]
-    create_revision: u64,
-    #[prost(uint64, tag = "4")]
-    mod_revision: u64,
-    #[prost(uint64, tag = "5")]
-    version: u64,
-    #[prost(uint64, tag = "6")]
-    lease: u64,
-}
-
-impl From<&KeyValue> for KeyValueRecord {
-    fn from(kv: &KeyValue) -> KeyValueRecord {
-        let KeyValue {
-            key,
-            value,
-            create_revision,
-            mod_revision,
-            version,
-            lease,
-        } = kv.clone();
-        KeyValueRecord {
-            key,
-            value,
-            create_revision,
-            mod_revision,
-            version,
-            lease,
-        }
-    }
-}
-
-impl From<KeyValueRecord> for KeyValue {
-    fn from(record: KeyValueRecord) -> KeyValue {
-        let KeyValueRecord {
-            key,
-            value,
-            create_revision,
-            mod_revision,
-            version,
-            lease,
-        } = record;
-        KeyValue {
-            key,
-            value,
-            create_revision,
-            mod_revision,
-            version,
-            lease,
-        }
-    }
 }
 
 impl OutcomeRecord {
@@ -208,24 +118,15 @@ impl OutcomeRecord {
     /// Converts the record back to a result.
     pub(in crate::state) fn into_outcome(self) -> Option<Outcome> {
         let result = match self.result? {
-            ResultRecord::Put(PutRecord { created, prev, lease }) => Ok(Success::Put {
-                created,
-                prev: prev.map(Into::into),
-                lease,
-            }),
-            ResultRecord::Delete(DeleteRecord { prev }) => Ok(Success::Delete {
-                prev: prev.map(Into::into),
-            }),
-            ResultRecord::DeleteRange(deleted) => Ok(Success::DeleteRange { deleted, prev: Vec::new() }),
-            ResultRecord::DeletedRange(DeletedRecord { deleted, prev }) => Ok(Success::DeleteRange {
-                deleted,
-                prev: key_values(prev),
-            }),
-            ResultRecord::Txn(TxnRecord { succeeded, responses }) => Ok(Success::Txn {
+            ResultRecord::Put(result) => Ok(Success::Put(result)),
+            ResultRecord::Delete(result) => Ok(Success::Delete(result)),
+            ResultRecord::DeleteRange(deleted) => Ok(Success::DeleteRange(DeleteRangeResult { deleted, prev: Vec::new() })),
+            ResultRecord::DeletedRange(result) => Ok(Success::DeleteRange(result)),
+            ResultRecord::Txn(TxnRecord { succeeded, responses }) => Ok(Success::Txn(TxnResult {
                 succeeded,
                 responses: into_responses(responses)?,
-            }),
-            ResultRecord::LeaseGrant(LeaseGrantRecord { id, ttl_ms }) => Ok(Success::LeaseGrant { id, ttl_ms }),
+            })),
+            ResultRecord::LeaseGrant(result) => Ok(Success::LeaseGrant(result)),
             ResultRecord::LeaseRevoke(deleted) => Ok(Success::LeaseRevoke { deleted }),
             ResultRecord::Compact(compacted_revision) => Ok(Success::Compact { compacted_revision }),
             ResultRecord::Done(_) => Ok(Success::Done),
@@ -246,24 +147,15 @@ impl OutcomeRecord {
 impl From<&Success> for ResultRecord {
     fn from(success: &Success) -> ResultRecord {
         match success {
-            Success::Put { created, prev, lease } => ResultRecord::Put(PutRecord {
-                created: *created,
-                prev: prev.as_ref().map(Into::into),
-                lease: *lease,
-            }),
-            Success::Delete { prev } => ResultRecord::Delete(DeleteRecord {
-                prev: prev.as_ref().map(Into::into),
-            }),
-            Success::DeleteRange { deleted, prev } if prev.is_empty() => ResultRecord::DeleteRange(*deleted),
-            Success::DeleteRange { deleted, prev } => ResultRecord::DeletedRange(DeletedRecord {
-                deleted: *deleted,
-                prev: prev.iter().map(Into::into).collect(),
-            }),
-            Success::Txn { succeeded, responses } => ResultRecord::Txn(TxnRecord {
+            Success::Put(result) => ResultRecord::Put(result.clone()),
+            Success::Delete(result) => ResultRecord::Delete(result.clone()),
+            Success::DeleteRange(DeleteRangeResult { deleted, prev }) if prev.is_empty() => ResultRecord::DeleteRange(*deleted),
+            Success::DeleteRange(result) => ResultRecord::DeletedRange(result.clone()),
+            Success::Txn(TxnResult { succeeded, responses }) => ResultRecord::Txn(TxnRecord {
                 succeeded: *succeeded,
                 responses: responses.iter().map(Into::into).collect(),
             }),
-            Success::LeaseGrant { id, ttl_ms } => ResultRecord::LeaseGrant(LeaseGrantRecord { id: *id, ttl_ms: *ttl_ms }),
+            Success::LeaseGrant(result) => ResultRecord::LeaseGrant(*result),
             Success::LeaseRevoke { deleted } => ResultRecord::LeaseRevoke(*deleted),
             Success::Compact { compacted_revision } => ResultRecord::Compact(*compacted_revision),
             // Changes of users have no idempotency key.
@@ -276,16 +168,16 @@ impl From<&TxnResponse> for ResponseRecord {
     fn from(response: &TxnResponse) -> ResponseRecord {
         let body = match response {
             TxnResponse::Put { created, prev: None } => ResponseBody::Put(*created),
-            TxnResponse::Put { prev: Some(prev), .. } => ResponseBody::Replaced(prev.into()),
+            TxnResponse::Put { prev: Some(prev), .. } => ResponseBody::Replaced(prev.clone()),
             TxnResponse::Get { kvs, count, more } => ResponseBody::Get(GetRecord {
-                kvs: kvs.iter().map(Into::into).collect(),
+                kvs: kvs.clone(),
                 count: *count,
                 more: *more,
             }),
             TxnResponse::Delete { deleted, prev } if prev.is_empty() => ResponseBody::Delete(*deleted),
-            TxnResponse::Delete { deleted, prev } => ResponseBody::DeletedRange(DeletedRecord {
+            TxnResponse::Delete { deleted, prev } => ResponseBody::DeletedRange(DeleteRangeResult {
                 deleted: *deleted,
-                prev: prev.iter().map(Into::into).collect(),
+                prev: prev.clone(),
             }),
             TxnResponse::Txn { succeeded, responses } => ResponseBody::Txn(TxnRecord {
                 succeeded: *succeeded,
@@ -294,10 +186,6 @@ impl From<&TxnResponse> for ResponseRecord {
         };
         ResponseRecord { body: Some(body) }
     }
-}
-
-fn key_values(records: Vec<KeyValueRecord>) -> Vec<KeyValue> {
-    records.into_iter().map(Into::into).collect()
 }
 
 fn into_responses(records: Vec<ResponseRecord>) -> Option<Vec<TxnResponse>> {
@@ -310,18 +198,11 @@ impl ResponseRecord {
             ResponseBody::Put(created) => TxnResponse::Put { created, prev: None },
             ResponseBody::Replaced(prev) => TxnResponse::Put {
                 created: false,
-                prev: Some(prev.into()),
+                prev: Some(prev),
             },
-            ResponseBody::Get(GetRecord { kvs, count, more }) => TxnResponse::Get {
-                kvs: key_values(kvs),
-                count,
-                more,
-            },
+            ResponseBody::Get(GetRecord { kvs, count, more }) => TxnResponse::Get { kvs, count, more },
             ResponseBody::Delete(deleted) => TxnResponse::Delete { deleted, prev: Vec::new() },
-            ResponseBody::DeletedRange(DeletedRecord { deleted, prev }) => TxnResponse::Delete {
-                deleted,
-                prev: key_values(prev),
-            },
+            ResponseBody::DeletedRange(DeleteRangeResult { deleted, prev }) => TxnResponse::Delete { deleted, prev },
             ResponseBody::Txn(TxnRecord { succeeded, responses }) => TxnResponse::Txn {
                 succeeded,
                 responses: into_responses(responses)?,
@@ -347,26 +228,26 @@ mod tests {
             lease: 9,
         };
         let results = [
-            Ok(Success::Put {
+            Ok(Success::Put(PutResult {
                 created: true,
                 prev: None,
                 lease: 4,
-            }),
-            Ok(Success::Put {
+            })),
+            Ok(Success::Put(PutResult {
                 created: false,
                 prev: Some(kv.clone()),
                 lease: 0,
-            }),
-            Ok(Success::Delete { prev: Some(kv.clone()) }),
-            Ok(Success::DeleteRange {
+            })),
+            Ok(Success::Delete(DeleteResult { prev: Some(kv.clone()) })),
+            Ok(Success::DeleteRange(DeleteRangeResult {
                 deleted: 0,
                 prev: Vec::new(),
-            }),
-            Ok(Success::DeleteRange {
+            })),
+            Ok(Success::DeleteRange(DeleteRangeResult {
                 deleted: 1,
                 prev: vec![kv.clone()],
-            }),
-            Ok(Success::Txn {
+            })),
+            Ok(Success::Txn(TxnResult {
                 succeeded: false,
                 responses: vec![
                     TxnResponse::Put {
@@ -396,8 +277,8 @@ mod tests {
                         prev: Vec::new(),
                     },
                 ],
-            }),
-            Ok(Success::LeaseGrant { id: 1, ttl_ms: 2 }),
+            })),
+            Ok(Success::LeaseGrant(LeaseGrantResult { id: 1, ttl_ms: 2 })),
             Ok(Success::LeaseRevoke { deleted: 3 }),
             Ok(Success::Compact { compacted_revision: 4 }),
             Ok(Success::Done),

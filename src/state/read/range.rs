@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::reader::StateReader;
 use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy, Txn};
-use crate::state::log::outcome::{KeyValue, Refusal, Success};
+use crate::state::log::outcome::{KeyValue, Refusal, Success, TxnResult};
 use crate::state::mvcc::key::IndexSpan;
 use crate::state::mvcc::keyspace::{Changed, Choice, Current, Keyspace};
 use crate::state::mvcc::kv::{self, Hit};
@@ -189,10 +189,10 @@ impl StateReader {
         let responses = txn::read(keys, &path)?;
         // Check again, because a past revision may have been compacted and collected during the read.
         txn::check_revisions(&operations, self.compacted_revision(), at)?;
-        Ok(Success::Txn {
+        Ok(Success::Txn(TxnResult {
             succeeded: path.succeeded,
             responses,
-        })
+        }))
     }
 
     pub(in crate::state) fn load(&self, hits: Vec<Hit>, keys_only: bool) -> Result<Vec<KeyValue>, ReadError> {

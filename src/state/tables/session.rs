@@ -14,7 +14,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use crate::state::error::StateError;
 use crate::state::log::command::{Body, Command};
 use crate::state::log::level::{SECOND, decode_whole};
-use crate::state::log::outcome::{Outcome, Refusal, Success, TxnResponse};
+use crate::state::log::outcome::{DeleteResult, Outcome, PutResult, Refusal, Success, TxnResponse, TxnResult};
 use crate::state::log::record::OutcomeRecord;
 use crate::store::{KvStore, Table, WriteBatch};
 
@@ -59,18 +59,18 @@ impl Code {
             _ => false,
         };
         match &outcome.result {
-            Ok(Success::Put {
+            Ok(Success::Put(PutResult {
                 created,
                 lease: 0,
                 prev: None,
-            }) if !wants_prev => {
+            })) if !wants_prev => {
                 if *created {
                     Code::Created
                 } else {
                     Code::Replaced
                 }
             }
-            Ok(Success::Delete { prev: None }) if !wants_prev => Code::Deleted,
+            Ok(Success::Delete(DeleteResult { prev: None })) if !wants_prev => Code::Deleted,
             Ok(Success::Done) => Code::Done,
             Err(Refusal::NotFound) => Code::NotFound,
             _ => Code::Unknown,
@@ -81,7 +81,7 @@ impl Code {
     fn since_2(outcome: &Outcome) -> (Code, Option<Arc<[u8]>>) {
         match &outcome.result {
             // A result replayed from an idempotency record is not recomputed, because that record provides it.
-            Ok(Success::Txn { responses, .. }) if !outcome.replayed && !responses.iter().any(TxnResponse::has_changed) => {
+            Ok(Success::Txn(TxnResult { responses, .. })) if !outcome.replayed && !responses.iter().any(TxnResponse::has_changed) => {
                 (Code::Read, None)
             }
             // Results of authentication commands have no record format.
@@ -134,17 +134,17 @@ impl Block {
                 let outcome = record.and_then(OutcomeRecord::into_outcome);
                 outcome.map_or(Err(Refusal::AlreadyApplied), |outcome| outcome.result)
             }
-            Code::Created => Ok(Success::Put {
+            Code::Created => Ok(Success::Put(PutResult {
                 created: true,
                 prev: None,
                 lease: 0,
-            }),
-            Code::Replaced => Ok(Success::Put {
+            })),
+            Code::Replaced => Ok(Success::Put(PutResult {
                 created: false,
                 prev: None,
                 lease: 0,
-            }),
-            Code::Deleted => Ok(Success::Delete { prev: None }),
+            })),
+            Code::Deleted => Ok(Success::Delete(DeleteResult { prev: None })),
             Code::NotFound => Err(Refusal::NotFound),
             Code::Done => Ok(Success::Done),
         };

@@ -1,6 +1,6 @@
 //! Reports responses to the oracles and updates the client's state.
 
-use metcd::state::outcome::{KeyValue, Outcome, Refusal, Success};
+use metcd::state::outcome::{DeleteRangeResult, KeyValue, LeaseGrantResult, Outcome, PutResult, Refusal, Success, TxnResult};
 
 use super::{ACCOUNTS, DEPOSIT, Intent, Pending, account, amount_of, key_name, text_of, value_of};
 use crate::calls::{Answer, Request};
@@ -129,8 +129,8 @@ impl World {
         }
         let revision = outcome.revision;
         let made_change = match &outcome.result {
-            Ok(Success::Put { .. } | Success::Delete { .. }) => true,
-            Ok(Success::Txn { succeeded, .. }) => *succeeded,
+            Ok(Success::Put(_) | Success::Delete(_)) => true,
+            Ok(Success::Txn(TxnResult { succeeded, .. })) => *succeeded,
             Ok(_) | Err(_) => false,
         };
         if !outcome.replayed || made_change {
@@ -147,7 +147,7 @@ impl World {
             existed,
         };
         match (&pending.intent, &outcome.result) {
-            (Intent::Put { key, value, expect }, Ok(Success::Put { created, .. })) => {
+            (Intent::Put { key, value, expect }, Ok(Success::Put(PutResult { created, .. }))) => {
                 note(key, write(*expect, Some(*value), true, Some(!created)));
                 self.oracle.history.note_acknowledged(key, Some(&text_of(*value)), revision);
                 self.clients[client].known.insert(key.clone(), (revision, Some(*value)));
@@ -156,14 +156,14 @@ impl World {
                 note(key, write(*expect, Some(*value), false, None));
                 self.oracle.history.note_refused(&text_of(*value))?;
             }
-            (Intent::Delete { key, expect }, Ok(Success::Delete { .. })) => {
+            (Intent::Delete { key, expect }, Ok(Success::Delete(_))) => {
                 note(key, write(*expect, None, true, Some(true)));
                 self.oracle.history.note_acknowledged(key, None, revision);
                 self.oracle.deletes.note(key, revision)?;
             }
             (Intent::Delete { key, .. }, Err(Refusal::NotFound)) => note(key, Action::Read(None)),
             (Intent::Delete { key, expect }, Err(Refusal::PreconditionFailed { .. })) => note(key, write(*expect, None, false, None)),
-            (Intent::DeleteAll, Ok(Success::DeleteRange { deleted, .. })) => {
+            (Intent::DeleteAll, Ok(Success::DeleteRange(DeleteRangeResult { deleted, .. }))) => {
                 (0..self.plan.keys + 2).for_each(|n| note(&key_name(n), write(Expect::Anything, None, true, None)));
                 self.oracle.deletes.note_all(*deleted, revision)?;
             }
@@ -175,7 +175,7 @@ impl World {
                     other,
                     other_value,
                 },
-                Ok(Success::Txn { succeeded, .. }),
+                Ok(Success::Txn(TxnResult { succeeded, .. })),
             ) => {
                 note(key, write(Expect::Is(*seen), Some(*value), *succeeded, None));
                 if *succeeded {
@@ -187,14 +187,14 @@ impl World {
                     self.oracle.history.note_refused(&text_of(*other_value))?;
                 }
             }
-            (Intent::CreateBank { text }, Ok(Success::Txn { succeeded, .. })) => {
+            (Intent::CreateBank { text }, Ok(Success::Txn(TxnResult { succeeded, .. }))) => {
                 if *succeeded {
                     (0..ACCOUNTS).for_each(|n| self.oracle.history.note_acknowledged(&account(n), Some(text), revision));
                 } else {
                     self.oracle.history.note_refused(text)?;
                 }
             }
-            (Intent::Transfer { texts }, Ok(Success::Txn { succeeded, .. })) => {
+            (Intent::Transfer { texts }, Ok(Success::Txn(TxnResult { succeeded, .. }))) => {
                 for (key, text) in texts {
                     match succeeded {
                         true => self.oracle.history.note_acknowledged(key, Some(text), revision),
@@ -203,13 +203,13 @@ impl World {
                 }
                 self.clients[client].bank.clear();
             }
-            (Intent::Grant, Ok(Success::LeaseGrant { id, ttl_ms })) => {
+            (Intent::Grant, Ok(Success::LeaseGrant(LeaseGrantResult { id, ttl_ms }))) => {
                 self.oracle.lease.note_granted(*id)?;
                 self.oracle.lease.note_alive(*id, pending.asked, *ttl_ms);
                 self.clients[client].leases.push(*id);
                 self.stats.leases += 1;
             }
-            (Intent::PutLeased { key, text }, Ok(Success::Put { .. })) => {
+            (Intent::PutLeased { key, text }, Ok(Success::Put(_))) => {
                 self.oracle.history.note_acknowledged(key, Some(text), revision);
             }
             (Intent::PutLeased { text, .. }, Err(Refusal::LeaseNotFound { .. })) => self.oracle.history.note_refused(text)?,

@@ -62,12 +62,12 @@ fn duplicate_txn_returns_its_first_result_unless_it_contains_previous_values() {
         })
     };
     let created = twice(update(TxnOpBody::Put(put(b"k", b"1"))));
-    assert!(matches!(&created.0.result, Ok(Success::Txn { succeeded: true, .. })));
+    assert!(matches!(&created.0.result, Ok(Success::Txn(TxnResult { succeeded: true, .. }))));
     assert_eq!(created.0.result, created.1.result);
     // The get of a failed transaction returns the original value, although the key has changed.
     let failed = twice(update(TxnOpBody::Put(put(b"k", b"2"))));
     assert!(
-        matches!(&failed.0.result, Ok(Success::Txn { succeeded: false, responses }) if matches!(&responses[..], [TxnResponse::Get { kvs, .. }] if kvs.len() == 1))
+        matches!(&failed.0.result, Ok(Success::Txn(TxnResult { succeeded: false, responses })) if matches!(&responses[..], [TxnResponse::Get { kvs, .. }] if kvs.len() == 1))
     );
     assert_eq!((&failed.0.result, failed.0.revision), (&failed.1.result, failed.1.revision));
     let granted = twice(Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: 0 }));

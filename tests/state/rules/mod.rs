@@ -18,7 +18,9 @@ use metcd::state::command::{
     Body, Compact, Compare, CompareOp, CompareTarget, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, HashReport, KeySpan, LeaseExpire,
     LeaseGrant, LeaseRevoke, MemberRecord, MemberUpdate, MembershipChange, Put, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use metcd::state::outcome::{ConflictCode, KeyValue, Outcome, Refusal, Success, TxnResponse};
+use metcd::state::outcome::{
+    ConflictCode, DeleteRangeResult, KeyValue, LeaseGrantResult, Outcome, PutResult, Refusal, Success, TxnResponse, TxnResult,
+};
 use metcd::state::reader::{RangeQuery, ReadError};
 use metcd::state::{ConfDecision, LeaseChange, State, StateError};
 use metcd::store::{KvStore, MemoryStore, WriteBatch};
@@ -39,8 +41,8 @@ fn txn_of(ops: Vec<TxnOpBody>) -> Body {
 
 fn lease_of(outcome: &Outcome) -> u64 {
     match &outcome.result {
-        Ok(Success::Put { lease, .. }) => *lease,
-        Ok(Success::LeaseGrant { id, .. }) => *id,
+        Ok(Success::Put(PutResult { lease, .. })) => *lease,
+        Ok(Success::LeaseGrant(LeaseGrantResult { id, .. })) => *id,
         other => panic!("no lease in {other:?}"),
     }
 }

@@ -46,7 +46,7 @@ fn put_returns_the_previous_value_from_the_same_entry() {
     };
     let outcomes = node.apply(&payload(1, 1, 1, vec![command(1, want_prev(b"1")), command(2, want_prev(b"2"))]));
     let prev_of = |outcome: &Outcome| match &outcome.result {
-        Ok(Success::Put { prev, .. }) => prev.as_ref().map(|kv| kv.value.clone()),
+        Ok(Success::Put(PutResult { prev, .. })) => prev.as_ref().map(|kv| kv.value.clone()),
         other => panic!("{other:?}"),
     };
     assert_eq!(prev_of(&outcomes[0]), None);

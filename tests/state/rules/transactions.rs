@@ -32,10 +32,10 @@ fn comparisons_see_the_initial_state_and_operations_see_earlier_operations() {
         then,
         ..Txn::default()
     }));
-    let Ok(Success::Txn {
+    let Ok(Success::Txn(TxnResult {
         succeeded: true,
         responses,
-    }) = outcome.result
+    })) = outcome.result
     else {
         panic!("{outcome:?}")
     };
@@ -144,7 +144,7 @@ fn nested_txn_is_evaluated_first_and_executed_in_order() {
         ..Txn::default()
     };
     let outcome = node.run(txn_of(vec![TxnOpBody::Put(put(b"a", b"1")), TxnOpBody::Txn(inner), all()]));
-    let Ok(Success::Txn { responses, .. }) = &outcome.result else {
+    let Ok(Success::Txn(TxnResult { responses, .. })) = &outcome.result else {
         panic!("{outcome:?}")
     };
     let count = |response: &TxnResponse| {
@@ -215,7 +215,7 @@ fn get_filters_and_sorts_before_the_limit_and_reads_past_revisions() {
     let ops: Vec<TxnOpBody> = put_before.into_iter().chain(gets.clone()).collect();
     // Run the gets in a write transaction, then in a read-only transaction.
     let found = |result: &Result<Success, Refusal>| -> Vec<(String, u64, bool)> {
-        let Ok(Success::Txn { responses, .. }) = result else {
+        let Ok(Success::Txn(TxnResult { responses, .. })) = result else {
             panic!("{result:?}")
         };
         let get = |response: &TxnResponse| {
@@ -282,7 +282,7 @@ fn comparisons_support_ranges_and_negative_numbers() {
             ..Txn::default()
         };
         match node.run(Body::Txn(txn)).result {
-            Ok(Success::Txn { succeeded, .. }) => succeeded,
+            Ok(Success::Txn(TxnResult { succeeded, .. })) => succeeded,
             other => panic!("{other:?}"),
         }
     };
@@ -322,7 +322,7 @@ fn delete_and_put_return_previous_values() {
     let result = node
         .run(txn_of(vec![TxnOpBody::Put(replace), TxnOpBody::Delete(all.clone())]))
         .result;
-    let Ok(Success::Txn { responses, .. }) = result else {
+    let Ok(Success::Txn(TxnResult { responses, .. })) = result else {
         panic!("{result:?}")
     };
     let [
@@ -336,7 +336,7 @@ fn delete_and_put_return_previous_values() {
     node.put(b"c", b"4");
     let result = node.run(Body::DeleteRange(all)).result;
     assert!(
-        matches!(&result, Ok(Success::DeleteRange { deleted: 1, prev }) if values(prev) == [b"4"]),
+        matches!(&result, Ok(Success::DeleteRange(DeleteRangeResult { deleted: 1, prev })) if values(prev) == [b"4"]),
         "{result:?}"
     );
 }

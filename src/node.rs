@@ -18,7 +18,7 @@ use crate::transport::{PeerMetrics, Transport};
 pub use crate::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, Role};
 pub use crate::replica::{LeaderError, LeaderReply, LeaderRequest, NewMember};
 pub use crate::runtime::{
-    ApplyTimes, BarrierError, Figures, Histogram, HistogramView, Phase, ProposeError, Shared, StageTimes, Stages, WalMetrics, WalShare,
+    ApplyTimes, Figures, Histogram, HistogramView, Late, Phase, ProposeError, Shared, StageTimes, Stages, Unavailable, WalMetrics, WalShare,
 };
 
 /// Member status for `/status`, `/readyz`, `/members` and metrics. Cheap to read because the replica task publishes it.
@@ -149,12 +149,12 @@ impl Node {
         let times = applied.as_ref().ok().and_then(|applied| Some(applied.as_ref().ok()?.times));
         self.note_stages(stages, queued, &gate, times);
         match applied {
-            Ok(Ok(applied)) if applied.outcome.result == Err(Refusal::AlreadyApplied) => Err(ProposeError::Timeout),
+            Ok(Ok(applied)) if applied.outcome.result == Err(Refusal::AlreadyApplied) => Err(Unavailable::Timeout(Late::Command).into()),
             Ok(Ok(applied)) => Ok(applied.outcome),
-            Ok(Err(_)) if gate.cancel() => Err(self.stopped_or(ProposeError::NoLeader)),
-            Ok(Err(_)) => Err(ProposeError::Timeout),
-            Err(_) if gate.cancel() => Err(ProposeError::NoLeader),
-            Err(_) => Err(ProposeError::Timeout),
+            Ok(Err(_)) if gate.cancel() => Err(self.stopped_or(Unavailable::NoLeader.into())),
+            Ok(Err(_)) => Err(Unavailable::Timeout(Late::Command).into()),
+            Err(_) if gate.cancel() => Err(Unavailable::NoLeader.into()),
+            Err(_) => Err(Unavailable::Timeout(Late::Command).into()),
         }
     }
 
@@ -207,7 +207,7 @@ impl Node {
         if self.shared.life.is_running() {
             error
         } else {
-            ProposeError::ShuttingDown
+            Unavailable::ShuttingDown.into()
         }
     }
 
@@ -221,18 +221,15 @@ impl Node {
     ) -> Result<(), ProposeError> {
         match self.shared.serving() {
             Ok(()) => {}
-            Err(BarrierError::Quarantined(reason)) => return Err(ProposeError::Quarantined(reason)),
-            Err(BarrierError::ShuttingDown) => return Err(ProposeError::ShuttingDown),
             // Commands are accepted during log replay or snapshot installation. They are applied afterwards, in log order.
-            Err(BarrierError::NotReady(_)) if self.shared.applied_index() > 0 => {}
-            Err(BarrierError::NotReady(reason)) => return Err(ProposeError::NotReady(reason)),
-            Err(BarrierError::NoLeader | BarrierError::Timeout) => {}
+            Err(Unavailable::NotReady(_)) if self.shared.applied_index() > 0 => {}
+            Err(cause) => return Err(cause.into()),
         }
         if let Some(reason) = self.shared.reader.disagreement() {
-            return Err(ProposeError::Quarantined(reason));
+            return Err(Unavailable::Quarantined(reason).into());
         }
         if !self.shared.life.can_commit() {
-            return Err(ProposeError::ShuttingDown);
+            return Err(Unavailable::ShuttingDown.into());
         }
         let refused = if facts::grows(body) {
             self.shared.quota.check(self.shared.reader.logical_bytes())
@@ -245,9 +242,8 @@ impl Node {
         // A retry of a completed write returns the stored result and needs no space. The read barrier is needed because this member may not
         // have applied the original write yet.
         self.read_barrier(deadline).await.map_err(|error| match error {
-            BarrierError::NoLeader => ProposeError::NoLeader,
-            BarrierError::ShuttingDown => ProposeError::ShuttingDown,
-            BarrierError::Timeout | BarrierError::NotReady(_) | BarrierError::Quarantined(_) => refusal.clone(),
+            Unavailable::NoLeader | Unavailable::ShuttingDown => error.into(),
+            Unavailable::Timeout(_) | Unavailable::NotReady(_) | Unavailable::Quarantined(_) => refusal.clone(),
         })?;
         if self.shared.reader.has_answer(&idempotency.key, caller) {
             Ok(())
@@ -257,25 +253,25 @@ impl Node {
     }
 
     /// Waits until a local read is linearizable: joins the next ReadIndex round and waits for its index to be applied (rule 16).
-    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), BarrierError> {
+    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Unavailable> {
         self.shared.read_barrier(deadline).await
     }
 
     /// Returns a consistent view of the state for a backup. After a [`read_barrier`](Self::read_barrier), the view contains all previously
     /// acknowledged writes.
-    pub async fn snapshot_view(&self, deadline: Instant) -> Result<SnapshotView, BarrierError> {
+    pub async fn snapshot_view(&self, deadline: Instant) -> Result<SnapshotView, Unavailable> {
         self.shared.serving()?;
         let (reply, view) = oneshot::channel();
         self.shared.send(Event::Backup(reply));
         match tokio::time::timeout_at(deadline, view).await {
             Ok(Ok(view)) => Ok(view),
-            Ok(Err(_)) => Err(BarrierError::ShuttingDown),
-            Err(_) => Err(BarrierError::Timeout),
+            Ok(Err(_)) => Err(Unavailable::ShuttingDown),
+            Err(_) => Err(Unavailable::Timeout(Late::Read)),
         }
     }
 
     /// Fails if this member must not serve requests, because it is quarantined, installing a snapshot or not in the cluster.
-    pub fn ensure_serving(&self) -> Result<(), BarrierError> {
+    pub fn ensure_serving(&self) -> Result<(), Unavailable> {
         self.shared.serving()
     }
 

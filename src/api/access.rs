@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout_at};
 use super::context::{Applied, Caller, Context, IdempotencyKey};
 use super::passwords::Passwords;
 use super::permits::{Permit, Permits};
-use super::refusal::{Late, Refusal, Refused};
-use super::rights;
+use super::refusal::{Refusal, Refused};
+use super::{CommandError, Late, Unavailable, rights};
 use crate::node::{LeaderReply, LeaderRequest};
 use crate::node::{Node, ProposeError, WalShare};
 use crate::state::auth::command::CallerId;
@@ -219,16 +219,16 @@ impl Access {
         if let Some(conflict) = self.node.shared().cluster_check.blocking_conflict()
             && request.uses_keys_or_leases()
         {
-            return Err(Refusal::NotReady(conflict).into());
+            return Err(Unavailable::NotReady(conflict).into());
         }
         let reader = self.node.reader();
         if !reader.has_users() {
             return match &self.awaits_users {
-                Some(awaits_users) if awaits_users.load(Ordering::Relaxed) => Err(Refusal::NotReady(
+                Some(awaits_users) if awaits_users.load(Ordering::Relaxed) => Err(Refusal::Unavailable(Unavailable::NotReady(
                     "this cluster requires authentication, and this member has not loaded the users yet; in a new cluster, start \
                      all initial members"
                         .to_owned(),
-                )
+                ))
                 .into()),
                 Some(_) | None => Ok(None),
             };
@@ -316,7 +316,7 @@ impl Access {
         // and retries with the caller.
         let again = (caller.is_none() && context.caller != Caller::Anybody).then(|| (body.clone(), idempotency.clone()));
         let mut outcome = self.submit(context, caller, body, idempotency).await?;
-        if let (Some((body, idempotency)), Err(outcome::Refusal::Auth(AuthRefusal::NoCredentials | AuthRefusal::Denied(_)))) =
+        if let (Some((body, idempotency)), Err(CommandError::Auth(AuthRefusal::NoCredentials | AuthRefusal::Denied(_)))) =
             (again, &outcome.result)
         {
             caller = self.admit(context, Request::Command(&body)).await?;
@@ -391,7 +391,7 @@ impl Access {
             .propose_as(caller, reserve, body, idempotency, context.deadline, context.stages)
             .await;
         proposed.inspect_err(|error| {
-            if matches!(error, ProposeError::NoLeader | ProposeError::Timeout) {
+            if matches!(error, ProposeError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_))) {
                 self.failed_proposals.fetch_add(1, Ordering::Relaxed);
             }
         })
@@ -430,9 +430,9 @@ impl Access {
             context.stages.note(|times| times.waited = true);
             tokio::select! {
                 reached = timeout_at(context.deadline, reader.wait_revision(consistency.min_revision)) => {
-                    reached.map_err(|_elapsed| Refusal::Timeout(Late::Behind))?;
+                    reached.map_err(|_elapsed| Refusal::Unavailable(Unavailable::Timeout(Late::Behind)))?;
                 }
-                () = self.node.shutting_down() => return Err(Refusal::ShuttingDown.into()),
+                () = self.node.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
             }
         }
         self.recognize(context).await?;
@@ -481,7 +481,7 @@ impl Access {
         }
         match self.check_password(context, user, password).await? {
             Some(known) => Ok(Caller::Known(Arc::new(Credentials::compared(user, known.id)))),
-            None => Err(Refusal::Auth(AuthRefusal::WrongCredentials).into()),
+            None => Err(CommandError::Auth(AuthRefusal::WrongCredentials).into()),
         }
     }
 

@@ -1,10 +1,10 @@
 //! Management of users, roles and tokens.
 
-use super::Api;
 use super::access::Request;
 use super::context::{Applied, Caller, Context};
 use super::refusal::{Refusal, Refused};
 use super::sign_in::NewPassword;
+use super::{Api, CommandError};
 use crate::state::StateReader;
 use crate::state::auth::command::{Access, AuthChange, AuthCommand, CreateToken, DeleteNamed, Permission, PutRole, PutUser, RoleNames};
 use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
@@ -128,7 +128,7 @@ impl Api {
             (None, Caller::Local) => return Ok(Vec::new()),
             (None, _) if !reader.has_users() => return Ok(Vec::new()),
             (None, Caller::Anybody) => ANONYMOUS.to_owned(),
-            (None, Caller::Known(credentials)) => reader.user_of(Some(credentials)).map_err(Refusal::Auth)?,
+            (None, Caller::Known(credentials)) => reader.user_of(Some(credentials)).map_err(CommandError::Auth)?,
         };
         let accesses = match wanted.access() {
             Access::Read => &[Access::Read][..],
@@ -138,7 +138,7 @@ impl Api {
         let mut missing = Vec::new();
         for &access in accesses {
             match reader.may(&user, access, &wanted.span) {
-                None => return Err(Refusal::Auth(AuthRefusal::NoSuchUser(user)).into()),
+                None => return Err(CommandError::Auth(AuthRefusal::NoSuchUser(user)).into()),
                 Some(true) => {}
                 Some(false) => missing.push(Permission {
                     access: access as i32,
@@ -157,7 +157,7 @@ impl Api {
         if !reader.has_users() || context.caller == Caller::Local {
             return Ok(None);
         }
-        let name = reader.user_of(context.caller.credentials()).map_err(Refusal::Auth)?;
+        let name = reader.user_of(context.caller.credentials()).map_err(CommandError::Auth)?;
         Ok(reader.user(&name))
     }
 
@@ -173,7 +173,7 @@ impl Api {
             .access
             .find(context, Request::Account(name), |reader| reader.user(name))
             .await?;
-        user.ok_or_else(|| Refusal::Auth(AuthRefusal::NoSuchUser(name.to_owned())).into())
+        user.ok_or_else(|| CommandError::Auth(AuthRefusal::NoSuchUser(name.to_owned())).into())
     }
 
     /// Creates or updates a user.
@@ -237,7 +237,7 @@ impl Api {
         let has_it = own.is_some_and(|user| user.roles.iter().any(|role| role == name));
         let request = if has_it { Request::Oneself } else { Request::Accounts };
         let role = self.0.access.look(&context.caller, request)?.reader().role(name);
-        role.ok_or_else(|| Refusal::Auth(AuthRefusal::NoSuchRole(name.to_owned())).into())
+        role.ok_or_else(|| CommandError::Auth(AuthRefusal::NoSuchRole(name.to_owned())).into())
     }
 
     /// Creates or updates a role.
@@ -358,7 +358,7 @@ fn at_revision(revision: u64) -> Conditions {
 }
 
 fn is_changed(refused: &Refused) -> bool {
-    matches!(refused.refusal, Refusal::Auth(AuthRefusal::Changed { .. }))
+    matches!(refused.refusal, Refusal::State(CommandError::Auth(AuthRefusal::Changed { .. })))
 }
 
 fn check_name(what: &str, name: &str) -> Result<(), Refusal> {

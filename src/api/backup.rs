@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::context::{Caller, Context};
 use super::refusal::{Refusal, Refused};
-use super::{Api, Request, WatchPermit, blocking};
+use super::{Api, Request, Unavailable, WatchPermit, blocking};
 use crate::snapshot::SnapshotWriter;
 
 /// A backup stream. Chunks are produced on demand, so memory use is bounded.
@@ -55,7 +55,7 @@ impl Backup {
         });
         let (writer, chunk) = tokio::select! {
             read = reading => read?,
-            () = access.shutting_down() => return Err(Refusal::ShuttingDown.into()),
+            () = access.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
         };
         match chunk {
             Ok(Some(chunk)) => {

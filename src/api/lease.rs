@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Api;
 use super::access::Request;
 use super::context::{Applied, Context, IdempotencyKey};
 use super::member::odd_reply;
 use super::refusal::{Refusal, Refused};
+use super::{Api, CommandError};
 use crate::node::{LeaderReply, LeaderRequest};
 use crate::state::StateReader;
 use crate::state::auth::share::Tier;
@@ -116,7 +116,9 @@ impl Api {
     pub async fn lease(&self, context: &Context<'_>, id: u64, wants_keys: bool) -> Result<Lease, Refused> {
         let reader = self.0.access.read(context, Request::Lease(id)).await?;
         let revision = reader.revision();
-        let info = reader.lease(id).ok_or_else(|| Refusal::LeaseNotFound { id }.at(revision))?;
+        let info = reader
+            .lease(id)
+            .ok_or_else(|| Refusal::State(CommandError::LeaseNotFound { id }).at(revision))?;
         let remaining_ms = if context.consistency.serializable {
             None
         } else {

@@ -2,10 +2,10 @@
 
 use tokio::time::Instant;
 
-use super::Api;
 use super::access::Request;
 use super::context::{Caller, Context};
-use super::refusal::{Late, Refusal, Refused};
+use super::refusal::{Refusal, Refused};
+use super::{Api, Late, Unavailable};
 use crate::config::PlainHttp;
 use crate::node::{LeaderReply, LeaderRequest, NewMember};
 use crate::node::{Node, PeerProgress};
@@ -177,7 +177,7 @@ impl Api {
         self.0.access.read(context, Request::Members).await?;
         let node = self.0.access.look(&context.caller, Request::Members)?;
         let status = node.status();
-        let id = status.leader.ok_or(Refusal::NoLeader)?;
+        let id = status.leader.ok_or(Refusal::Unavailable(Unavailable::NoLeader))?;
         Ok(self.describe_leader(node, id, status.term))
     }
 
@@ -193,7 +193,7 @@ impl Api {
     /// Waits until this member has applied a change that the leader confirmed. An error must report an unknown outcome.
     async fn applied_here(&self, deadline: Instant) -> Result<(), Refused> {
         let caught_up = self.0.access.catch_up(deadline).await;
-        caught_up.map_err(|_| Refusal::Timeout(Late::Here).into())
+        caught_up.map_err(|_| Unavailable::Timeout(Late::Here).into())
     }
 
     /// Waits until this member has applied a removal. Also works without a quorum, which a forced removal may have lost.

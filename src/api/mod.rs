@@ -50,7 +50,7 @@ use self::logins::Logins;
 pub use self::member::{Changed, Health, Leader, Member, Members, Progress};
 use self::permits::{Permit, Permits};
 pub use self::range::{CHUNK_BYTES, RangeStream};
-pub use self::refusal::{Late, Outcome, Refusal, Refused};
+pub use self::refusal::{Outcome, Refusal, Refused};
 use self::sign_in::Renewals;
 pub use self::sign_in::{Lasting, NewPassword};
 pub use self::standing::Standing;
@@ -60,9 +60,9 @@ pub(crate) use self::txn::check_txn;
 pub use self::txn::{MAX_TXN_DEPTH, TxnList, changes_each_key_once};
 pub use self::watch::{NewWatch, Watch};
 use crate::config::Config;
-pub use crate::node::NewMember;
 use crate::node::Node;
 pub use crate::node::{Histogram, HistogramView, NodeStatus, PeerProgress, Role, StageTimes, Stages, WalShare};
+pub use crate::node::{Late, NewMember, Unavailable};
 pub use crate::state::auth::command::{Access as KeyAccess, DeleteNamed, Permission, PutRole, PutUser, RoleNames};
 pub use crate::state::auth::needs::BuiltIn;
 pub use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
@@ -75,7 +75,7 @@ pub use crate::state::command::{
 pub use crate::state::folders::{FolderPage, FolderQuery};
 pub use crate::state::history::{HistoryPage, HistoryQuery, PastChange};
 pub use crate::state::outcome::{
-    ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, TxnResponse, TxnResult,
+    ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Refusal as CommandError, TxnResponse, TxnResult,
 };
 pub use crate::state::reader::{LeaseInfo, RangePage, RangeQuery};
 pub use crate::state::watch::{Change, Changes, Encoded, Event, EventKind, WatchFilter, WatchMark};

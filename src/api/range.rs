@@ -5,9 +5,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::access::Request;
 use super::context::{Applied, Caller, Context, IdempotencyKey};
-use super::refusal::{Refusal, Refused};
+use super::refusal::Refused;
 use super::txn::max_answer_bytes;
-use super::{Api, blocking};
+use super::{Api, Unavailable, blocking};
 use crate::state::command::{Body, DeleteRange};
 use crate::state::outcome::{DeleteRangeResult, Success};
 use crate::state::reader::{Pin, RangePage, RangeQuery};
@@ -117,7 +117,7 @@ impl RangeStream {
         let query = self.query.clone();
         tokio::select! {
             page = blocking(move || Ok(reader.range(&query)?)) => page,
-            () = access.shutting_down() => Err(Refusal::ShuttingDown.into()),
+            () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
         }
     }
 

@@ -3,17 +3,19 @@
 use bytes::Bytes;
 
 use super::txn::TxnList;
-use crate::node::LeaderError;
-use crate::node::{BarrierError, ProposeError};
+use crate::node::{Late, LeaderError, ProposeError, Unavailable};
 use crate::state::StateError;
-use crate::state::auth::AuthRefusal;
-use crate::state::outcome::{self, ConflictCode};
+use crate::state::outcome::Refusal as CommandError;
 use crate::state::reader::ReadError;
 
 /// The cause of a failed request. Each API layer maps it to its own codes and messages. [`outcome`](Self::outcome) is common to all.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(missing_docs, reason = "the field names are self-explanatory")]
 pub enum Refusal {
+    /// The replicated state does not allow the request.
+    State(CommandError),
+    /// The member cannot serve the request now.
+    Unavailable(Unavailable),
     /// The request is invalid. Contains the message.
     Invalid(String),
     /// The key is empty.
@@ -22,22 +24,6 @@ pub enum Refusal {
     KeyTooLarge { bytes: usize },
     /// The value exceeds `limits.max_value_bytes`.
     ValueTooLarge { max: u64 },
-    /// The key does not exist.
-    NotFound,
-    /// A condition failed. `current` is the key's revision, or `None` if the key does not exist.
-    PreconditionFailed { current: Option<u64> },
-    /// The lease does not exist.
-    LeaseNotFound { id: u64 },
-    /// Authentication, authorization or a change of users, roles or tokens failed.
-    Auth(AuthRefusal),
-    /// The requested lease ID is in use.
-    LeaseExists { id: u64 },
-    /// The member does not exist.
-    MemberNotFound { id: u64 },
-    /// The membership change is not possible.
-    Conflict { code: ConflictCode, detail: String },
-    /// A range delete exceeds `limits.max_range_delete`.
-    RangeTooLarge { keys: u64, max: u64 },
     /// A list of a transaction is longer than `limits.max_txn_ops`.
     TooManyOperations { list: TxnList, length: usize, max: usize },
     /// Transactions are nested deeper than `max`.
@@ -46,18 +32,6 @@ pub enum Refusal {
     PutTwice { list: TxnList, key: Bytes },
     /// A branch of a transaction puts and deletes a key.
     PutAndDeleted { list: TxnList, key: Bytes },
-    /// The response to a transaction would exceed `max` bytes.
-    AnswerTooLarge { max: u64 },
-    /// The ranges of a transaction contain more than `max` keys.
-    TooManyKeys { max: u64 },
-    /// The requested revision is in the future.
-    FutureRevision { current: u64 },
-    /// The requested revision is compacted.
-    Compacted { compacted_revision: u64 },
-    /// The idempotency key was used for a different request.
-    IdempotencyKeyReused,
-    /// The idempotency table is full.
-    IdempotencyTableFull,
     /// The proposal queue (`raft.proposal_queue`) is full.
     QueueFull,
     /// The queue of password checks is full.
@@ -66,39 +40,12 @@ pub enum Refusal {
     TooManyWatchers { max: usize },
     /// The user has reached its limit of leases.
     TooManyLeases { max: u64 },
-    /// No leader was found before the deadline. The request was not forwarded.
-    NoLeader,
-    /// The member is shutting down.
-    ShuttingDown,
-    /// The member is not ready. Contains the reason.
-    NotReady(String),
     /// The request needs a higher feature level. Contains the remedy.
     NotCapable(String),
-    /// The member's state differs from that of its peers.
-    Quarantined(String),
     /// The store or the disk is full.
     QuotaExceeded(String),
-    /// The deadline passed.
-    Timeout(Late),
     /// A bug or a disk failure. The cause is logged, and not returned to the client.
     Internal,
-}
-
-/// The stage at which a request timed out.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Late {
-    /// A proposed command has no result yet.
-    Command,
-    /// A command was applied, and its result is no longer known.
-    Result,
-    /// The leader has not completed the request.
-    Leader,
-    /// The leader completed the change, but this member has not applied it yet.
-    Here,
-    /// A quorum did not confirm a read.
-    Read,
-    /// This member has not reached the minimum revision of a read.
-    Behind,
 }
 
 /// The outcome of a failed write.
@@ -116,40 +63,29 @@ impl Refusal {
     /// Returns whether the failed write can still be applied.
     pub fn outcome(&self) -> Outcome {
         match self {
-            Refusal::Invalid(_)
+            Refusal::State(CommandError::AlreadyApplied | CommandError::Void) => Outcome::Unknown,
+            Refusal::State(_)
+            | Refusal::Unavailable(
+                Unavailable::NoLeader | Unavailable::ShuttingDown | Unavailable::NotReady(_) | Unavailable::Quarantined(_),
+            )
+            | Refusal::Invalid(_)
             | Refusal::EmptyKey
             | Refusal::KeyTooLarge { .. }
             | Refusal::ValueTooLarge { .. }
-            | Refusal::NotFound
-            | Refusal::PreconditionFailed { .. }
-            | Refusal::LeaseNotFound { .. }
-            | Refusal::Auth(_)
-            | Refusal::LeaseExists { .. }
-            | Refusal::MemberNotFound { .. }
-            | Refusal::Conflict { .. }
-            | Refusal::RangeTooLarge { .. }
             | Refusal::TooManyOperations { .. }
             | Refusal::TxnTooDeep { .. }
             | Refusal::PutTwice { .. }
             | Refusal::PutAndDeleted { .. }
-            | Refusal::AnswerTooLarge { .. }
-            | Refusal::TooManyKeys { .. }
-            | Refusal::FutureRevision { .. }
-            | Refusal::Compacted { .. }
-            | Refusal::IdempotencyKeyReused
-            | Refusal::IdempotencyTableFull
             | Refusal::QueueFull
             | Refusal::TooManySignIns
             | Refusal::TooManyWatchers { .. }
             | Refusal::TooManyLeases { .. }
-            | Refusal::NoLeader
-            | Refusal::ShuttingDown
-            | Refusal::NotReady(_)
             | Refusal::NotCapable(_)
-            | Refusal::Quarantined(_)
             | Refusal::QuotaExceeded(_) => Outcome::NotApplied,
-            Refusal::Timeout(Late::Command | Late::Result | Late::Leader | Late::Here) | Refusal::Internal => Outcome::Unknown,
-            Refusal::Timeout(Late::Read | Late::Behind) => Outcome::NotAMutation,
+            Refusal::Unavailable(Unavailable::Timeout(Late::Command | Late::Result | Late::Leader | Late::Here)) | Refusal::Internal => {
+                Outcome::Unknown
+            }
+            Refusal::Unavailable(Unavailable::Timeout(Late::Read | Late::Behind)) => Outcome::NotAMutation,
         }
     }
 }
@@ -188,27 +124,10 @@ impl Refusal {
 impl From<ProposeError> for Refused {
     fn from(error: ProposeError) -> Refused {
         match error {
-            ProposeError::NoLeader => Refusal::NoLeader,
-            ProposeError::Timeout => Refusal::Timeout(Late::Command),
+            ProposeError::Unavailable(cause) => Refusal::Unavailable(cause),
             ProposeError::Overloaded => Refusal::QueueFull,
-            ProposeError::ShuttingDown => Refusal::ShuttingDown,
-            ProposeError::Quarantined(reason) => Refusal::Quarantined(reason),
-            ProposeError::NotReady(reason) => Refusal::NotReady(reason),
             ProposeError::NotCapable(not_yet) => Refusal::NotCapable(not_yet.to_string()),
             ProposeError::Quota(detail) => Refusal::QuotaExceeded(detail),
-        }
-        .into()
-    }
-}
-
-impl From<BarrierError> for Refused {
-    fn from(error: BarrierError) -> Refused {
-        match error {
-            BarrierError::NoLeader => Refusal::NoLeader,
-            BarrierError::Timeout => Refusal::Timeout(Late::Read),
-            BarrierError::ShuttingDown => Refusal::ShuttingDown,
-            BarrierError::Quarantined(reason) => Refusal::Quarantined(reason),
-            BarrierError::NotReady(reason) => Refusal::NotReady(reason),
         }
         .into()
     }
@@ -217,9 +136,11 @@ impl From<BarrierError> for Refused {
 impl From<ReadError> for Refused {
     fn from(error: ReadError) -> Refused {
         match error {
-            ReadError::Compacted { compacted_revision } => Refusal::Compacted { compacted_revision },
-            ReadError::FutureRevision { current, .. } => Refusal::FutureRevision { current },
-            ReadError::State(StateError::Replaced) => Refusal::NotReady("this member is installing a snapshot".into()),
+            ReadError::Compacted { compacted_revision } => Refusal::State(CommandError::Compacted { compacted_revision }),
+            ReadError::FutureRevision { current, .. } => Refusal::State(CommandError::FutureRevision { current }),
+            ReadError::State(StateError::Replaced) => {
+                Refusal::Unavailable(Unavailable::NotReady("this member is installing a snapshot".into()))
+            }
             ReadError::State(cause) => {
                 tracing::error!(%cause, "read failed");
                 Refusal::Internal
@@ -232,41 +153,40 @@ impl From<ReadError> for Refused {
 impl From<LeaderError> for Refused {
     fn from(error: LeaderError) -> Refused {
         match error {
-            LeaderError::NoLeader => Refusal::NoLeader,
-            LeaderError::Timeout => Refusal::Timeout(Late::Leader),
-            LeaderError::Conflict { code, detail } => Refusal::Conflict { code, detail },
-            LeaderError::MemberNotFound { id } => Refusal::MemberNotFound { id },
-            LeaderError::LeaseNotFound { id } => Refusal::LeaseNotFound { id },
+            LeaderError::NoLeader => Refusal::Unavailable(Unavailable::NoLeader),
+            LeaderError::Timeout => Refusal::Unavailable(Unavailable::Timeout(Late::Leader)),
+            LeaderError::Conflict { code, detail } => Refusal::State(CommandError::Conflict { code, detail }),
+            LeaderError::MemberNotFound { id } => Refusal::State(CommandError::MemberNotFound { id }),
+            LeaderError::LeaseNotFound { id } => Refusal::State(CommandError::LeaseNotFound { id }),
             LeaderError::Invalid(detail) => Refusal::Invalid(detail),
-            LeaderError::ShuttingDown => Refusal::ShuttingDown,
+            LeaderError::ShuttingDown => Refusal::Unavailable(Unavailable::ShuttingDown),
         }
         .into()
     }
 }
 
-/// Converts an error from apply.
-impl From<outcome::Refusal> for Refusal {
-    fn from(refusal: outcome::Refusal) -> Refusal {
-        match refusal {
-            outcome::Refusal::NotFound => Refusal::NotFound,
-            outcome::Refusal::PreconditionFailed { current } => Refusal::PreconditionFailed { current },
-            outcome::Refusal::LeaseNotFound { id } => Refusal::LeaseNotFound { id },
-            outcome::Refusal::LeaseExists { id } => Refusal::LeaseExists { id },
-            outcome::Refusal::RangeTooLarge { keys, max } => Refusal::RangeTooLarge { keys, max },
-            outcome::Refusal::AnswerTooLarge { max } => Refusal::AnswerTooLarge { max },
-            outcome::Refusal::TooManyKeys { max } => Refusal::TooManyKeys { max },
-            outcome::Refusal::IdempotencyKeyReused => Refusal::IdempotencyKeyReused,
-            outcome::Refusal::IdempotencyTableFull => Refusal::IdempotencyTableFull,
-            outcome::Refusal::FutureRevision { current } => Refusal::FutureRevision { current },
-            outcome::Refusal::Compacted { compacted_revision } => Refusal::Compacted { compacted_revision },
-            outcome::Refusal::MemberNotFound { id } => Refusal::MemberNotFound { id },
-            outcome::Refusal::Conflict { code, detail } => Refusal::Conflict { code, detail },
-            outcome::Refusal::Auth(refusal) => Refusal::Auth(refusal),
-            outcome::Refusal::AlreadyApplied => Refusal::Timeout(Late::Result),
-            outcome::Refusal::Void => {
-                tracing::error!("client command was discarded as void");
-                Refusal::Internal
-            }
+impl From<Unavailable> for Refused {
+    fn from(cause: Unavailable) -> Refused {
+        Refusal::Unavailable(cause).into()
+    }
+}
+
+impl From<CommandError> for Refused {
+    fn from(error: CommandError) -> Refused {
+        Refusal::from(error).into()
+    }
+}
+
+/// Embeds an error of the state. `AlreadyApplied` and `Void` are internal to the log and never reach an API layer.
+impl From<CommandError> for Refusal {
+    fn from(error: CommandError) -> Refusal {
+        if error == CommandError::AlreadyApplied {
+            Refusal::Unavailable(Unavailable::Timeout(Late::Result))
+        } else if error == CommandError::Void {
+            tracing::error!("client command was discarded as void");
+            Refusal::Internal
+        } else {
+            Refusal::State(error)
         }
     }
 }

@@ -12,7 +12,7 @@ use super::access::Request;
 use super::context::{Caller, Context};
 use super::passwords::MAX_PASSWORD_BYTES;
 use super::refusal::{Refusal, Refused};
-use super::{Api, AuthDone, Consistency, NewToken, Stages};
+use super::{Api, AuthDone, CommandError, Consistency, NewToken, Stages, Unavailable};
 use crate::state::auth::command::{AuthChange, ChangePassword, CreateToken};
 use crate::state::auth::{AuthRefusal, Credentials};
 
@@ -132,7 +132,7 @@ impl Api {
             return self.new_login(&context, lasting).await;
         };
         // A concurrent login with a later deadline may hold the lock.
-        let late = |_elapsed| Refusal::NoLeader;
+        let late = |_elapsed| Refusal::Unavailable(Unavailable::NoLeader);
         let mut shared = timeout_at(context.deadline, shared.lock()).await.map_err(late)?;
         let is_valid = |token: &&NewToken| self.name_of(&Caller::with_token(&token.text)).is_some();
         if let Some(token) = shared.get(Instant::now()).filter(is_valid) {
@@ -146,7 +146,7 @@ impl Api {
     async fn new_login(&self, context: &Context<'_>, lasting: Lasting) -> Result<NewToken, Refused> {
         let name = self.name_of(&context.caller);
         let create = CreateToken {
-            user: name.ok_or(Refusal::Auth(AuthRefusal::WrongCredentials))?,
+            user: name.ok_or(Refusal::State(CommandError::Auth(AuthRefusal::WrongCredentials)))?,
             label: "login".to_owned(),
             ttl_ms: lasting.ttl().as_millis() as u64,
             is_login: true,

@@ -6,8 +6,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::access::Request;
 use super::context::{Applied, Caller, Context, IdempotencyKey};
-use super::refusal::{Late, Refusal, Refused};
-use super::{Api, blocking};
+use super::refusal::{Refusal, Refused};
+use super::{Api, Late, Unavailable, blocking};
 use crate::node::NodeStatus;
 use crate::state::command::{Body, Compact, FEATURE_LEVEL, Leap};
 use crate::state::outcome::Success;
@@ -81,14 +81,18 @@ impl Api {
     /// check includes a read barrier.
     pub async fn ready(&self, status: &NodeStatus) -> Result<(), Refusal> {
         if let Some(reason) = &status.quarantined {
-            return Err(Refusal::Quarantined(reason.clone()));
+            return Err(Refusal::Unavailable(Unavailable::Quarantined(reason.clone())));
         }
         if !status.ready {
             let reason = status.not_ready_reason.as_deref().unwrap_or("not caught up with the leader yet");
-            return Err(Refusal::NotReady(reason.to_owned()));
+            return Err(Refusal::Unavailable(Unavailable::NotReady(reason.to_owned())));
         }
         let caught_up = self.0.access.catch_up(Instant::now() + READY_WITHIN).await;
-        caught_up.map_err(|_| Refusal::NotReady("not caught up with the commit index of the leader yet".to_owned()))
+        caught_up.map_err(|_| {
+            Refusal::Unavailable(Unavailable::NotReady(
+                "not caught up with the commit index of the leader yet".to_owned(),
+            ))
+        })
     }
 
     /// Checks that this member serves serializable reads and is not about to shut down. Requires no leader.
@@ -100,10 +104,12 @@ impl Api {
             .map_err(|refused| refused.refusal)?;
         let life = &node.shared().life;
         if life.is_running() && life.is_draining() {
-            return Err(Refusal::NotReady("about to shut down (server.drain)".to_owned()));
+            return Err(Refusal::Unavailable(Unavailable::NotReady(
+                "about to shut down (server.drain)".to_owned(),
+            )));
         }
         if !life.is_running() {
-            return Err(Refusal::NotReady("shutting down".to_owned()));
+            return Err(Refusal::Unavailable(Unavailable::NotReady("shutting down".to_owned())));
         }
         node.ensure_serving().map_err(|error| Refused::from(error).refusal)
     }
@@ -148,8 +154,8 @@ impl Api {
         let node = self.0.access.look(&context.caller, Request::Status)?;
         tokio::select! {
             () = node.reader().wait_collected(revision) => Ok(()),
-            () = sleep_until(context.deadline) => Err(Refusal::Timeout(Late::Here).into()),
-            () = node.shutting_down() => Err(Refusal::ShuttingDown.into()),
+            () = sleep_until(context.deadline) => Err(Unavailable::Timeout(Late::Here).into()),
+            () = node.shutting_down() => Err(Unavailable::ShuttingDown.into()),
         }
     }
 

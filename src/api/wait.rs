@@ -2,11 +2,11 @@
 
 use tokio::time::{Instant, sleep_until};
 
-use super::Api;
 use super::access::Request;
 use super::context::{Caller, Context};
 use super::kv::Seen;
-use super::refusal::{Refusal, Refused};
+use super::refusal::Refused;
+use super::{Api, CommandError, Unavailable};
 use crate::state::command::KeySpan;
 use crate::state::reader::ReadError;
 use crate::state::watch::WatchFilter;
@@ -31,7 +31,7 @@ impl Api {
                     self.0.access.confirm(&context.caller, Request::Key(key))?;
                     return Ok(None);
                 }
-                () = self.0.access.shutting_down() => return Err(Refusal::ShuttingDown.into()),
+                () = self.0.access.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
             },
             Err(error) => Err(error),
         };
@@ -46,7 +46,7 @@ impl Api {
     pub async fn change_after(&self, context: &Context<'_>, key: &[u8], after: u64, seen: Seen, until: Instant) -> Result<Seen, Refused> {
         let current = seen.revision;
         if after > current {
-            return Err(Refusal::FutureRevision { current }.into());
+            return Err(CommandError::FutureRevision { current }.into());
         }
         let from = match seen.kv.as_ref().map(|kv| kv.mod_revision) {
             Some(changed) if changed > after => return Ok(seen),

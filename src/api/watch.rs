@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::access::Request;
 use super::context::{Caller, Consistency, Context};
-use super::refusal::{Refusal, Refused};
-use super::{Api, WatchPermit};
+use super::refusal::Refused;
+use super::{Api, Unavailable, WatchPermit};
 use crate::node::Stages;
 use crate::state::command::KeySpan;
 use crate::state::watch::{Changes, WatchFilter, WatchMark, Watcher};
@@ -130,7 +130,7 @@ impl Watch {
         let changes = tokio::select! {
             // After a blocked connection resumes, pending events take priority over a progress notification.
             biased;
-            () = access.shutting_down() => Err(Refusal::ShuttingDown.into()),
+            () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
             changes = self.watcher.next() => changes.map(Some).map_err(Refused::from),
             () = sleep_until(until) => Ok(None),
         };

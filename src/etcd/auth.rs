@@ -19,8 +19,8 @@ use super::services::{Requests, one};
 use super::status::{Code, Status};
 use super::{Front, error, range};
 use crate::api::{
-    ANONYMOUS, AuthRefusal, Caller, Conditions, Credentials, DeleteNamed, KeyAccess, KeySpan, Lasting, NewPassword, Permission, PutRole,
-    PutUser, Refusal, Refused, SignedIn,
+    ANONYMOUS, AuthRefusal, Caller, CommandError, Conditions, Credentials, DeleteNamed, KeyAccess, KeySpan, Lasting, NewPassword,
+    Permission, PutRole, PutUser, Refusal, Refused, SignedIn,
 };
 
 /// Name of the user and the role that etcd requires while authentication is enabled.
@@ -140,7 +140,7 @@ impl Front {
             ..PutUser::default()
         };
         let added = self.api.put_user(&call.context(), put, password).await;
-        let is_there = |refused: &Refused| matches!(refused.refusal, Refusal::Auth(AuthRefusal::Changed { .. }));
+        let is_there = |refused: &Refused| matches!(refused.refusal, Refusal::State(CommandError::Auth(AuthRefusal::Changed { .. })));
         added.map_err(|refused| match is_there(&refused) {
             true => unmet("user name already exists"),
             false => error::refused_change(refused),
@@ -250,7 +250,7 @@ impl Front {
         let is_there = |refused: &Refused| {
             matches!(
                 refused.refusal,
-                Refusal::Auth(AuthRefusal::Changed { .. } | AuthRefusal::Invalid(_))
+                Refusal::State(CommandError::Auth(AuthRefusal::Changed { .. } | AuthRefusal::Invalid(_)))
             )
         };
         added.map_err(|refused| match is_there(&refused) {
@@ -359,7 +359,7 @@ fn unmet(message: &str) -> Status {
 }
 
 fn is_no_such_user(refused: &Refused) -> bool {
-    matches!(refused.refusal, Refusal::Auth(AuthRefusal::NoSuchUser(_)))
+    matches!(refused.refusal, Refusal::State(CommandError::Auth(AuthRefusal::NoSuchUser(_))))
 }
 
 fn is_new() -> Conditions {

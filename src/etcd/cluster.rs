@@ -7,7 +7,7 @@ use super::proto::etcdserverpb::{
 };
 use super::status::{Code, Status};
 use super::{Front, error};
-use crate::api::{self, ConflictCode, MemberUpdate, NewMember, Progress, Refusal};
+use crate::api::{self, CommandError, ConflictCode, MemberUpdate, NewMember, Progress, Refusal};
 use crate::config::parse_peer_url;
 
 impl Front {
@@ -68,7 +68,8 @@ impl Front {
     pub(super) async fn member_promote(&self, call: &Call, request: MemberPromoteRequest) -> Result<MemberPromoteResponse, Status> {
         let promoted = self.api.promote_member(&call.context(), request.id).await;
         promoted.map_err(|refused| {
-            let is_behind = matches!(&refused.refusal, Refusal::Conflict { code, .. } if *code == ConflictCode::UnsafeChange);
+            let is_behind =
+                matches!(&refused.refusal, Refusal::State(CommandError::Conflict { code, .. }) if *code == ConflictCode::UnsafeChange);
             if is_behind {
                 let message = "can only promote a learner member which is in sync with leader";
                 return error::known(Code::FailedPrecondition, message);

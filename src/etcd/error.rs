@@ -2,7 +2,7 @@
 
 use super::status::{Code, Status};
 
-use crate::api::{AuthRefusal, ConflictCode, Refusal, Refused};
+use crate::api::{AuthRefusal, CommandError, ConflictCode, Refusal, Refused, Unavailable};
 
 /// Creates a status with etcd's message prefix.
 pub(super) fn known(code: Code, message: &str) -> Status {
@@ -33,7 +33,7 @@ pub(super) fn refused(refused: Refused) -> Status {
 
 /// Maps the error of a write. A write that found no leader was not applied and gets a different code than an unknown outcome.
 pub(super) fn refused_change(refused: Refused) -> Status {
-    if refused.refusal == Refusal::NoLeader {
+    if refused.refusal == Refusal::Unavailable(Unavailable::NoLeader) {
         return deadline_exceeded();
     }
     of(refused.refusal)
@@ -45,35 +45,40 @@ pub(super) fn of(refusal: Refusal) -> Status {
         Refusal::EmptyKey => invalid("key is not provided"),
         Refusal::KeyTooLarge { .. } | Refusal::ValueTooLarge { .. } => invalid("request is too large"),
         // Returned by a put with `ignore_value` or `ignore_lease`.
-        Refusal::NotFound => invalid("key not found"),
-        Refusal::LeaseNotFound { .. } => known(Code::NotFound, "requested lease not found"),
-        Refusal::LeaseExists { .. } => known(Code::FailedPrecondition, "lease already exists"),
-        Refusal::MemberNotFound { .. } => known(Code::NotFound, "member not found"),
-        Refusal::Conflict { code, detail } => conflict(code, &detail),
+        Refusal::State(CommandError::NotFound) => invalid("key not found"),
+        Refusal::State(CommandError::LeaseNotFound { .. }) => known(Code::NotFound, "requested lease not found"),
+        Refusal::State(CommandError::LeaseExists { .. }) => known(Code::FailedPrecondition, "lease already exists"),
+        Refusal::State(CommandError::MemberNotFound { .. }) => known(Code::NotFound, "member not found"),
+        Refusal::State(CommandError::Conflict { code, detail }) => conflict(code, &detail),
         Refusal::TooManyOperations { .. } | Refusal::TxnTooDeep { .. } => invalid("too many operations in txn request"),
         Refusal::PutTwice { .. } | Refusal::PutAndDeleted { .. } => invalid("duplicate key given in txn request"),
-        Refusal::FutureRevision { .. } => known(Code::OutOfRange, "mvcc: required revision is a future revision"),
-        Refusal::Compacted { .. } => known(Code::OutOfRange, "mvcc: required revision has been compacted"),
+        Refusal::State(CommandError::FutureRevision { .. }) => known(Code::OutOfRange, "mvcc: required revision is a future revision"),
+        Refusal::State(CommandError::Compacted { .. }) => known(Code::OutOfRange, "mvcc: required revision has been compacted"),
         Refusal::NotCapable(_) => known(Code::FailedPrecondition, "not capable"),
         Refusal::QueueFull | Refusal::TooManySignIns => known(Code::ResourceExhausted, "too many requests"),
         Refusal::QuotaExceeded(_) => known(Code::ResourceExhausted, "mvcc: database space exceeded"),
-        Refusal::NoLeader | Refusal::Timeout(_) => known(Code::Unavailable, "request timed out"),
-        Refusal::ShuttingDown => stopped(),
-        Refusal::NotReady(reason) => known(Code::Unavailable, &reason),
-        Refusal::Quarantined(_) => known(Code::DataLoss, "corrupt cluster"),
-        Refusal::RangeTooLarge { keys, max } => exhausted(&format!(
+        Refusal::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_)) => known(Code::Unavailable, "request timed out"),
+        Refusal::Unavailable(Unavailable::ShuttingDown) => stopped(),
+        Refusal::Unavailable(Unavailable::NotReady(reason)) => known(Code::Unavailable, &reason),
+        Refusal::Unavailable(Unavailable::Quarantined(_)) => known(Code::DataLoss, "corrupt cluster"),
+        Refusal::State(CommandError::RangeTooLarge { keys, max }) => exhausted(&format!(
             "the range holds {keys} keys, and one request may delete {max} (limits.max_range_delete)"
         )),
-        Refusal::AnswerTooLarge { max } => exhausted(&format!("the gets of a transaction may answer {max} bytes")),
-        Refusal::TooManyKeys { max } => exhausted(&format!("a transaction may look at {max} keys")),
+        Refusal::State(CommandError::AnswerTooLarge { max }) => exhausted(&format!("the gets of a transaction may answer {max} bytes")),
+        Refusal::State(CommandError::TooManyKeys { max }) => exhausted(&format!("a transaction may look at {max} keys")),
         Refusal::TooManyLeases { max } => exhausted(&format!(
             "this user has reached its limit of {max} leases (limits.max_leases_per_user, lower for users without permissions)"
         )),
         Refusal::TooManyWatchers { max } => exhausted(&format!("{max} watches are open already (limits.max_watchers)")),
-        Refusal::Auth(refusal) => auth(&refusal),
-        Refusal::PreconditionFailed { .. } | Refusal::IdempotencyKeyReused | Refusal::IdempotencyTableFull | Refusal::Internal => {
-            Status::internal("etcdserver: an internal error; the member's log says more")
-        }
+        Refusal::State(CommandError::Auth(refusal)) => auth(&refusal),
+        Refusal::State(
+            CommandError::PreconditionFailed { .. }
+            | CommandError::IdempotencyKeyReused
+            | CommandError::IdempotencyTableFull
+            | CommandError::AlreadyApplied
+            | CommandError::Void,
+        )
+        | Refusal::Internal => Status::internal("etcdserver: an internal error; the member's log says more"),
     }
 }
 

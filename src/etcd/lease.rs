@@ -10,7 +10,7 @@ use super::proto::etcdserverpb::{
 };
 use super::status::{Code, Status};
 use super::{Front, error};
-use crate::api::{LeaseGrant, MAX_TTL, Refusal};
+use crate::api::{CommandError, LeaseGrant, MAX_TTL, Refusal};
 
 impl Front {
     pub(super) async fn lease_grant(&self, call: &Call, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
@@ -57,7 +57,7 @@ impl Front {
                 granted_ttl: seconds(lease.info.ttl_ms),
                 keys: lease.keys,
             },
-            Err(refused) if matches!(refused.refusal, Refusal::LeaseNotFound { .. }) => {
+            Err(refused) if matches!(refused.refusal, Refusal::State(CommandError::LeaseNotFound { .. })) => {
                 gone(refused.revision.unwrap_or_else(|| self.api.revision()))
             }
             Err(refused) => return Err(error::refused(refused)),

@@ -8,7 +8,7 @@ use super::proto::etcdserverpb::{
 };
 use super::status::{Code, Status};
 use super::{Front, VERSION, error, range};
-use crate::api::{Refusal, Role};
+use crate::api::{CommandError, Refusal, Role};
 
 impl Front {
     pub(super) async fn alarm(&self, call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
@@ -92,7 +92,10 @@ impl Front {
     pub(super) async fn move_leader(&self, call: &Call, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
         let moved = self.api.transfer_leadership(&call.context(), request.target_id).await;
         moved.map_err(|refused| {
-            if matches!(refused.refusal, Refusal::MemberNotFound { .. } | Refusal::Conflict { .. }) {
+            if matches!(
+                refused.refusal,
+                Refusal::State(CommandError::MemberNotFound { .. } | CommandError::Conflict { .. })
+            ) {
                 return error::known(Code::FailedPrecondition, "bad leader transferee");
             }
             error::refused(refused)

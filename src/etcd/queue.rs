@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{Front, error};
 use crate::api::{
-    Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, KeyValue, LeaseGrant, Put, RangePage, RangeQuery, Refusal, Refused,
-    RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody, TxnResponse, WatchFilter,
+    CommandError, Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, KeyValue, LeaseGrant, Put, RangePage, RangeQuery, Refusal,
+    Refused, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody, TxnResponse, Unavailable, WatchFilter,
 };
 
 /// TTL of the lease granted for a request without a lease. It is never renewed.
@@ -145,7 +145,10 @@ impl Front {
 pub(super) async fn pass(refused: Refused) -> Result<(), Refused> {
     let is_passing = matches!(
         refused.refusal,
-        Refusal::NoLeader | Refusal::Timeout(_) | Refusal::Compacted { .. } | Refusal::NotReady(_) | Refusal::QueueFull
+        Refusal::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_))
+            | Refusal::State(CommandError::Compacted { .. })
+            | Refusal::Unavailable(Unavailable::NotReady(_))
+            | Refusal::QueueFull
     );
     if !is_passing {
         return Err(refused);

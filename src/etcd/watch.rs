@@ -27,7 +27,7 @@ use super::proto::etcdserverpb::watch_request::RequestUnion;
 use super::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use super::status::Status;
 use super::{Front, error, range};
-use crate::api::{self, Caller, KeySpan, Refusal, Refused, WatchFilter, WatchMark, check_key_size};
+use crate::api::{self, Caller, CommandError, KeySpan, Refusal, Refused, WatchFilter, WatchMark, check_key_size};
 
 /// Cancel reason for a negative start revision. A compacted start revision is reported in `compact_revision` instead.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -174,10 +174,10 @@ impl Session {
 
     /// Reports a failed create request. A compacted watch is created and canceled immediately. Errors of one watch leave the stream open.
     fn not_opened(&mut self, wanted: i64, refusal: Refusal) -> Result<(), Status> {
-        if let Refusal::Compacted { compacted_revision } = refusal {
+        if let Refusal::State(CommandError::Compacted { compacted_revision }) = refusal {
             let id = self.created(wanted, self.front.api.revision());
             self.canceled(id, compacted_revision, "");
-        } else if let Refusal::Auth(_) = refusal {
+        } else if let Refusal::State(CommandError::Auth(_)) = refusal {
             // The response status does not show this rejection. The HTTP layer already audits anonymous callers.
             if self.front.caller != Caller::Anybody {
                 self.front.note_refusal("etcdserverpb.Watch/Watch");
@@ -270,11 +270,11 @@ impl Session {
                 let Some(open) = self.open.get(&id) else { return Ok(()) };
                 message::push(&mut self.messages, &self.front, id, &changes, open.fragment);
             }
-            Update::Refused(Refusal::Compacted { compacted_revision }) => {
+            Update::Refused(Refusal::State(CommandError::Compacted { compacted_revision })) => {
                 self.cancel(id, compacted_revision, "");
                 return Ok(());
             }
-            Update::Refused(refusal @ Refusal::Auth(_)) => {
+            Update::Refused(refusal @ Refusal::State(CommandError::Auth(_))) => {
                 self.cancel(id, 0, &not_permitted(refusal));
                 return Ok(());
             }

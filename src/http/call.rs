@@ -18,7 +18,7 @@ use super::json::{self, invalid};
 use super::params::Params;
 use super::route::Route;
 use super::sign_in::is_one_word;
-use crate::api::{AuthRefusal, Caller, Conditions, Consistency, Context, IdempotencyKey, Refusal, Refused, Stages};
+use crate::api::{AuthRefusal, Caller, CommandError, Conditions, Consistency, Context, IdempotencyKey, Refusal, Refused, Stages};
 use crate::serve::Remote;
 
 static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -79,7 +79,7 @@ impl<'a> Call<'a> {
         };
         context.consistency.serializable = self.params.is("consistency", b"serializable");
         let signed_in = self.app.api.sign_in(&context).await;
-        let is_wrong = |refused: &Refused| refused.refusal == Refusal::Auth(AuthRefusal::WrongCredentials);
+        let is_wrong = |refused: &Refused| refused.refusal == Refusal::State(CommandError::Auth(AuthRefusal::WrongCredentials));
         if signed_in.as_ref().is_err_and(is_wrong) && is_one_word(&self.parts.headers) {
             return Err(Problem::NoScheme.into());
         }

@@ -1,7 +1,7 @@
 //! The human-readable `detail` of each error, with the remedy for HTTP clients.
 
 use super::error::Problem;
-use crate::api::{AuthRefusal, KeyAccess, KeySpan, Late, MAX_KEY_BYTES, Needed, Refusal, TxnList};
+use crate::api::{AuthRefusal, CommandError, KeyAccess, KeySpan, Late, MAX_KEY_BYTES, Needed, Refusal, TxnList, Unavailable};
 
 /// Returns the message for a problem.
 pub(super) fn of(problem: &Problem) -> String {
@@ -31,24 +31,26 @@ pub(super) fn of(problem: &Problem) -> String {
 fn of_refusal(refusal: &Refusal) -> String {
     match refusal {
         Refusal::Invalid(detail)
-        | Refusal::Conflict { detail, .. }
-        | Refusal::NotReady(detail)
+        | Refusal::State(CommandError::Conflict { detail, .. })
+        | Refusal::Unavailable(Unavailable::NotReady(detail))
         | Refusal::NotCapable(detail)
         | Refusal::QuotaExceeded(detail) => detail.clone(),
-        Refusal::Quarantined(reason) => format!("this member is quarantined: {reason}"),
+        Refusal::Unavailable(Unavailable::Quarantined(reason)) => format!("this member is quarantined: {reason}"),
         Refusal::EmptyKey => "the key is empty; to list keys, use `/v1/kv?prefix=` without `/` before the `?`".to_owned(),
         Refusal::KeyTooLarge { bytes } => format!("the key has {bytes} bytes, at most {MAX_KEY_BYTES} are allowed"),
         Refusal::ValueTooLarge { max } => format!("the value is larger than {max} bytes (`limits.max_value_bytes`)"),
-        Refusal::NotFound => "key not found".to_owned(),
-        Refusal::PreconditionFailed { current: Some(current) } => format!("precondition failed: the key is at revision {current}"),
-        Refusal::PreconditionFailed { current: None } => "precondition failed: the key does not exist".to_owned(),
-        Refusal::LeaseNotFound { id } => {
+        Refusal::State(CommandError::NotFound) => "key not found".to_owned(),
+        Refusal::State(CommandError::PreconditionFailed { current: Some(current) }) => {
+            format!("precondition failed: the key is at revision {current}")
+        }
+        Refusal::State(CommandError::PreconditionFailed { current: None }) => "precondition failed: the key does not exist".to_owned(),
+        Refusal::State(CommandError::LeaseNotFound { id }) => {
             format!("lease {id} not found (a lease created by `?ttl=` cannot be used for other keys)")
         }
-        Refusal::LeaseExists { id } => format!("lease {id} already exists"),
-        Refusal::Auth(refusal) => of_users(refusal),
-        Refusal::MemberNotFound { id } => format!("member {id} not found"),
-        Refusal::RangeTooLarge { keys, max } => {
+        Refusal::State(CommandError::LeaseExists { id }) => format!("lease {id} already exists"),
+        Refusal::State(CommandError::Auth(refusal)) => of_users(refusal),
+        Refusal::State(CommandError::MemberNotFound { id }) => format!("member {id} not found"),
+        Refusal::State(CommandError::RangeTooLarge { keys, max }) => {
             format!("the range contains {keys} keys, but one request can delete at most {max} (`limits.max_range_delete`)")
         }
         Refusal::TooManyOperations { list, length, max } => {
@@ -57,22 +59,26 @@ fn of_refusal(refusal: &Refusal) -> String {
         Refusal::TxnTooDeep { max } => format!("transactions can be nested at most {max} levels deep"),
         Refusal::PutTwice { list, key } => format!("`{}` puts the key `{}` twice", name(*list), shown(key)),
         Refusal::PutAndDeleted { list, key } => format!("`{}` puts and deletes the key `{}`", name(*list), shown(key)),
-        Refusal::AnswerTooLarge { max } => {
+        Refusal::State(CommandError::AnswerTooLarge { max }) => {
             format!("the response would exceed {max} bytes: use a lower `limit` or `keys_only`, or list the keys with GET /v1/kv")
         }
-        Refusal::TooManyKeys { max } => {
+        Refusal::State(CommandError::TooManyKeys { max }) => {
             format!("the ranges of this transaction contain more than {max} keys: use narrower ranges, or GET /v1/kv")
         }
-        Refusal::FutureRevision { current } => format!("the requested revision is in the future: the current revision is {current}"),
-        Refusal::Compacted { compacted_revision } => format!(
+        Refusal::State(CommandError::FutureRevision { current }) => {
+            format!("the requested revision is in the future: the current revision is {current}")
+        }
+        Refusal::State(CommandError::Compacted { compacted_revision }) => format!(
             "history before revision {compacted_revision} is compacted. Read at {compacted_revision} or later. To resume a watch, \
              read the keys again and watch from {} or later",
             compacted_revision.saturating_add(1)
         ),
-        Refusal::IdempotencyKeyReused => {
+        Refusal::State(CommandError::IdempotencyKeyReused) => {
             "this `Idempotency-Key` was already used for a different request: use a new key for each request".to_owned()
         }
-        Refusal::IdempotencyTableFull => "too many idempotency keys are stored (`idempotency.max_entries`): retry later".to_owned(),
+        Refusal::State(CommandError::IdempotencyTableFull) => {
+            "too many idempotency keys are stored (`idempotency.max_entries`): retry later".to_owned()
+        }
         Refusal::QueueFull => "the proposal queue is full (`raft.proposal_queue`): retry later".to_owned(),
         Refusal::TooManySignIns => "too many password checks are pending: retry later, or authenticate with a token".to_owned(),
         Refusal::TooManyLeases { max } => format!(
@@ -82,14 +88,16 @@ fn of_refusal(refusal: &Refusal) -> String {
         Refusal::TooManyWatchers { max } => {
             format!("this member has reached its limit of {max} watches and long polls (`limits.max_watchers`)")
         }
-        Refusal::NoLeader => {
+        Refusal::Unavailable(Unavailable::NoLeader) => {
             "no leader accepted the request before the timeout. If `GET /status` shows a `leader`, increase `?timeout=`. Otherwise \
          check that a majority of the members is running. Reads with `?consistency=serializable` need no leader"
                 .to_owned()
         }
-        Refusal::ShuttingDown => "this member is shutting down".to_owned(),
-        Refusal::Timeout(late) => of_late(*late).to_owned(),
-        Refusal::Internal => "internal error: see the server log for the cause".to_owned(),
+        Refusal::Unavailable(Unavailable::ShuttingDown) => "this member is shutting down".to_owned(),
+        Refusal::Unavailable(Unavailable::Timeout(late)) => of_late(*late).to_owned(),
+        Refusal::State(CommandError::AlreadyApplied | CommandError::Void) | Refusal::Internal => {
+            "internal error: see the server log for the cause".to_owned()
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use http::{HeaderValue, StatusCode, header};
 
 use super::conditions::Tag;
 use super::{detail, respond};
-use crate::api::{AuthRefusal, ConflictCode, Outcome, Refusal, Refused};
+use crate::api::{AuthRefusal, CommandError, ConflictCode, Outcome, Refusal, Refused, Unavailable};
 
 /// An error from the member or from the HTTP layer.
 #[derive(Debug, Clone, PartialEq)]
@@ -73,36 +73,40 @@ impl Problem {
 fn of_refusal(refusal: &Refusal) -> (StatusCode, &'static str) {
     match refusal {
         Refusal::Invalid(_)
-        | Refusal::RangeTooLarge { .. }
+        | Refusal::State(CommandError::RangeTooLarge { .. })
         | Refusal::TooManyOperations { .. }
         | Refusal::TxnTooDeep { .. }
         | Refusal::PutTwice { .. }
         | Refusal::PutAndDeleted { .. }
-        | Refusal::AnswerTooLarge { .. }
-        | Refusal::TooManyKeys { .. } => (StatusCode::BAD_REQUEST, "invalid_request"),
+        | Refusal::State(CommandError::AnswerTooLarge { .. } | CommandError::TooManyKeys { .. }) => {
+            (StatusCode::BAD_REQUEST, "invalid_request")
+        }
         Refusal::EmptyKey => (StatusCode::BAD_REQUEST, "invalid_key"),
         Refusal::KeyTooLarge { .. } => (StatusCode::BAD_REQUEST, "key_too_large"),
-        Refusal::FutureRevision { .. } => (StatusCode::BAD_REQUEST, "future_revision"),
-        Refusal::NotFound => (StatusCode::NOT_FOUND, "not_found"),
-        Refusal::LeaseNotFound { .. } => (StatusCode::NOT_FOUND, "lease_not_found"),
-        Refusal::LeaseExists { .. } => (StatusCode::CONFLICT, "lease_exists"),
-        Refusal::MemberNotFound { .. } => (StatusCode::NOT_FOUND, "member_not_found"),
-        Refusal::Auth(refusal) => of_users(refusal),
-        Refusal::Conflict { code, .. } => (StatusCode::CONFLICT, conflict_code(*code)),
-        Refusal::Compacted { .. } => (StatusCode::GONE, "compacted"),
-        Refusal::PreconditionFailed { .. } => (StatusCode::PRECONDITION_FAILED, "precondition_failed"),
+        Refusal::State(CommandError::FutureRevision { .. }) => (StatusCode::BAD_REQUEST, "future_revision"),
+        Refusal::State(CommandError::NotFound) => (StatusCode::NOT_FOUND, "not_found"),
+        Refusal::State(CommandError::LeaseNotFound { .. }) => (StatusCode::NOT_FOUND, "lease_not_found"),
+        Refusal::State(CommandError::LeaseExists { .. }) => (StatusCode::CONFLICT, "lease_exists"),
+        Refusal::State(CommandError::MemberNotFound { .. }) => (StatusCode::NOT_FOUND, "member_not_found"),
+        Refusal::State(CommandError::Auth(refusal)) => of_users(refusal),
+        Refusal::State(CommandError::Conflict { code, .. }) => (StatusCode::CONFLICT, conflict_code(*code)),
+        Refusal::State(CommandError::Compacted { .. }) => (StatusCode::GONE, "compacted"),
+        Refusal::State(CommandError::PreconditionFailed { .. }) => (StatusCode::PRECONDITION_FAILED, "precondition_failed"),
         Refusal::ValueTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "value_too_large"),
-        Refusal::IdempotencyKeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
-        Refusal::QueueFull | Refusal::TooManySignIns | Refusal::IdempotencyTableFull | Refusal::TooManyLeases { .. } => {
-            (StatusCode::TOO_MANY_REQUESTS, "overloaded")
-        }
+        Refusal::State(CommandError::IdempotencyKeyReused) => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
+        Refusal::QueueFull
+        | Refusal::TooManySignIns
+        | Refusal::State(CommandError::IdempotencyTableFull)
+        | Refusal::TooManyLeases { .. } => (StatusCode::TOO_MANY_REQUESTS, "overloaded"),
         Refusal::TooManyWatchers { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many_watchers"),
-        Refusal::Internal => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
-        Refusal::NoLeader => (StatusCode::SERVICE_UNAVAILABLE, "no_leader"),
-        Refusal::ShuttingDown => (StatusCode::SERVICE_UNAVAILABLE, "shutting_down"),
-        Refusal::NotReady(_) | Refusal::NotCapable(_) => (StatusCode::SERVICE_UNAVAILABLE, "not_ready"),
-        Refusal::Quarantined(_) => (StatusCode::SERVICE_UNAVAILABLE, "quarantined"),
-        Refusal::Timeout(_) => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
+        Refusal::State(CommandError::AlreadyApplied | CommandError::Void) | Refusal::Internal => {
+            (StatusCode::INTERNAL_SERVER_ERROR, "internal")
+        }
+        Refusal::Unavailable(Unavailable::NoLeader) => (StatusCode::SERVICE_UNAVAILABLE, "no_leader"),
+        Refusal::Unavailable(Unavailable::ShuttingDown) => (StatusCode::SERVICE_UNAVAILABLE, "shutting_down"),
+        Refusal::Unavailable(Unavailable::NotReady(_)) | Refusal::NotCapable(_) => (StatusCode::SERVICE_UNAVAILABLE, "not_ready"),
+        Refusal::Unavailable(Unavailable::Quarantined(_)) => (StatusCode::SERVICE_UNAVAILABLE, "quarantined"),
+        Refusal::Unavailable(Unavailable::Timeout(_)) => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
         Refusal::QuotaExceeded(_) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
     }
 }
@@ -167,7 +171,10 @@ impl Problem {
         if let Problem::WeakTag { current, .. } = self {
             return Some(*current);
         }
-        let Problem::Refused(Refusal::PreconditionFailed { current } | Refusal::Auth(AuthRefusal::Changed { current })) = self else {
+        let Problem::Refused(Refusal::State(
+            CommandError::PreconditionFailed { current } | CommandError::Auth(AuthRefusal::Changed { current }),
+        )) = self
+        else {
             return None;
         };
         *current
@@ -269,7 +276,7 @@ impl ApiError {
         if mutation {
             let _ = write!(body, r#","outcome":"{}""#, self.problem.outcome());
         }
-        if let Problem::Refused(Refusal::Compacted { compacted_revision }) = self.problem {
+        if let Problem::Refused(Refusal::State(CommandError::Compacted { compacted_revision })) = self.problem {
             let _ = write!(body, r#","compacted_revision":{compacted_revision}"#);
         }
         if self.health {
@@ -305,12 +312,12 @@ mod tests {
     #[test]
     fn the_outcome_is_unknown_only_where_the_change_may_still_happen() {
         for (refusal, outcome) in [
-            (Refusal::Timeout(Late::Command), "unknown"),
-            (Refusal::Timeout(Late::Here), "unknown"),
+            (Refusal::Unavailable(Unavailable::Timeout(Late::Command)), "unknown"),
+            (Refusal::Unavailable(Unavailable::Timeout(Late::Here)), "unknown"),
             (Refusal::Internal, "unknown"),
-            (Refusal::NoLeader, "not_applied"),
+            (Refusal::Unavailable(Unavailable::NoLeader), "not_applied"),
             (Refusal::QueueFull, "not_applied"),
-            (Refusal::PreconditionFailed { current: None }, "not_applied"),
+            (Refusal::State(CommandError::PreconditionFailed { current: None }), "not_applied"),
         ] {
             assert_eq!(body(refusal.clone().into(), true)["outcome"], outcome, "{refusal:?}");
             assert!(body(refusal.into(), false).get("outcome").is_none());
@@ -320,7 +327,7 @@ mod tests {
 
     #[test]
     fn headers_follow_the_problem() {
-        let failed = ApiError::at(Refusal::PreconditionFailed { current: Some(7) }, 9).into_response(true);
+        let failed = ApiError::at(Refusal::State(CommandError::PreconditionFailed { current: Some(7) }), 9).into_response(true);
         assert_eq!(failed.status(), 412);
         assert_eq!(failed.headers()["etag"], "\"7\"");
         assert_eq!(failed.headers()["metcd-revision"], "9");
@@ -335,7 +342,7 @@ mod tests {
     #[test]
     fn compacted_names_the_revision() {
         assert_eq!(
-            body(Refusal::Compacted { compacted_revision: 5 }.into(), false)["compacted_revision"],
+            body(Refusal::State(CommandError::Compacted { compacted_revision: 5 }).into(), false)["compacted_revision"],
             5
         );
     }

@@ -12,7 +12,7 @@ use super::conditions::{ConditionHeaders, Tags};
 use super::error::ApiError;
 use super::json::{self, invalid};
 use super::respond;
-use crate::api::{self, Applied, Delete, KeyValue, MAX_TTL, Put, Refusal, Seen};
+use crate::api::{self, Applied, CommandError, Delete, KeyValue, MAX_TTL, Put, Refusal, Seen};
 
 /// Upper limit of `?wait=`.
 const MAX_WAIT: Duration = Duration::from_secs(600);
@@ -151,12 +151,12 @@ fn still_names(tags: &Tags, kv: Option<&KeyValue>) -> bool {
 
 fn answer(Seen { revision: at, kv }: Seen, conditions: &ConditionHeaders, form: Form) -> Reply {
     let Some(kv) = kv else {
-        return Err(ApiError::at(Refusal::NotFound, at));
+        return Err(ApiError::at(Refusal::State(CommandError::NotFound), at));
     };
     if !conditions.if_match_holds(Some(&kv)) {
-        let failed = Refusal::PreconditionFailed {
+        let failed = Refusal::State(CommandError::PreconditionFailed {
             current: Some(kv.mod_revision),
-        };
+        });
         return Err(conditions.explain(ApiError::at(failed, at)));
     }
     if conditions
@@ -255,11 +255,11 @@ mod tests {
         };
         assert_eq!(
             answer(seen(kv()), &other, Form::Raw).unwrap_err(),
-            ApiError::at(Refusal::PreconditionFailed { current: Some(7) }, 9)
+            ApiError::at(Refusal::State(CommandError::PreconditionFailed { current: Some(7) }), 9)
         );
         assert_eq!(
             answer(seen(None), &other, Form::Raw).unwrap_err(),
-            ApiError::at(Refusal::NotFound, 9)
+            ApiError::at(Refusal::State(CommandError::NotFound), 9)
         );
     }
 

@@ -12,7 +12,7 @@ use super::error::{ApiError, Problem};
 use super::params::Params;
 use super::respond;
 use super::route::Route;
-use crate::api::{Api, Caller, NodeStatus, Refusal, Role};
+use crate::api::{Api, Caller, NodeStatus, Refusal, Role, Unavailable};
 
 /// A readiness check of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,10 +40,12 @@ impl Check {
             Check::DataCorruption => status
                 .quarantined
                 .clone()
-                .map_or(Ok(()), |reason| Err(Refusal::Quarantined(reason))),
+                .map_or(Ok(()), |reason| Err(Refusal::Unavailable(Unavailable::Quarantined(reason)))),
             Check::SerializableRead => api.ready_for_local_reads(),
             Check::LinearizableRead => api.ready(status).await,
-            Check::NonLearner if status.role == Role::Learner => Err(Refusal::NotReady("this member is a learner".to_owned())),
+            Check::NonLearner if status.role == Role::Learner => {
+                Err(Refusal::Unavailable(Unavailable::NotReady("this member is a learner".to_owned())))
+            }
             Check::NonLearner => Ok(()),
         }
     }
@@ -109,9 +111,9 @@ pub(super) async fn readyz(call: &mut Call<'_>) -> Reply {
         }
         match check.run(api, &status).await {
             Ok(()) => {}
-            Err(Refusal::NotReady(reason)) if options.verbose => {
+            Err(Refusal::Unavailable(Unavailable::NotReady(reason))) if options.verbose => {
                 let detail = format!("{reason} (leader: {leader}, applied: {applied}, committed: {committed})");
-                return Err(Refusal::NotReady(detail).into());
+                return Err(Refusal::Unavailable(Unavailable::NotReady(detail)).into());
             }
             Err(refusal) => return Err(refusal.into()),
         }
@@ -158,7 +160,9 @@ pub(super) async fn health(call: &mut Call<'_>) -> Reply {
     let refusal = match checked {
         Ok(()) => return Ok(healthy(api.write_refusal())),
         // 504 would suggest a gateway problem to a probe.
-        Err(timeout @ Refusal::Timeout(_)) => Refusal::NotReady(Problem::Refused(timeout).detail()),
+        Err(timeout @ Refusal::Unavailable(Unavailable::Timeout(_))) => {
+            Refusal::Unavailable(Unavailable::NotReady(Problem::Refused(timeout).detail()))
+        }
         Err(refusal) => refusal,
     };
     Err(ApiError {

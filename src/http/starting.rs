@@ -28,7 +28,7 @@ use super::params::Params;
 use super::respond;
 use super::route::{self, Route};
 use super::{Arrived, Service, probes, watch};
-use crate::api::Refusal;
+use crate::api::{Refusal, Unavailable};
 use crate::config::Config;
 use crate::etcd;
 
@@ -175,12 +175,12 @@ fn is_event_source(parts: &Parts) -> bool {
 
 fn not_ready() -> ApiError {
     let reason = "this member is starting (joining the cluster, opening its log or loading its store)".to_owned();
-    Refusal::NotReady(reason).into()
+    Refusal::Unavailable(Unavailable::NotReady(reason)).into()
 }
 
 fn not_started() -> ApiError {
     let reason = "this member stopped during startup: see its log for the cause".to_owned();
-    Refusal::NotReady(reason).into()
+    Refusal::Unavailable(Unavailable::NotReady(reason)).into()
 }
 
 impl<B> tower::Service<Request<B>> for Starting

@@ -34,7 +34,7 @@ use super::json::{self, invalid};
 use super::params::decimal;
 use super::respond;
 use super::span;
-use crate::api::{Change, Changes, Encoded, Event, EventKind, KeyValue, Refusal, Watch, WatchFilter};
+use crate::api::{Change, Changes, CommandError, Encoded, Event, EventKind, KeyValue, Refusal, Watch, WatchFilter};
 use crate::serve::{Background, WriteTimeout};
 
 static LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -65,7 +65,7 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Reply {
         .await
     {
         // Neither waiting nor reconnecting fixes an authentication or permission error.
-        if let Refusal::Auth(_) = refused.refusal {
+        if let Refusal::State(CommandError::Auth(_)) = refused.refusal {
             return Err(refused.into());
         }
         return Ok(respond_with(form, patient::body(watch, refused.refusal, format)));
@@ -287,7 +287,7 @@ impl Format {
             problem.code(),
             serde_json::Value::from(problem.detail())
         );
-        if let Problem::Refused(Refusal::Compacted { compacted_revision }) = problem {
+        if let Problem::Refused(Refusal::State(CommandError::Compacted { compacted_revision })) = problem {
             fields.push_str(&format!(",\"compacted_revision\":{compacted_revision}"));
         }
         if self.is_ndjson() {
@@ -431,7 +431,7 @@ mod tests {
             keys_only: false,
         };
         assert_eq!(ndjson.mark("progress", 42), "{\"type\":\"progress\",\"revision\":42}\n");
-        let error = ndjson.error(&Problem::Refused(Refusal::Compacted { compacted_revision: 9 }));
+        let error = ndjson.error(&Problem::Refused(Refusal::State(CommandError::Compacted { compacted_revision: 9 })));
         let error: serde_json::Value = serde_json::from_slice(&error).unwrap();
         assert_eq!(
             (&error["type"], &error["code"], &error["compacted_revision"]),

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use super::{BarrierError, Shared};
+use super::{Shared, Unavailable};
 use crate::replica::AuthBarrier;
 
 /// The time for which a request that needs no quorum waits for a leader.
@@ -42,7 +42,7 @@ impl Shared {
     }
 
     /// Waits until the state contains each authentication change that this member can know of.
-    pub(crate) async fn wait_for_auth_state(&self, deadline: Instant, needs_quorum: bool) -> Result<(), BarrierError> {
+    pub(crate) async fn wait_for_auth_state(&self, deadline: Instant, needs_quorum: bool) -> Result<(), Unavailable> {
         self.pass_auth_barrier(deadline, needs_quorum).await?;
         let caught_up = self.auth_gate.caught_up.notified();
         if !self.auth_gate.is_catching_up.load(Ordering::Acquire) {
@@ -50,24 +50,24 @@ impl Shared {
         }
         match timeout_at(deadline, caught_up).await {
             Ok(()) => self.pass_auth_barrier(deadline, needs_quorum).await,
-            Err(_) if self.leader().is_none() => Err(BarrierError::NoLeader),
-            Err(_) => Err(BarrierError::NotReady(
+            Err(_) if self.leader().is_none() => Err(Unavailable::NoLeader),
+            Err(_) => Err(Unavailable::NotReady(
                 "this member has restarted and is catching up with the leader".into(),
             )),
         }
     }
 
-    async fn pass_auth_barrier(&self, deadline: Instant, needs_quorum: bool) -> Result<(), BarrierError> {
+    async fn pass_auth_barrier(&self, deadline: Instant, needs_quorum: bool) -> Result<(), Unavailable> {
         let (barrier, arrived) = (*self.auth_gate.barrier.lock(), Instant::now());
         while !barrier.is_passed(&self.reader) {
             if !self.life.can_commit() {
-                return Err(BarrierError::ShuttingDown);
+                return Err(Unavailable::ShuttingDown);
             }
             let now = Instant::now();
             if now >= deadline || (!needs_quorum && now >= arrived + LEADERLESS_WAIT && !self.is_led()) {
                 let reason = "the log of this member contains an authentication change that is not confirmed yet; retry on another \
                               member, or restore the quorum";
-                return Err(BarrierError::NotReady(reason.into()));
+                return Err(Unavailable::NotReady(reason.into()));
             }
             // If the change is overwritten, the applied index may stay below the barrier.
             let _ = timeout_at(deadline.min(now + self.tick), self.reader.wait_applied(barrier.index)).await;

@@ -53,7 +53,7 @@ use shared::Published;
 use watchdog::Watchdog;
 
 pub(crate) use cluster_check::{CheckReport, CheckState};
-pub use error::{BarrierError, ProposeError};
+pub use error::{Late, ProposeError, Unavailable};
 pub use event::{Event, Queued, Reply};
 pub use histogram::{Histogram, HistogramView};
 pub use lifecycle::Phase;

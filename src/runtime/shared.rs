@@ -18,7 +18,7 @@ use super::lifecycle::{Lifecycle, Phase};
 use super::progress::ProgressCounter;
 use super::reach::Unreached;
 use super::stages::Applied;
-use super::{BarrierError, Event, Histogram, ProposeError, ReadGate, WalMetrics};
+use super::{Event, Histogram, Late, ProposeError, ReadGate, Unavailable, WalMetrics};
 use crate::consensus::proposals::{Gate, Proposal};
 use crate::consensus::{PeerProgress, View};
 use crate::datadir;
@@ -354,24 +354,24 @@ impl Shared {
     }
 
     /// Fails if requests must not be served from the local state.
-    pub(crate) fn serving(&self) -> Result<(), BarrierError> {
+    pub(crate) fn serving(&self) -> Result<(), Unavailable> {
         if self.life.is_over() {
-            return Err(BarrierError::ShuttingDown);
+            return Err(Unavailable::ShuttingDown);
         }
         if let Some(reason) = self.reader.divergence(self.id) {
-            return Err(BarrierError::Quarantined(reason));
+            return Err(Unavailable::Quarantined(reason));
         }
         if self.readiness.installing.load(Ordering::Acquire) {
-            return Err(BarrierError::NotReady("this member is installing a snapshot".into()));
+            return Err(Unavailable::NotReady("this member is installing a snapshot".into()));
         }
         let (applied, first) = (self.applied_index(), self.readiness.serve_from_index);
         if applied == 0 {
-            return Err(BarrierError::NotReady(
+            return Err(Unavailable::NotReady(
                 "this member is not in its cluster's configuration yet".into(),
             ));
         }
         if applied < first {
-            return Err(BarrierError::NotReady(format!(
+            return Err(Unavailable::NotReady(format!(
                 "this member is replaying its log ({applied} of {first})"
             )));
         }
@@ -379,19 +379,19 @@ impl Shared {
     }
 
     /// Waits until a local read is linearizable: joins the next ReadIndex round and waits for its index to be applied (rule 16).
-    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), BarrierError> {
+    pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Unavailable> {
         match tokio::time::timeout_at(deadline, self.barrier()).await {
             Ok(done) => done,
             Err(_) => match self.serving() {
                 Err(reason) => Err(reason),
-                Ok(()) if self.leader().is_none() => Err(BarrierError::NoLeader),
-                Ok(()) => Err(BarrierError::Timeout),
+                Ok(()) if self.leader().is_none() => Err(Unavailable::NoLeader),
+                Ok(()) => Err(Unavailable::Timeout(Late::Read)),
             },
         }
     }
 
-    async fn barrier(&self) -> Result<(), BarrierError> {
-        if let Err(refused @ (BarrierError::Quarantined(_) | BarrierError::ShuttingDown)) = self.serving() {
+    async fn barrier(&self) -> Result<(), Unavailable> {
+        if let Err(refused @ (Unavailable::Quarantined(_) | Unavailable::ShuttingDown)) = self.serving() {
             return Err(refused);
         }
         let (round, first) = self.reads.join();
@@ -406,14 +406,14 @@ impl Shared {
             index = round.index.load(Ordering::Acquire);
         }
         if index == 0 {
-            return Err(BarrierError::ShuttingDown);
+            return Err(Unavailable::ShuttingDown);
         }
         if self.applied_index() < index {
             self.reader.wait_applied(index).await;
         }
         loop {
             match self.serving() {
-                Err(BarrierError::NotReady(_)) => tokio::time::sleep(self.tick).await,
+                Err(Unavailable::NotReady(_)) => tokio::time::sleep(self.tick).await,
                 other => return other,
             }
         }

@@ -14,7 +14,7 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{Event, Options, Phase, ProposeError, Shared, SharedParts, Stages, Threads, start};
+use super::{Event, Late, Options, Phase, ProposeError, Shared, SharedParts, Stages, Threads, Unavailable, start};
 use crate::consensus::{self, Consensus};
 use crate::datadir::advertised::{Advertised, Told};
 use crate::node::Node;
@@ -465,7 +465,7 @@ async fn stopping_member_accepts_writes_until_it_gives_up() {
     member.node.shared().life.begin_stop();
     member.put().await.expect("writes succeed during graceful shutdown");
     member.node.shared().give_up();
-    assert_eq!(member.put().await, Err(ProposeError::ShuttingDown));
+    assert_eq!(member.put().await, Err(Unavailable::ShuttingDown.into()));
     member.end().await;
 }
 
@@ -475,13 +475,13 @@ async fn ends_at(fault: FaultAt, named: &str) {
     member.disk.fail(fault, 0, std::io::ErrorKind::Other);
     assert_eq!(
         member.put().await,
-        Err(ProposeError::Timeout),
+        Err(Unavailable::Timeout(Late::Command).into()),
         "the outcome of a proposed command is unknown"
     );
     member.has_failed_with(named);
     // The sync is not retried and requests fail: a successful second fdatasync would not prove durability.
     let syncs = member.disk.syncs();
-    assert_eq!(member.put().await, Err(ProposeError::ShuttingDown));
+    assert_eq!(member.put().await, Err(Unavailable::ShuttingDown.into()));
     let (disk, shared) = (member.disk.clone(), member.node.shared().clone());
     member.end().await;
     assert_eq!(disk.syncs(), syncs);
@@ -518,7 +518,7 @@ async fn ends_when_hung(gate: impl Fn(&Member) -> Arc<Mutex<()>>, named: &str) {
     let held = hold(gate(&member));
     assert_eq!(
         member.put().await,
-        Err(ProposeError::Timeout),
+        Err(Unavailable::Timeout(Late::Command).into()),
         "the outcome of a proposed command is unknown"
     );
     member.has_failed_with(named);

@@ -11,7 +11,7 @@ use futures_util::stream;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Feed, Format};
-use crate::api::{Late, NewWatch, Refusal, Stages};
+use crate::api::{Late, NewWatch, Refusal, Stages, Unavailable};
 use crate::http::error::Problem;
 
 /// Maximum interval between comments. Proxies close idle connections after a minute or less.
@@ -60,7 +60,7 @@ async fn wait(watch: &NewWatch) -> Result<(), Refusal> {
     if ready.is_err() {
         tokio::select! {
             () = sleep_until(begun + MIN_PAUSE) => {}
-            () = watch.shutting_down() => return Err(Refusal::ShuttingDown),
+            () = watch.shutting_down() => return Err(Refusal::Unavailable(Unavailable::ShuttingDown)),
         }
     }
     ready.map_err(|refused| refused.refusal)
@@ -78,13 +78,13 @@ async fn begin(watch: NewWatch, format: Format) -> Option<(Result<Bytes, io::Err
 
 /// Returns the comment text if the error is temporary.
 fn reason_to_wait(refusal: &Refusal) -> Option<String> {
-    if let Refusal::NotReady(reason) = refusal {
+    if let Refusal::Unavailable(Unavailable::NotReady(reason)) = refusal {
         return Some(reason.clone());
     }
-    if *refusal == Refusal::Timeout(Late::Behind) {
+    if *refusal == Refusal::Unavailable(Unavailable::Timeout(Late::Behind)) {
         return Some("not at `min_revision` yet".to_owned());
     }
-    matches!(refusal, Refusal::NoLeader | Refusal::Timeout(_)).then(|| "no leader yet".to_owned())
+    matches!(refusal, Refusal::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_))).then(|| "no leader yet".to_owned())
 }
 
 /// Encodes an SSE comment, which clients ignore.
@@ -99,12 +99,18 @@ mod tests {
     #[test]
     fn only_temporary_errors_are_waited_for() {
         for (refusal, expected) in [
-            (Refusal::NoLeader, Some("no leader yet")),
-            (Refusal::Timeout(Late::Read), Some("no leader yet")),
-            (Refusal::Timeout(Late::Behind), Some("not at `min_revision` yet")),
-            (Refusal::NotReady("installing".to_owned()), Some("installing")),
-            (Refusal::ShuttingDown, None),
-            (Refusal::Quarantined("lost its disk".to_owned()), None),
+            (Refusal::Unavailable(Unavailable::NoLeader), Some("no leader yet")),
+            (Refusal::Unavailable(Unavailable::Timeout(Late::Read)), Some("no leader yet")),
+            (
+                Refusal::Unavailable(Unavailable::Timeout(Late::Behind)),
+                Some("not at `min_revision` yet"),
+            ),
+            (
+                Refusal::Unavailable(Unavailable::NotReady("installing".to_owned())),
+                Some("installing"),
+            ),
+            (Refusal::Unavailable(Unavailable::ShuttingDown), None),
+            (Refusal::Unavailable(Unavailable::Quarantined("lost its disk".to_owned())), None),
         ] {
             let reason = reason_to_wait(&refusal);
             assert_eq!(reason.as_deref(), expected, "{refusal:?}");

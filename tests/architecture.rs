@@ -20,10 +20,10 @@ fn sources(directory: &Path, text: &mut String) {
 #[test]
 fn each_of_the_thirty_rules_has_tests_that_are_named_after_it() {
     let (_, rules) = include_str!("../ARCHITECTURE.md")
-        .split_once("## The thirty rules")
+        .split_once("## Safety rules")
         .expect("the rules");
     let numbers: Vec<u32> = rules.lines().filter_map(|line| line.split_once(". ")?.0.parse().ok()).collect();
-    assert_eq!(numbers, (1..=30).collect::<Vec<_>>());
+    assert_eq!(numbers, (1..=31).collect::<Vec<_>>());
     let mut text = String::new();
     for directory in ["src", "tests"] {
         sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join(directory), &mut text);

@@ -284,7 +284,7 @@ class Ceiling(Single):
     def start(self, index):
         binary = os.path.join(os.path.dirname(self.options.bin), "examples", "ceiling")
         if not os.path.exists(binary):
-            raise SystemExit(f"{binary} is not built: cargo build --release --example ceiling")
+            raise SystemExit(f"{binary} is not built: cargo build --profile dist --example ceiling")
         self.run(index, [binary, f"127.0.0.1:{self.client_ports[index]}"])
 
     put = ("metcd_put.lua", "")

@@ -11,14 +11,15 @@ use crate::consensus::proposals::{Gate, Proposal};
 use crate::runtime::{Event, Reply};
 use crate::state::auth::command::CallerId;
 use crate::state::command::{Body, Command, Idempotency};
-use crate::state::outcome::{Outcome, Refusal};
+use crate::state::outcome::{CommandError, CommandResult};
 use crate::state::{SnapshotView, StateReader, facts};
 use crate::transport::{PeerMetrics, Transport};
 
 pub use crate::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, Role};
 pub use crate::replica::{LeaderError, LeaderReply, LeaderRequest, NewMember};
 pub use crate::runtime::{
-    ApplyTimes, Figures, Histogram, HistogramView, Late, Phase, ProposeError, Shared, StageTimes, Stages, Unavailable, WalMetrics, WalShare,
+    ApplyTimes, Histogram, HistogramView, NodeMetrics, NodeShared, Phase, ProposeError, StageTimes, Stages, TimeoutCause, Unavailable,
+    WalMetrics, WalShare,
 };
 
 /// Member status for `/status`, `/readyz`, `/members` and metrics. Cheap to read because the replica task publishes it.
@@ -65,7 +66,7 @@ pub struct NodeStatus {
 /// Handle to a running member. Cheap to clone.
 #[derive(Clone)]
 pub struct Node {
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     transport: Transport,
 }
 
@@ -80,7 +81,7 @@ impl Drop for CancelOnDrop<'_> {
 
 impl Node {
     /// Creates a handle from the shared state of a running member.
-    pub fn new(shared: Arc<Shared>, transport: Transport) -> Node {
+    pub fn new(shared: Arc<NodeShared>, transport: Transport) -> Node {
         Node { shared, transport }
     }
 
@@ -95,7 +96,7 @@ impl Node {
     }
 
     /// Returns the state that the member's threads share.
-    pub fn shared(&self) -> &Arc<Shared> {
+    pub fn shared(&self) -> &Arc<NodeShared> {
         &self.shared
     }
 
@@ -111,7 +112,7 @@ impl Node {
         idempotency: Option<Idempotency>,
         deadline: Instant,
         stages: &Stages,
-    ) -> Result<Outcome, ProposeError> {
+    ) -> Result<CommandResult, ProposeError> {
         self.propose_as(None, 0, body, idempotency, deadline, stages).await
     }
 
@@ -124,7 +125,7 @@ impl Node {
         idempotency: Option<Idempotency>,
         deadline: Instant,
         stages: &Stages,
-    ) -> Result<Outcome, ProposeError> {
+    ) -> Result<CommandResult, ProposeError> {
         self.admit(&body, idempotency.as_ref(), caller, deadline).await?;
         // The proposal is counted until the consensus layer also drops it, so a disconnecting client does not free its queue slot early.
         let gate = Arc::new(Gate::counted(&self.shared.waiting.count));
@@ -149,12 +150,14 @@ impl Node {
         let times = applied.as_ref().ok().and_then(|applied| Some(applied.as_ref().ok()?.times));
         self.note_stages(stages, queued, &gate, times);
         match applied {
-            Ok(Ok(applied)) if applied.outcome.result == Err(Refusal::AlreadyApplied) => Err(Unavailable::Timeout(Late::Command).into()),
+            Ok(Ok(applied)) if applied.outcome.result == Err(CommandError::AlreadyApplied) => {
+                Err(Unavailable::Timeout(TimeoutCause::Command).into())
+            }
             Ok(Ok(applied)) => Ok(applied.outcome),
             Ok(Err(_)) if gate.cancel() => Err(self.stopped_or(Unavailable::NoLeader.into())),
-            Ok(Err(_)) => Err(Unavailable::Timeout(Late::Command).into()),
+            Ok(Err(_)) => Err(Unavailable::Timeout(TimeoutCause::Command).into()),
             Err(_) if gate.cancel() => Err(Unavailable::NoLeader.into()),
-            Err(_) => Err(Unavailable::Timeout(Late::Command).into()),
+            Err(_) => Err(Unavailable::Timeout(TimeoutCause::Command).into()),
         }
     }
 
@@ -231,24 +234,24 @@ impl Node {
         if !self.shared.life.can_commit() {
             return Err(Unavailable::ShuttingDown.into());
         }
-        let refused = if facts::grows(body) {
+        let failed = if facts::grows(body) {
             self.shared.quota.check(self.shared.reader.logical_bytes())
         } else {
             Ok(())
         };
-        let (Err(refusal), Some(idempotency)) = (&refused, idempotency) else {
-            return refused;
+        let (Err(rejection), Some(idempotency)) = (&failed, idempotency) else {
+            return failed;
         };
         // A retry of a completed write returns the stored result and needs no space. The read barrier is needed because this member may not
         // have applied the original write yet.
         self.read_barrier(deadline).await.map_err(|error| match error {
             Unavailable::NoLeader | Unavailable::ShuttingDown => error.into(),
-            Unavailable::Timeout(_) | Unavailable::NotReady(_) | Unavailable::Quarantined(_) => refusal.clone(),
+            Unavailable::Timeout(_) | Unavailable::NotReady(_) | Unavailable::Quarantined(_) => rejection.clone(),
         })?;
-        if self.shared.reader.has_answer(&idempotency.key, caller) {
+        if self.shared.reader.has_stored_result(&idempotency.key, caller) {
             Ok(())
         } else {
-            refused
+            failed
         }
     }
 
@@ -266,7 +269,7 @@ impl Node {
         match tokio::time::timeout_at(deadline, view).await {
             Ok(Ok(view)) => Ok(view),
             Ok(Err(_)) => Err(Unavailable::ShuttingDown),
-            Err(_) => Err(Unavailable::Timeout(Late::Read)),
+            Err(_) => Err(Unavailable::Timeout(TimeoutCause::Read)),
         }
     }
 
@@ -286,7 +289,7 @@ impl Node {
     }
 
     async fn request(&self, request: LeaderRequest, deadline: Instant, is_relayed: bool) -> Result<LeaderReply, LeaderError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.shared.send(Event::Request {
             request,
             deadline,
@@ -295,7 +298,7 @@ impl Node {
         });
         tokio::select! {
             // The process is exiting, and the request may have started.
-            answer = answer => answer.unwrap_or(Err(LeaderError::Timeout)),
+            response = response => response.unwrap_or(Err(LeaderError::Timeout)),
             () = self.shared.life.given_up() => Err(LeaderError::Timeout),
         }
     }
@@ -304,7 +307,7 @@ impl Node {
     pub fn status(&self) -> NodeStatus {
         let published = self.shared.published();
         let view = &published.view;
-        let stats = self.shared.figures.wal.stats();
+        let stats = self.shared.metrics.wal.stats();
         let applied_index = self.shared.applied_index();
         let cluster_conflict = self.shared.cluster_check.conflict();
         let not_ready_reason = match (self.not_ready_reason(view, applied_index), &cluster_conflict) {
@@ -318,7 +321,7 @@ impl Node {
             leader: self.shared.leader(),
             commit_index: view.commit_index.max(applied_index),
             applied_index,
-            wal_engine: self.shared.figures.wal_engine,
+            wal_engine: self.shared.metrics.wal_engine,
             wal_bytes: stats.bytes,
             wal_syncs: stats.syncs,
             first_index: view.log_start.index + 1,

@@ -60,7 +60,7 @@ use tokio::{
 
 pub use body::{BodyError, RequestBody, is_body_timeout};
 pub use connection::{Background, OverTls, WriteTimeout};
-use connection::{Place, Shared, background_turns, run_connection};
+use connection::{ConnectionPermit, ListenerShared, background_turns, run_connection};
 pub use remote::Remote;
 pub use slots::Slot;
 use slots::Slots;
@@ -180,8 +180,8 @@ pub async fn serve_with<S: HttpService>(
     drain(&shared).await;
 }
 
-fn listener_state(tls: Option<Arc<Acceptor>>, limits: ServeLimits, stats: Arc<ServeStats>) -> Arc<Shared> {
-    Arc::new(Shared {
+fn listener_state(tls: Option<Arc<Acceptor>>, limits: ServeLimits, stats: Arc<ServeStats>) -> Arc<ListenerShared> {
+    Arc::new(ListenerShared {
         http: http_builder(&limits, &stats),
         places: Arc::new(Semaphore::new(limits.max_connections.min(Semaphore::MAX_PERMITS))),
         lingering: Arc::new(Semaphore::new(problem::MAX_LINGERING)),
@@ -203,7 +203,7 @@ const LAST_ACCEPTS: Duration = Duration::from_millis(5);
 
 /// Accepts connections until it is dropped. Errors of a single connection are ignored. If descriptors or memory run out, it sleeps to avoid
 /// a busy loop.
-async fn accept_all<S: HttpService>(listener: &TcpListener, service: S, shared: &Arc<Shared>) {
+async fn accept_all<S: HttpService>(listener: &TcpListener, service: S, shared: &Arc<ListenerShared>) {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     loop {
         match listener.accept().await {
@@ -218,13 +218,13 @@ async fn accept_all<S: HttpService>(listener: &TcpListener, service: S, shared: 
     }
 }
 
-async fn start_connection<S: HttpService>(stream: TcpStream, remote: SocketAddr, service: S, shared: &Arc<Shared>) {
+async fn start_connection<S: HttpService>(stream: TcpStream, remote: SocketAddr, service: S, shared: &Arc<ListenerShared>) {
     let open_files = u64::try_from(stream.as_raw_fd()).unwrap_or_default();
     if open_files >= shared.limits.open_files.answering {
         return problem::reject_immediately(&stream, shared);
     }
     let mut permit = if open_files < shared.limits.open_files.serving {
-        Place::take(shared)
+        ConnectionPermit::take(shared)
     } else {
         None
     };
@@ -233,7 +233,7 @@ async fn start_connection<S: HttpService>(stream: TcpStream, remote: SocketAddr,
             .slots
             .evict(shared.stats.view().open)
             .await
-            .and_then(|()| Place::take(shared));
+            .and_then(|()| ConnectionPermit::take(shared));
     }
     let Some(permit) = permit else {
         return problem::reject(stream, shared);
@@ -267,7 +267,7 @@ fn keepalive() -> TcpKeepalive {
 }
 
 /// Signals shutdown to all connections and waits for them. Each connection aborts itself after the grace period.
-async fn drain(shared: &Shared) {
+async fn drain(shared: &ListenerShared) {
     let _ = shared.draining.set(());
     let all = u32::try_from(shared.limits.max_connections).unwrap_or(u32::MAX);
     let mut gone = pin!(shared.places.acquire_many(all));

@@ -18,10 +18,8 @@ fn sources(directory: &Path, text: &mut String) {
 }
 
 #[test]
-fn each_of_the_thirty_rules_has_tests_that_are_named_after_it() {
-    let (_, rules) = include_str!("../ARCHITECTURE.md")
-        .split_once("## Safety rules")
-        .expect("the rules");
+fn each_safety_rule_has_a_test() {
+    let (_, rules) = include_str!("../ARCHITECTURE.md").split_once("## Safety rules").expect("the rules");
     let numbers: Vec<u32> = rules.lines().filter_map(|line| line.split_once(". ")?.0.parse().ok()).collect();
     assert_eq!(numbers, (1..=31).collect::<Vec<_>>());
     let mut text = String::new();

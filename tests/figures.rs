@@ -24,7 +24,7 @@ use metcd::{
     replica::{LeaderError, LeaderReply, LeaderRequest},
     serve::{ServeLimits, serve},
     tls::Security,
-    transport::{Busy, Identity, Peer, PeerEvents, PeerServer, PeerService, Refusal, SenderIdentity, Transport, TransportLimits},
+    transport::{Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, Transport, TransportLimits},
 };
 use raft::eraftpb::{Entry, Message, MessageType};
 use tokio::{net::TcpListener, sync::mpsc};
@@ -56,7 +56,7 @@ struct Echo {
 }
 
 impl PeerService for Echo {
-    fn admit(&self, _: &SenderIdentity) -> Result<(), Refusal> {
+    fn admit(&self, _: &SenderIdentity) -> Result<(), PeerRejection> {
         Ok(())
     }
     fn end_if_outdated(&self, _: u64) -> bool {

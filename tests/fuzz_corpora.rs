@@ -353,7 +353,7 @@ fn bodies() -> Vec<Body> {
         }),
         Body::LeaseRevoke(LeaseRevoke { id: 9 }),
         Body::Compact(metcd::state::command::Compact { revision: 3 }),
-        Body::Leap(metcd::state::command::Leap { revision: 3_000 }),
+        Body::RevisionJump(metcd::state::command::RevisionJump { revision: 3_000 }),
         Body::Put(Put {
             key: "a".into(),
             keep_value: true,

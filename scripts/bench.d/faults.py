@@ -167,7 +167,7 @@ def interrupted(cluster, how):
             time.sleep(1)
             at = time.monotonic()
             cluster.kill(leader, how)
-            time.sleep(5)
+            time.sleep(9)  # etcd blocks a request that was forwarded to the old leader for 7 s.
             gaps.append(writers.longest_gap(at, time.monotonic()))
         errors += len(writers.errors)
         completed += sum(map(len, writers.completed))

@@ -1,6 +1,6 @@
 //! Authorizes every write, read and watch before it reaches the node.
 //!
-//! If authentication is enabled, the permissions that [`super::rights`] requires are checked
+//! If authentication is enabled, the permissions that [`super::permissions`] requires are checked
 //! - before a command is proposed, so that rejected commands stay out of the log. The check at apply is the authoritative one;
 //! - before a request is forwarded to the leader, after a read barrier. The leader does not check again;
 //! - before and after a read, so that newer data is never returned under older permissions;
@@ -16,17 +16,17 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::context::{Applied, Caller, Context, IdempotencyKey};
+use super::context::{Caller, Context, IdempotencyKey, WriteResult};
+use super::error::{FailedRequest, RequestError};
 use super::passwords::Passwords;
 use super::permits::{Permit, Permits};
-use super::refusal::{Refusal, Refused};
-use super::{CommandError, Late, Unavailable, rights};
+use super::{CommandError, TimeoutCause, Unavailable, permissions};
 use crate::node::{LeaderReply, LeaderRequest};
 use crate::node::{Node, ProposeError, WalShare};
 use crate::state::auth::command::CallerId;
 use crate::state::auth::reader::KnownPassword;
 use crate::state::auth::share::{Consumer, MIN_SHARE, Tier};
-use crate::state::auth::{AuthRefusal, Credentials};
+use crate::state::auth::{AuthError, Credentials};
 use crate::state::command::{Body, Idempotency, KeySpan, Txn};
 use crate::state::outcome::{self, Success};
 use crate::state::{SnapshotView, StateReader, facts};
@@ -61,9 +61,9 @@ pub enum Request<'a> {
     /// Reads or changes the log filter.
     Log,
     /// Store maintenance that has no effect in metcd, such as defragmentation.
-    Upkeep,
+    Maintenance,
     /// Reads the caller's identity, or data that all users may read.
-    Oneself,
+    Identity,
     /// Reads one user, with its roles and tokens.
     Account(&'a str),
     /// Reads all users and roles.
@@ -98,7 +98,7 @@ const SETTLES_WITHIN: Duration = Duration::from_secs(5);
 const NAMES_CALLERS: u32 = 2;
 
 /// Wraps the node and checks permissions on each call.
-pub(super) struct Access {
+pub(super) struct AuthorizedNode {
     node: Node,
     passwords: Passwords,
     /// `idempotency.max_entries`
@@ -110,12 +110,12 @@ pub(super) struct Access {
     /// See [`settle`](Self::settle).
     is_settled: AtomicBool,
     /// See [`super::Administration`].
-    awaits_users: Option<Arc<AtomicBool>>,
+    awaits_auth: Option<Arc<AtomicBool>>,
 }
 
-impl Access {
-    pub(super) fn new(node: Node, max_idempotency_entries: u64, awaits_users: Option<Arc<AtomicBool>>) -> Access {
-        Access {
+impl AuthorizedNode {
+    pub(super) fn new(node: Node, max_idempotency_entries: u64, awaits_auth: Option<Arc<AtomicBool>>) -> AuthorizedNode {
+        AuthorizedNode {
             node,
             passwords: Passwords::new(),
             max_idempotency_entries,
@@ -123,7 +123,7 @@ impl Access {
             proposals: Permits::default(),
             started: Instant::now(),
             is_settled: AtomicBool::new(false),
-            awaits_users,
+            awaits_auth,
         }
     }
 
@@ -163,21 +163,21 @@ impl Access {
     }
 
     /// Authorizes the request without a read barrier and returns the node. Not for reads of the store.
-    pub(super) fn look(&self, caller: &Caller, request: Request<'_>) -> Result<&Node, Refused> {
+    pub(super) fn look(&self, caller: &Caller, request: Request<'_>) -> Result<&Node, FailedRequest> {
         self.authorize(caller, request)?;
         Ok(&self.node)
     }
 
     /// Returns whether authentication is enabled.
-    pub(super) fn has_users(&self) -> bool {
-        self.node.reader().has_users()
+    pub(super) fn is_auth_enabled(&self) -> bool {
+        self.node.reader().is_auth_enabled()
     }
 
     pub(super) fn is_auth_state_current(&self) -> bool {
         self.node.shared().is_auth_state_current()
     }
 
-    pub(super) async fn wait_for_auth_state(&self, deadline: Instant, needs_quorum: bool) -> Result<(), Refused> {
+    pub(super) async fn wait_for_auth_state(&self, deadline: Instant, needs_quorum: bool) -> Result<(), FailedRequest> {
         Ok(self.node.shared().wait_for_auth_state(deadline, needs_quorum).await?)
     }
 
@@ -215,16 +215,16 @@ impl Access {
     }
 
     /// Checks permissions against the local state. Returns the caller's IDs if authentication is enabled.
-    fn authorize(&self, caller: &Caller, request: Request<'_>) -> Result<Option<CallerId>, Refused> {
+    fn authorize(&self, caller: &Caller, request: Request<'_>) -> Result<Option<CallerId>, FailedRequest> {
         if let Some(conflict) = self.node.shared().cluster_check.blocking_conflict()
             && request.uses_keys_or_leases()
         {
             return Err(Unavailable::NotReady(conflict).into());
         }
         let reader = self.node.reader();
-        if !reader.has_users() {
-            return match &self.awaits_users {
-                Some(awaits_users) if awaits_users.load(Ordering::Relaxed) => Err(Refusal::Unavailable(Unavailable::NotReady(
+        if !reader.is_auth_enabled() {
+            return match &self.awaits_auth {
+                Some(awaits_auth) if awaits_auth.load(Ordering::Relaxed) => Err(RequestError::Unavailable(Unavailable::NotReady(
                     "this cluster requires authentication, and this member has not loaded the users yet; in a new cluster, start \
                      all initial members"
                         .to_owned(),
@@ -242,12 +242,12 @@ impl Access {
         }
         let remembered = self.remembered(caller);
         let caller = remembered.as_ref().unwrap_or(caller);
-        let judged = reader.judge(caller.credentials(), |need| rights::of_request(request, need));
-        Ok(Some(judged.map_err(Refusal::from)?))
+        let judged = reader.authorize(caller.credentials(), |need| permissions::of_request(request, need));
+        Ok(Some(judged.map_err(RequestError::from)?))
     }
 
     /// Checks permissions. A failed check is repeated after a read barrier, because this member may lag.
-    pub(super) async fn admit(&self, context: &Context<'_>, request: Request<'_>) -> Result<Option<CallerId>, Refused> {
+    pub(super) async fn admit(&self, context: &Context<'_>, request: Request<'_>) -> Result<Option<CallerId>, FailedRequest> {
         match self.authorize(&context.caller, request) {
             Ok(known) => Ok(known),
             Err(_) => {
@@ -259,23 +259,23 @@ impl Access {
     }
 
     /// Checks permissions again after a read: the data may be newer than the permissions of the first check.
-    pub(super) fn confirm(&self, caller: &Caller, request: Request<'_>) -> Result<(), Refused> {
+    pub(super) fn confirm(&self, caller: &Caller, request: Request<'_>) -> Result<(), FailedRequest> {
         self.authorize(caller, request).map(drop)
     }
 
     /// Waits until this member has applied all entries that were committed before the call. Requires no permission.
-    pub(super) async fn catch_up(&self, deadline: Instant) -> Result<(), Refused> {
+    pub(super) async fn catch_up(&self, deadline: Instant) -> Result<(), FailedRequest> {
         Ok(self.node.read_barrier(deadline).await?)
     }
 
     /// Returns the reason if a quota currently rejects writes.
-    pub(super) fn write_refusal(&self) -> Option<String> {
-        self.node.shared().quota.refusal_of(self.logical_bytes())
+    pub(super) fn quota_error(&self) -> Option<String> {
+        self.node.shared().quota.error_for(self.logical_bytes())
     }
 
     /// Returns the time spent in slow log appends during this interval.
     pub(super) fn wal_share(&self, from: std::time::Instant, to: std::time::Instant) -> WalShare {
-        self.node.shared().figures.wal.share_of(from, to)
+        self.node.shared().metrics.wal.share_of(from, to)
     }
 
     /// Resolves when graceful shutdown begins.
@@ -289,7 +289,7 @@ impl Access {
         context: &Context<'_>,
         body: Body,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<Applied<Success>, Refused> {
+    ) -> Result<WriteResult<Success>, FailedRequest> {
         let mut caller = self.admit(context, Request::Command(&body)).await?;
         if caller.is_none() && facts::is_internal(&body) {
             // Without a caller, apply treats this command as internal. Authentication may already be enabled in an entry that this member
@@ -306,7 +306,7 @@ impl Access {
             key: self
                 .node
                 .reader()
-                .answered_under(&named.key, &named.fingerprint)
+                .stored_result_key(&named.key, &named.fingerprint)
                 .unwrap_or(named.key),
             fingerprint: named.fingerprint,
             max_entries: self.max_idempotency_entries,
@@ -314,22 +314,22 @@ impl Access {
         });
         // A lagging member may propose without a caller although authentication is enabled. It has caught up when the command is rejected,
         // and retries with the caller.
-        let again = (caller.is_none() && context.caller != Caller::Anybody).then(|| (body.clone(), idempotency.clone()));
+        let again = (caller.is_none() && context.caller != Caller::Anonymous).then(|| (body.clone(), idempotency.clone()));
         let mut outcome = self.submit(context, caller, body, idempotency).await?;
-        if let (Some((body, idempotency)), Err(CommandError::Auth(AuthRefusal::NoCredentials | AuthRefusal::Denied(_)))) =
+        if let (Some((body, idempotency)), Err(CommandError::Auth(AuthError::NoCredentials | AuthError::Denied(_)))) =
             (again, &outcome.result)
         {
             caller = self.admit(context, Request::Command(&body)).await?;
             outcome = self.submit(context, caller, body, idempotency).await?;
         }
         match outcome.result {
-            Ok(result) => Ok(Applied {
+            Ok(result) => Ok(WriteResult {
                 revision: outcome.revision,
                 replayed: outcome.replayed,
                 result,
             }),
-            Err(refusal) => Err(Refused {
-                refusal: refusal.into(),
+            Err(rejection) => Err(FailedRequest {
+                rejection: rejection.into(),
                 revision: Some(outcome.revision),
                 replayed: outcome.replayed,
             }),
@@ -340,7 +340,7 @@ impl Access {
     fn queue_permit(&self, caller: Option<CallerId>) -> Result<Option<Permit>, ProposeError> {
         let Some(caller) = caller else { return Ok(None) };
         let (pending, limit) = self.node.proposal_queue();
-        if pending < limit.div_ceil(2) || !self.has_users() {
+        if pending < limit.div_ceil(2) || !self.is_auth_enabled() {
             return Ok(None);
         }
         let consumer = self.node.reader().consumer(caller);
@@ -356,9 +356,9 @@ impl Access {
 
     /// Returns the user to whom the caller's resources are charged, or `None` if authentication is disabled.
     pub(super) fn consumer(&self, caller: &Caller) -> Option<Consumer> {
-        match self.authorize(caller, Request::Oneself) {
+        match self.authorize(caller, Request::Identity) {
             Ok(known) => known.map(|caller| self.node.reader().consumer(caller)),
-            Err(_) => self.has_users().then_some(Consumer::UNKNOWN),
+            Err(_) => self.is_auth_enabled().then_some(Consumer::UNKNOWN),
         }
     }
 
@@ -378,7 +378,7 @@ impl Access {
         caller: Option<CallerId>,
         body: Body,
         idempotency: Option<Idempotency>,
-    ) -> Result<outcome::Outcome, ProposeError> {
+    ) -> Result<outcome::CommandResult, ProposeError> {
         let permit = self.queue_permit(caller)?;
         // Proposals of cancelled requests stay queued without a permit, so the node still needs a hard limit.
         let reserve = if permit.is_some() {
@@ -399,9 +399,9 @@ impl Access {
 
     /// Forwards a request to the leader. The leader checks no permissions, so a change is authorized here after a read barrier. While
     /// authentication is disabled, the barrier is skipped for lease renewals (too expensive) and on the leader (not needed).
-    pub(super) async fn ask_leader(&self, context: &Context<'_>, request: LeaderRequest) -> Result<LeaderReply, Refused> {
+    pub(super) async fn ask_leader(&self, context: &Context<'_>, request: LeaderRequest) -> Result<LeaderReply, FailedRequest> {
         let knows_enough = matches!(request, LeaderRequest::KeepAlive { .. }) || self.node.shared().leader() == Some(self.id());
-        if context.caller != Caller::Local && is_change(&request) && (self.has_users() || !knows_enough) {
+        if context.caller != Caller::Local && is_change(&request) && (self.is_auth_enabled() || !knows_enough) {
             self.catch_up(context.deadline).await?;
         }
         self.admit(context, Request::Leader(&request)).await?;
@@ -409,13 +409,13 @@ impl Access {
     }
 
     /// Returns a snapshot of the state with the requested consistency.
-    pub(super) async fn backup(&self, context: &Context<'_>) -> Result<SnapshotView, Refused> {
+    pub(super) async fn backup(&self, context: &Context<'_>) -> Result<SnapshotView, FailedRequest> {
         self.read(context, Request::Backup).await?;
         Ok(self.node.snapshot_view(context.deadline).await?)
     }
 
     /// Waits for the requested consistency, checks permissions and returns the reader.
-    pub(super) async fn read(&self, context: &Context<'_>, request: Request<'_>) -> Result<&StateReader, Refused> {
+    pub(super) async fn read(&self, context: &Context<'_>, request: Request<'_>) -> Result<&StateReader, FailedRequest> {
         let reader = self.node.reader();
         let consistency = context.consistency;
         if consistency.serializable {
@@ -430,7 +430,7 @@ impl Access {
             context.stages.note(|times| times.waited = true);
             tokio::select! {
                 reached = timeout_at(context.deadline, reader.wait_revision(consistency.min_revision)) => {
-                    reached.map_err(|_elapsed| Refusal::Unavailable(Unavailable::Timeout(Late::Behind)))?;
+                    reached.map_err(|_elapsed| RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Behind)))?;
                 }
                 () = self.node.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
             }
@@ -446,7 +446,7 @@ impl Access {
         context: &Context<'_>,
         request: Request<'_>,
         find: impl FnOnce(&StateReader) -> T,
-    ) -> Result<T, Refused> {
+    ) -> Result<T, FailedRequest> {
         let before = self.node.reader().auth_stamp();
         let reader = self.read(context, request).await?;
         let found = find(reader);
@@ -457,7 +457,7 @@ impl Access {
     }
 
     /// Checks permissions for the next chunk of a response that [`read`](Self::read) started.
-    pub(super) fn read_on(&self, caller: &Caller, request: Request<'_>) -> Result<&StateReader, Refused> {
+    pub(super) fn read_on(&self, caller: &Caller, request: Request<'_>) -> Result<&StateReader, FailedRequest> {
         self.node.ensure_serving()?;
         self.authorize(caller, request)?;
         Ok(self.node.reader())
@@ -466,9 +466,9 @@ impl Access {
 
 // ---- passwords
 
-impl Access {
+impl AuthorizedNode {
     /// Verifies the caller's password, unless it is cached, and returns the verified caller. Other callers are returned unchanged.
-    pub(super) async fn compared(&self, context: &Context<'_>) -> Result<Caller, Refused> {
+    pub(super) async fn compared(&self, context: &Context<'_>) -> Result<Caller, FailedRequest> {
         let Some((user, password)) = context.caller.password() else {
             return Ok(context.caller.clone());
         };
@@ -481,7 +481,7 @@ impl Access {
         }
         match self.check_password(context, user, password).await? {
             Some(known) => Ok(Caller::Known(Arc::new(Credentials::compared(user, known.id)))),
-            None => Err(CommandError::Auth(AuthRefusal::WrongCredentials).into()),
+            None => Err(CommandError::Auth(AuthError::WrongCredentials).into()),
         }
     }
 
@@ -494,22 +494,27 @@ impl Access {
     }
 
     /// Verifies a password that was ignored on arrival, because authentication was not yet enabled on this member.
-    async fn recognize(&self, context: &Context<'_>) -> Result<(), Refused> {
-        if context.caller.password().is_some() && self.has_users() {
+    async fn recognize(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
+        if context.caller.password().is_some() && self.is_auth_enabled() {
             self.compared(context).await?;
         }
         Ok(())
     }
 
     /// Returns the user's password record if `given` matches it.
-    pub(super) async fn check_password(&self, context: &Context<'_>, user: &str, given: &str) -> Result<Option<KnownPassword>, Refused> {
+    pub(super) async fn check_password(
+        &self,
+        context: &Context<'_>,
+        user: &str,
+        given: &str,
+    ) -> Result<Option<KnownPassword>, FailedRequest> {
         let known = self.node.reader().password_of(user);
         let is_right = self.passwords.compare(user, given, known.as_ref(), context).await?;
         Ok(known.filter(|_| is_right))
     }
 
     /// Hashes a new password for storage.
-    pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, Refused> {
+    pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, FailedRequest> {
         self.passwords.hash(password, context).await
     }
 }

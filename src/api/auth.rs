@@ -1,14 +1,16 @@
 //! Management of users, roles and tokens.
 
 use super::access::Request;
-use super::context::{Applied, Caller, Context};
-use super::refusal::{Refusal, Refused};
-use super::sign_in::NewPassword;
+use super::authentication::NewPassword;
+use super::context::{Caller, Context, WriteResult};
+use super::error::{FailedRequest, RequestError};
 use super::{Api, CommandError};
 use crate::state::StateReader;
-use crate::state::auth::command::{Access, AuthChange, AuthCommand, CreateToken, DeleteNamed, Permission, PutRole, PutUser, RoleNames};
+use crate::state::auth::command::{
+    AuthChange, AuthCommand, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
+};
 use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
-use crate::state::auth::{ANONYMOUS, AuthDone, AuthRefusal, hash_of, new_secret, token_text};
+use crate::state::auth::{ANONYMOUS, AuthDone, AuthError, hash_of, new_secret, token_text};
 use crate::state::command::{Body, Conditions};
 use crate::state::outcome::Success;
 
@@ -39,8 +41,8 @@ pub struct NewToken {
 
 impl Api {
     /// Returns whether authentication is enabled in the local state.
-    pub fn has_users(&self) -> bool {
-        self.0.access.has_users()
+    pub fn is_auth_enabled(&self) -> bool {
+        self.0.access.is_auth_enabled()
     }
 
     /// Returns whether this is the hash of `admin-token` in the data directory.
@@ -60,7 +62,7 @@ impl Api {
     /// Returns the caller's user name according to the local state.
     pub fn name_of(&self, caller: &Caller) -> Option<String> {
         match caller {
-            Caller::Anybody => None,
+            Caller::Anonymous => None,
             Caller::Local => Some("(local)".to_owned()),
             Caller::Known(_) => self.0.access.name_of(caller),
         }
@@ -68,11 +70,11 @@ impl Api {
 
     /// Returns whether the local state authenticates the caller. A password must be cached.
     pub fn knows(&self, caller: &Caller) -> bool {
-        self.0.access.look(caller, Request::Oneself).is_ok()
+        self.0.access.look(caller, Request::Identity).is_ok()
     }
 
     /// Checks the permission to read or change the log filter.
-    pub fn authorize_log_filter(&self, caller: &Caller) -> Result<(), Refused> {
+    pub fn authorize_log_filter(&self, caller: &Caller) -> Result<(), FailedRequest> {
         self.0.access.look(caller, Request::Log).map(drop)
     }
 
@@ -82,7 +84,7 @@ impl Api {
     }
 
     /// Waits for pending authentication changes (rule 31). The API layer calls this before it authenticates a request.
-    pub async fn wait_for_auth_state(&self, context: &Context<'_>) -> Result<(), Refused> {
+    pub async fn wait_for_auth_state(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
         if context.caller == Caller::Local {
             return Ok(());
         }
@@ -93,52 +95,52 @@ impl Api {
     }
 
     /// Returns the authentication status. Requires no credentials.
-    pub async fn auth_status(&self, context: &Context<'_>) -> Result<AuthStatus, Refused> {
+    pub async fn auth_status(&self, context: &Context<'_>) -> Result<AuthStatus, FailedRequest> {
         if !context.consistency.serializable {
             self.0.access.catch_up(context.deadline).await?;
         }
-        let (enabled, revision) = self.0.access.look(&Caller::Local, Request::Oneself)?.reader().auth();
+        let (enabled, revision) = self.0.access.look(&Caller::Local, Request::Identity)?.reader().auth();
         Ok(AuthStatus { enabled, revision })
     }
 
     /// Enables or disables authentication.
-    pub async fn enable_auth(&self, context: &Context<'_>, enabled: bool) -> Result<AuthStatus, Refused> {
+    pub async fn enable_auth(&self, context: &Context<'_>, enabled: bool) -> Result<AuthStatus, FailedRequest> {
         let done = self.change(context, AuthChange::Enable(enabled)).await?.result;
         let revision = done.revision;
         Ok(AuthStatus { enabled, revision })
     }
 
-    pub(super) async fn change(&self, context: &Context<'_>, change: AuthChange) -> Result<Applied<AuthDone>, Refused> {
+    pub(super) async fn change(&self, context: &Context<'_>, change: AuthChange) -> Result<WriteResult<AuthDone>, FailedRequest> {
         let command = Body::Auth(AuthCommand { change: Some(change) });
         let applied = self.0.access.propose(context, command, None).await?;
         applied.of_kind(Success::into_auth)
     }
 
     /// Returns the parts of `wanted` that the user lacks. The default user is the caller.
-    pub async fn missing_rights(
+    pub async fn missing_permissions(
         &self,
         context: &Context<'_>,
         user: Option<String>,
         wanted: &Permission,
-    ) -> Result<Vec<Permission>, Refused> {
-        let request = user.as_deref().map_or(Request::Oneself, Request::Account);
+    ) -> Result<Vec<Permission>, FailedRequest> {
+        let request = user.as_deref().map_or(Request::Identity, Request::Account);
         let reader = self.0.access.read(context, request).await?;
         let user = match (user, &context.caller) {
             (Some(user), _) => user,
             (None, Caller::Local) => return Ok(Vec::new()),
-            (None, _) if !reader.has_users() => return Ok(Vec::new()),
-            (None, Caller::Anybody) => ANONYMOUS.to_owned(),
+            (None, _) if !reader.is_auth_enabled() => return Ok(Vec::new()),
+            (None, Caller::Anonymous) => ANONYMOUS.to_owned(),
             (None, Caller::Known(credentials)) => reader.user_of(Some(credentials)).map_err(CommandError::Auth)?,
         };
         let accesses = match wanted.access() {
-            Access::Read => &[Access::Read][..],
-            Access::Write => &[Access::Write],
-            Access::ReadWrite => &[Access::Read, Access::Write],
+            PermissionType::Read => &[PermissionType::Read][..],
+            PermissionType::Write => &[PermissionType::Write],
+            PermissionType::ReadWrite => &[PermissionType::Read, PermissionType::Write],
         };
         let mut missing = Vec::new();
         for &access in accesses {
             match reader.may(&user, access, &wanted.span) {
-                None => return Err(CommandError::Auth(AuthRefusal::NoSuchUser(user)).into()),
+                None => return Err(CommandError::Auth(AuthError::NoSuchUser(user)).into()),
                 Some(true) => {}
                 Some(false) => missing.push(Permission {
                     access: access as i32,
@@ -152,9 +154,9 @@ impl Api {
     // ---- users
 
     /// Returns the caller's user, or `None` if authentication is disabled.
-    pub async fn oneself(&self, context: &Context<'_>) -> Result<Option<UserInfo>, Refused> {
-        let reader = self.0.access.read(context, Request::Oneself).await?;
-        if !reader.has_users() || context.caller == Caller::Local {
+    pub async fn oneself(&self, context: &Context<'_>) -> Result<Option<UserInfo>, FailedRequest> {
+        let reader = self.0.access.read(context, Request::Identity).await?;
+        if !reader.is_auth_enabled() || context.caller == Caller::Local {
             return Ok(None);
         }
         let name = reader.user_of(context.caller.credentials()).map_err(CommandError::Auth)?;
@@ -162,22 +164,22 @@ impl Api {
     }
 
     /// Lists all users.
-    pub async fn users(&self, context: &Context<'_>) -> Result<Vec<UserInfo>, Refused> {
+    pub async fn users(&self, context: &Context<'_>) -> Result<Vec<UserInfo>, FailedRequest> {
         self.0.access.find(context, Request::Accounts, StateReader::users).await
     }
 
     /// Returns one user.
-    pub async fn user(&self, context: &Context<'_>, name: &str) -> Result<UserInfo, Refused> {
+    pub async fn user(&self, context: &Context<'_>, name: &str) -> Result<UserInfo, FailedRequest> {
         let user = self
             .0
             .access
             .find(context, Request::Account(name), |reader| reader.user(name))
             .await?;
-        user.ok_or_else(|| CommandError::Auth(AuthRefusal::NoSuchUser(name.to_owned())).into())
+        user.ok_or_else(|| CommandError::Auth(AuthError::NoSuchUser(name.to_owned())).into())
     }
 
     /// Creates or updates a user.
-    pub async fn put_user(&self, context: &Context<'_>, mut put: PutUser, password: NewPassword<'_>) -> Result<AuthDone, Refused> {
+    pub async fn put_user(&self, context: &Context<'_>, mut put: PutUser, password: NewPassword<'_>) -> Result<AuthDone, FailedRequest> {
         check_name("user", &put.name)?;
         put.password = match password {
             NewPassword::Same => None,
@@ -197,7 +199,7 @@ impl Api {
         context: &Context<'_>,
         user: &str,
         edit: impl Fn(&mut Vec<String>) -> bool,
-    ) -> Result<Option<AuthDone>, Refused> {
+    ) -> Result<Option<AuthDone>, FailedRequest> {
         loop {
             let UserInfo { mut roles, revision, .. } = self.user(context, user).await?;
             if !edit(&mut roles) {
@@ -213,35 +215,35 @@ impl Api {
                 ..PutUser::default()
             };
             match self.change(context, AuthChange::PutUser(put)).await {
-                Err(refused) if is_changed(&refused) => {}
+                Err(failed) if is_changed(&failed) => {}
                 done => return Ok(Some(done?.result)),
             }
         }
     }
 
     /// Deletes a user and revokes its tokens.
-    pub async fn delete_user(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, Refused> {
+    pub async fn delete_user(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, FailedRequest> {
         Ok(self.change(context, AuthChange::DeleteUser(delete)).await?.result)
     }
 
     // ---- roles
 
     /// Lists all roles, built-in roles first.
-    pub async fn roles(&self, context: &Context<'_>) -> Result<Vec<RoleInfo>, Refused> {
+    pub async fn roles(&self, context: &Context<'_>) -> Result<Vec<RoleInfo>, FailedRequest> {
         self.0.access.find(context, Request::Accounts, StateReader::roles).await
     }
 
     /// Returns one role. Users may read their own roles.
-    pub async fn role(&self, context: &Context<'_>, name: &str) -> Result<RoleInfo, Refused> {
+    pub async fn role(&self, context: &Context<'_>, name: &str) -> Result<RoleInfo, FailedRequest> {
         let own = self.oneself(context).await?;
         let has_it = own.is_some_and(|user| user.roles.iter().any(|role| role == name));
-        let request = if has_it { Request::Oneself } else { Request::Accounts };
+        let request = if has_it { Request::Identity } else { Request::Accounts };
         let role = self.0.access.look(&context.caller, request)?.reader().role(name);
-        role.ok_or_else(|| CommandError::Auth(AuthRefusal::NoSuchRole(name.to_owned())).into())
+        role.ok_or_else(|| CommandError::Auth(AuthError::NoSuchRole(name.to_owned())).into())
     }
 
     /// Creates or updates a role.
-    pub async fn put_role(&self, context: &Context<'_>, put: PutRole) -> Result<AuthDone, Refused> {
+    pub async fn put_role(&self, context: &Context<'_>, put: PutRole) -> Result<AuthDone, FailedRequest> {
         check_name("role", &put.name)?;
         Ok(self.change(context, AuthChange::PutRole(put)).await?.result)
     }
@@ -252,7 +254,7 @@ impl Api {
         context: &Context<'_>,
         role: &str,
         edit: impl Fn(&mut Vec<Permission>) -> bool,
-    ) -> Result<Option<AuthDone>, Refused> {
+    ) -> Result<Option<AuthDone>, FailedRequest> {
         loop {
             let RoleInfo {
                 mut permissions, revision, ..
@@ -269,29 +271,29 @@ impl Api {
                 conditions: (revision != 0).then(|| at_revision(revision)),
             };
             match self.change(context, AuthChange::PutRole(put)).await {
-                Err(refused) if is_changed(&refused) => {}
+                Err(failed) if is_changed(&failed) => {}
                 done => return Ok(Some(done?.result)),
             }
         }
     }
 
     /// Deletes a role and revokes it from all users.
-    pub async fn delete_role(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, Refused> {
+    pub async fn delete_role(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, FailedRequest> {
         Ok(self.change(context, AuthChange::DeleteRole(delete)).await?.result)
     }
 
     // ---- tokens
 
     /// Lists tokens with their remaining TTL in milliseconds. Administrators get all tokens, other users their own.
-    pub async fn tokens(&self, context: &Context<'_>) -> Result<Vec<(TokenInfo, Option<u64>)>, Refused> {
+    pub async fn tokens(&self, context: &Context<'_>) -> Result<Vec<(TokenInfo, Option<u64>)>, FailedRequest> {
         let own = self.oneself(context).await?;
         let access = &self.0.access;
-        let reader = access.look(&context.caller, Request::Oneself)?.reader();
+        let reader = access.look(&context.caller, Request::Identity)?.reader();
         let tokens = match (access.look(&context.caller, Request::Accounts), &own) {
             (Ok(_), _) => reader.tokens(None),
             (Err(_), Some(user)) => reader.tokens(Some(&user.name)),
             // Authentication was enabled during this request.
-            (Err(refused), None) => return Err(refused),
+            (Err(failed), None) => return Err(failed),
         };
         let now_ms = reader.cluster_time_ms();
         let left = |token: &TokenInfo| (token.ends_ms != 0).then(|| token.ends_ms.saturating_sub(now_ms));
@@ -305,9 +307,9 @@ impl Api {
         user: Option<String>,
         label: String,
         ttl_ms: Option<u64>,
-    ) -> Result<NewToken, Refused> {
+    ) -> Result<NewToken, FailedRequest> {
         if label.len() > MAX_NAME_BYTES {
-            return Err(Refusal::Invalid(format!("the `label` of a token must not exceed {MAX_NAME_BYTES} bytes")).into());
+            return Err(RequestError::Invalid(format!("the `label` of a token must not exceed {MAX_NAME_BYTES} bytes")).into());
         }
         let user = match user {
             Some(user) => user,
@@ -315,7 +317,7 @@ impl Api {
                 Some(user) => user.name,
                 None => {
                     return Err(
-                        Refusal::Invalid("`user` is required, because the request is not authenticated as a user".to_owned()).into(),
+                        RequestError::Invalid("`user` is required, because the request is not authenticated as a user".to_owned()).into(),
                     );
                 }
             },
@@ -330,7 +332,7 @@ impl Api {
     }
 
     /// Creates a token with a random secret.
-    pub(super) async fn make_token(&self, context: &Context<'_>, mut create: CreateToken) -> Result<NewToken, Refused> {
+    pub(super) async fn make_token(&self, context: &Context<'_>, mut create: CreateToken) -> Result<NewToken, FailedRequest> {
         let (secret, user) = (new_secret(rand::random()), create.user.clone());
         create.hash = hash_of(&secret).to_vec().into();
         let requested_ms = create.ttl_ms;
@@ -345,7 +347,7 @@ impl Api {
     }
 
     /// Revokes a token.
-    pub async fn delete_token(&self, context: &Context<'_>, id: u64) -> Result<AuthDone, Refused> {
+    pub async fn delete_token(&self, context: &Context<'_>, id: u64) -> Result<AuthDone, FailedRequest> {
         Ok(self.change(context, AuthChange::DeleteToken(id)).await?.result)
     }
 }
@@ -357,13 +359,13 @@ fn at_revision(revision: u64) -> Conditions {
     }
 }
 
-fn is_changed(refused: &Refused) -> bool {
-    matches!(refused.refusal, Refusal::State(CommandError::Auth(AuthRefusal::Changed { .. })))
+fn is_changed(failed: &FailedRequest) -> bool {
+    matches!(failed.rejection, RequestError::State(CommandError::Auth(AuthError::Changed { .. })))
 }
 
-fn check_name(what: &str, name: &str) -> Result<(), Refusal> {
+fn check_name(what: &str, name: &str) -> Result<(), RequestError> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
-        return Err(Refusal::Invalid(format!(
+        return Err(RequestError::Invalid(format!(
             "a {what} name must have 1 to {MAX_NAME_BYTES} bytes and no control characters"
         )));
     }

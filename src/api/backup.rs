@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::context::{Caller, Context};
-use super::refusal::{Refusal, Refused};
+use super::error::{FailedRequest, RequestError};
 use super::{Api, Request, Unavailable, WatchPermit, blocking};
 use crate::snapshot::SnapshotWriter;
 
@@ -20,7 +20,7 @@ pub struct Backup {
 
 impl Api {
     /// Starts a backup.
-    pub async fn backup(&self, context: &Context<'_>) -> Result<Backup, Refused> {
+    pub async fn backup(&self, context: &Context<'_>) -> Result<Backup, FailedRequest> {
         let permit = self.backup_permit(&context.caller)?;
         let view = self.0.access.backup(context).await?;
         Ok(Backup {
@@ -45,7 +45,7 @@ impl Backup {
     }
 
     /// Returns the next chunk, or `None` at the end. After an error the trailer is missing, so the file cannot be restored.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Refused> {
+    pub async fn next(&mut self) -> Result<Option<Bytes>, FailedRequest> {
         let Some(mut writer) = self.writer.take() else { return Ok(None) };
         let access = self.permit.access();
         access.look(&self.caller, Request::Backup)?;
@@ -65,7 +65,7 @@ impl Backup {
             Ok(None) => Ok(None),
             Err(cause) => {
                 tracing::error!(%cause, "backup aborted");
-                Err(Refusal::Internal.into())
+                Err(RequestError::Internal.into())
             }
         }
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::refusal::{Refusal, Refused};
+use super::error::{FailedRequest, RequestError};
 use crate::node::Stages;
 use crate::state::auth::Credentials;
 use crate::state::outcome::Success;
@@ -16,7 +16,7 @@ use crate::state::outcome::Success;
 pub enum Caller {
     /// No credentials.
     #[default]
-    Anybody,
+    Anonymous,
     /// A password or token.
     Known(Arc<Credentials>),
     /// The token in this member's data directory. Has all permissions.
@@ -47,14 +47,14 @@ impl Caller {
     pub(super) fn credentials(&self) -> Option<&Credentials> {
         match self {
             Caller::Known(credentials) => Some(credentials),
-            Caller::Anybody | Caller::Local => None,
+            Caller::Anonymous | Caller::Local => None,
         }
     }
 }
 
 /// Response extension with the caller that the request authenticated.
 #[derive(Debug, Clone)]
-pub struct SignedIn(pub Caller);
+pub struct Authenticated(pub Caller);
 
 /// Request extension of a login. The handler stores the user name from the body, so that the audit log has it after a failure.
 #[derive(Debug, Clone, Default)]
@@ -117,7 +117,7 @@ pub struct IdempotencyKey {
 
 /// The result of a successful write.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Applied<T> {
+pub struct WriteResult<T> {
     /// The revision of the write, or the current revision if nothing changed.
     pub revision: u64,
     /// The result is that of an earlier request with the same idempotency key.
@@ -126,18 +126,18 @@ pub struct Applied<T> {
     pub result: T,
 }
 
-impl Applied<Success> {
+impl WriteResult<Success> {
     /// Extracts the result type of the command. A mismatch is a bug, and the client gets an unknown outcome.
-    pub(super) fn of_kind<T>(self, pick: impl FnOnce(Success) -> Result<T, Success>) -> Result<Applied<T>, Refused> {
+    pub(super) fn of_kind<T>(self, pick: impl FnOnce(Success) -> Result<T, Success>) -> Result<WriteResult<T>, FailedRequest> {
         match pick(self.result) {
-            Ok(result) => Ok(Applied {
+            Ok(result) => Ok(WriteResult {
                 revision: self.revision,
                 replayed: self.replayed,
                 result,
             }),
             Err(success) => {
                 tracing::error!(?success, "command returned a result of the wrong type");
-                Err(Refusal::Internal.into())
+                Err(RequestError::Internal.into())
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use super::access::Request;
 use super::context::Context;
-use super::refusal::Refused;
+use super::error::FailedRequest;
 use super::{Api, blocking};
 use crate::state::folders::{FolderPage, FolderQuery};
 use crate::state::history::{HistoryPage, HistoryQuery};
@@ -14,7 +14,7 @@ impl Api {
         context: &Context<'_>,
         query: FolderQuery,
         answer: impl FnOnce(&FolderQuery, FolderPage) -> T + Send + 'static,
-    ) -> Result<T, Refused> {
+    ) -> Result<T, FailedRequest> {
         let access = &self.0.access;
         let reader = access.read(context, Request::Range(&query.range.span)).await?.clone();
         let span = query.range.span.clone();
@@ -33,7 +33,7 @@ impl Api {
         context: &Context<'_>,
         query: HistoryQuery,
         answer: impl FnOnce(HistoryPage) -> T + Send + 'static,
-    ) -> Result<T, Refused> {
+    ) -> Result<T, FailedRequest> {
         let access = &self.0.access;
         let reader = access.read(context, Request::Range(&query.span)).await?.clone();
         let span = query.span.clone();

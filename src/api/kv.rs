@@ -2,8 +2,8 @@
 
 use super::Api;
 use super::access::Request;
-use super::context::{Applied, Context, IdempotencyKey};
-use super::refusal::{Refusal, Refused};
+use super::context::{Context, IdempotencyKey, WriteResult};
+use super::error::{FailedRequest, RequestError};
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Delete, Put};
 use crate::state::outcome::{DeleteResult, KeyValue, PutResult, Success};
@@ -13,7 +13,7 @@ pub const MAX_KEY_BYTES: usize = 4096;
 
 /// The result of a get.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Seen {
+pub struct GetResult {
     /// The revision of the read.
     pub revision: u64,
     /// `None` if the key does not exist.
@@ -21,24 +21,29 @@ pub struct Seen {
 }
 
 /// Checks that a key is neither empty nor too long.
-pub fn check_key(key: &[u8]) -> Result<(), Refusal> {
+pub fn check_key(key: &[u8]) -> Result<(), RequestError> {
     if key.is_empty() {
-        return Err(Refusal::EmptyKey);
+        return Err(RequestError::EmptyKey);
     }
     check_key_size(key)
 }
 
 /// Checks a key against [`MAX_KEY_BYTES`].
-pub fn check_key_size(key: &[u8]) -> Result<(), Refusal> {
+pub fn check_key_size(key: &[u8]) -> Result<(), RequestError> {
     if key.len() > MAX_KEY_BYTES {
-        return Err(Refusal::KeyTooLarge { bytes: key.len() });
+        return Err(RequestError::KeyTooLarge { bytes: key.len() });
     }
     Ok(())
 }
 
 impl Api {
     /// Sets a key.
-    pub async fn put(&self, context: &Context<'_>, put: Put, idempotency: Option<IdempotencyKey>) -> Result<Applied<PutResult>, Refused> {
+    pub async fn put(
+        &self,
+        context: &Context<'_>,
+        put: Put,
+        idempotency: Option<IdempotencyKey>,
+    ) -> Result<WriteResult<PutResult>, FailedRequest> {
         check_put(&put, &self.0.config.limits)?;
         let applied = self.0.access.propose(context, Body::Put(put), idempotency).await?;
         applied.of_kind(Success::into_put)
@@ -50,14 +55,14 @@ impl Api {
         context: &Context<'_>,
         delete: Delete,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<Applied<DeleteResult>, Refused> {
+    ) -> Result<WriteResult<DeleteResult>, FailedRequest> {
         check_key(&delete.key)?;
         let applied = self.0.access.propose(context, Body::Delete(delete), idempotency).await?;
         applied.of_kind(Success::into_delete)
     }
 
     /// Reads a key at the given revision, or at the current revision.
-    pub async fn get(&self, context: &Context<'_>, key: &[u8], revision: Option<u64>) -> Result<Seen, Refused> {
+    pub async fn get(&self, context: &Context<'_>, key: &[u8], revision: Option<u64>) -> Result<GetResult, FailedRequest> {
         let seen = self
             .0
             .access
@@ -68,27 +73,27 @@ impl Api {
 }
 
 /// Validates a put, standalone or in a transaction.
-pub(super) fn check_put(put: &Put, limits: &LimitsConfig) -> Result<(), Refusal> {
+pub(super) fn check_put(put: &Put, limits: &LimitsConfig) -> Result<(), RequestError> {
     check_key(&put.key)?;
     let max = limits.max_value_bytes;
     if put.value.len() as u64 > max {
-        return Err(Refusal::ValueTooLarge { max });
+        return Err(RequestError::ValueTooLarge { max });
     }
     if put.keep_value && !put.value.is_empty() {
-        return Err(Refusal::Invalid(
+        return Err(RequestError::Invalid(
             "a put that keeps the current value must not specify a value".to_owned(),
         ));
     }
     if put.keep_lease && (put.lease != 0 || put.ttl_ms != 0) {
-        return Err(Refusal::Invalid(
+        return Err(RequestError::Invalid(
             "a put that keeps the current lease must not specify a lease or TTL".to_owned(),
         ));
     }
     Ok(())
 }
 
-impl From<(u64, Option<KeyValue>)> for Seen {
-    fn from((revision, kv): (u64, Option<KeyValue>)) -> Seen {
-        Seen { revision, kv }
+impl From<(u64, Option<KeyValue>)> for GetResult {
+    fn from((revision, kv): (u64, Option<KeyValue>)) -> GetResult {
+        GetResult { revision, kv }
     }
 }

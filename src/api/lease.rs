@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::access::Request;
-use super::context::{Applied, Context, IdempotencyKey};
+use super::context::{Context, IdempotencyKey, WriteResult};
+use super::error::{FailedRequest, RequestError};
 use super::member::odd_reply;
-use super::refusal::{Refusal, Refused};
 use super::{Api, CommandError};
 use crate::node::{LeaderReply, LeaderRequest};
 use crate::state::StateReader;
@@ -51,19 +51,19 @@ impl Api {
         context: &Context<'_>,
         grant: LeaseGrant,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<Applied<LeaseGrantResult>, Refused> {
+    ) -> Result<WriteResult<LeaseGrantResult>, FailedRequest> {
         self.check_lease_limit(context, idempotency.as_ref()).await?;
         let applied = self.0.access.propose(context, Body::LeaseGrant(grant), idempotency).await?;
         applied.of_kind(Success::into_lease_grant)
     }
 
     /// Enforces `limits.max_leases_per_user`. Like the store quota, it is checked before the proposal, so grants in flight can exceed it.
-    async fn check_lease_limit(&self, context: &Context<'_>, idempotency: Option<&IdempotencyKey>) -> Result<(), Refused> {
+    async fn check_lease_limit(&self, context: &Context<'_>, idempotency: Option<&IdempotencyKey>) -> Result<(), FailedRequest> {
         let access = &self.0.access;
-        let Some(caller) = access.admit(context, Request::Oneself).await? else {
+        let Some(caller) = access.admit(context, Request::Identity).await? else {
             return Ok(());
         };
-        let reader = access.look(&context.caller, Request::Oneself)?.reader();
+        let reader = access.look(&context.caller, Request::Identity)?.reader();
         let check = || {
             let consumer = reader.consumer(caller);
             let max = match consumer.tier {
@@ -71,11 +71,11 @@ impl Api {
                 Tier::Regular => self.0.config.limits.max_leases_per_user,
                 Tier::Unprivileged => self.0.config.limits.max_leases_per_user.min(MAX_UNPRIVILEGED_LEASES),
             };
-            let is_retry = || idempotency.is_some_and(|idempotency| reader.has_answer(&idempotency.key, Some(caller)));
+            let is_retry = || idempotency.is_some_and(|idempotency| reader.has_stored_result(&idempotency.key, Some(caller)));
             if reader.leases_of(consumer.user) < max || is_retry() {
                 Ok(())
             } else {
-                Err(Refusal::TooManyLeases { max })
+                Err(RequestError::TooManyLeases { max })
             }
         };
         if check().is_ok() {
@@ -87,14 +87,19 @@ impl Api {
     }
 
     /// Revokes a lease and returns the number of deleted keys.
-    pub async fn revoke_lease(&self, context: &Context<'_>, id: u64, idempotency: Option<IdempotencyKey>) -> Result<Applied<u64>, Refused> {
+    pub async fn revoke_lease(
+        &self,
+        context: &Context<'_>,
+        id: u64,
+        idempotency: Option<IdempotencyKey>,
+    ) -> Result<WriteResult<u64>, FailedRequest> {
         let revoke = Body::LeaseRevoke(LeaseRevoke { id });
         let applied = self.0.access.propose(context, revoke, idempotency).await?;
         applied.of_kind(Success::into_lease_revoke)
     }
 
     /// Renews a lease and returns its granted TTL in milliseconds. `left_ms` caps the new remaining TTL.
-    pub async fn keep_lease_alive(&self, context: &Context<'_>, id: u64, left_ms: Option<u64>) -> Result<u64, Refused> {
+    pub async fn keep_lease_alive(&self, context: &Context<'_>, id: u64, left_ms: Option<u64>) -> Result<u64, FailedRequest> {
         let request = LeaderRequest::KeepAlive { lease: id, left_ms };
         let reply = self.0.access.ask_leader(context, request).await?;
         let LeaderReply::Lease { ttl_ms, .. } = reply else {
@@ -104,7 +109,7 @@ impl Api {
     }
 
     /// Lists all leases.
-    pub async fn leases(&self, context: &Context<'_>) -> Result<Leases, Refused> {
+    pub async fn leases(&self, context: &Context<'_>) -> Result<Leases, FailedRequest> {
         let find = |reader: &StateReader| Leases {
             revision: reader.revision(),
             leases: reader.leases(),
@@ -113,12 +118,12 @@ impl Api {
     }
 
     /// Returns a lease, optionally with its keys. A linearizable read also gets the remaining TTL from the leader.
-    pub async fn lease(&self, context: &Context<'_>, id: u64, wants_keys: bool) -> Result<Lease, Refused> {
+    pub async fn lease(&self, context: &Context<'_>, id: u64, wants_keys: bool) -> Result<Lease, FailedRequest> {
         let reader = self.0.access.read(context, Request::Lease(id)).await?;
         let revision = reader.revision();
         let info = reader
             .lease(id)
-            .ok_or_else(|| Refusal::State(CommandError::LeaseNotFound { id }).at(revision))?;
+            .ok_or_else(|| RequestError::State(CommandError::LeaseNotFound { id }).at(revision))?;
         let remaining_ms = if context.consistency.serializable {
             None
         } else {
@@ -134,7 +139,7 @@ impl Api {
         })
     }
 
-    async fn remaining_ms(&self, context: &Context<'_>, id: u64) -> Result<u64, Refused> {
+    async fn remaining_ms(&self, context: &Context<'_>, id: u64) -> Result<u64, FailedRequest> {
         let reply = self.0.access.ask_leader(context, LeaderRequest::TimeToLive { lease: id }).await?;
         let LeaderReply::Lease { remaining_ms, .. } = reply else {
             return Err(odd_reply(&reply));

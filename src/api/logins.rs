@@ -11,11 +11,11 @@ use tokio::time::Instant;
 use super::NewToken;
 
 /// The cache entry of one password. Concurrent logins wait on the mutex while the token is created.
-pub(super) type Shared = Arc<tokio::sync::Mutex<Login>>;
+pub(super) type CachedLogin = Arc<tokio::sync::Mutex<Login>>;
 
 /// Cache entries by password ID. The secrets exist only here and are never logged.
 #[derive(Default)]
-pub(super) struct Logins(Mutex<HashMap<u64, Shared>>);
+pub(super) struct Logins(Mutex<HashMap<u64, CachedLogin>>);
 
 /// A cached token and the expiry of the cache entry.
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl Logins {
     const KEPT: usize = 1024;
 
     /// Returns the entry for a password, or `None` if the cache is full.
-    pub(super) fn of(&self, password: u64, now: Instant) -> Option<Shared> {
+    pub(super) fn of(&self, password: u64, now: Instant) -> Option<CachedLogin> {
         let mut logins = self.0.lock();
         // A locked entry belongs to a login in progress.
         logins.retain(|_, login| Arc::strong_count(login) > 1 || login.try_lock().is_ok_and(|login| login.get(now).is_some()));

@@ -4,12 +4,12 @@ use tokio::time::Instant;
 
 use super::access::Request;
 use super::context::{Caller, Context};
-use super::refusal::{Refusal, Refused};
-use super::{Api, Late, Unavailable};
+use super::error::{FailedRequest, RequestError};
+use super::{Api, TimeoutCause, Unavailable};
 use crate::config::PlainHttp;
 use crate::node::{LeaderReply, LeaderRequest, NewMember};
 use crate::node::{Node, PeerProgress};
-use crate::state::Applied;
+use crate::state::LogPosition;
 use crate::state::command::{Body, MemberRecord, MemberRole, MemberUpdate};
 
 /// The member list according to this member.
@@ -86,7 +86,7 @@ pub struct Leader {
 
 impl Api {
     /// Lists the members. A linearizable read also gets their health from the leader.
-    pub async fn members(&self, context: &Context<'_>) -> Result<Members, Refused> {
+    pub async fn members(&self, context: &Context<'_>) -> Result<Members, FailedRequest> {
         let reader = self.0.access.read(context, Request::Members).await?;
         let node = self.0.access.look(&context.caller, Request::Members)?;
         // A serializable read must work without a leader.
@@ -113,7 +113,7 @@ impl Api {
         })
     }
 
-    async fn progress(&self, context: &Context<'_>) -> Result<Vec<PeerProgress>, Refused> {
+    async fn progress(&self, context: &Context<'_>) -> Result<Vec<PeerProgress>, FailedRequest> {
         let reply = self.0.access.ask_leader(context, LeaderRequest::Progress).await?;
         let LeaderReply::Progress { peers, .. } = reply else {
             return Err(odd_reply(&reply));
@@ -122,7 +122,7 @@ impl Api {
     }
 
     /// Adds a member as a learner. If it is to be a voter, it is promoted automatically.
-    pub async fn add_member(&self, context: &Context<'_>, member: NewMember) -> Result<Changed, Refused> {
+    pub async fn add_member(&self, context: &Context<'_>, member: NewMember) -> Result<Changed, FailedRequest> {
         let reply = self.0.access.ask_leader(context, LeaderRequest::AddMember(member)).await?;
         let LeaderReply::Member { id, existed } = reply else {
             return Err(odd_reply(&reply));
@@ -132,7 +132,7 @@ impl Api {
     }
 
     /// Replaces a member with a new member.
-    pub async fn replace_member(&self, context: &Context<'_>, remove: u64, add: NewMember) -> Result<Changed, Refused> {
+    pub async fn replace_member(&self, context: &Context<'_>, remove: u64, add: NewMember) -> Result<Changed, FailedRequest> {
         let reply = self.0.access.ask_leader(context, LeaderRequest::Replace { remove, add }).await?;
         let (id, progress) = if let LeaderReply::Underway { id } = reply {
             (id, Progress::Underway)
@@ -149,21 +149,21 @@ impl Api {
     }
 
     /// Promotes a learner to voter.
-    pub async fn promote_member(&self, context: &Context<'_>, id: u64) -> Result<Changed, Refused> {
+    pub async fn promote_member(&self, context: &Context<'_>, id: u64) -> Result<Changed, FailedRequest> {
         self.0.access.ask_leader(context, LeaderRequest::Promote { id }).await?;
         self.applied_here(context.deadline).await?;
         self.changed(id, Progress::Done)
     }
 
     /// Updates the record of a member.
-    pub async fn update_member(&self, context: &Context<'_>, update: MemberUpdate) -> Result<Changed, Refused> {
+    pub async fn update_member(&self, context: &Context<'_>, update: MemberUpdate) -> Result<Changed, FailedRequest> {
         let id = update.id;
         self.0.access.propose(context, Body::MemberUpdate(update), None).await?;
         self.changed(id, Progress::Done)
     }
 
     /// Removes a member. With `force`, the removal may cause quorum loss.
-    pub async fn remove_member(&self, context: &Context<'_>, id: u64, force: bool) -> Result<(), Refused> {
+    pub async fn remove_member(&self, context: &Context<'_>, id: u64, force: bool) -> Result<(), FailedRequest> {
         self.0.access.ask_leader(context, LeaderRequest::Remove { id, force }).await?;
         // A removed member cannot complete a read barrier.
         if id != self.id() {
@@ -173,16 +173,16 @@ impl Api {
     }
 
     /// Returns the current leader.
-    pub async fn leader(&self, context: &Context<'_>) -> Result<Leader, Refused> {
+    pub async fn leader(&self, context: &Context<'_>) -> Result<Leader, FailedRequest> {
         self.0.access.read(context, Request::Members).await?;
         let node = self.0.access.look(&context.caller, Request::Members)?;
         let status = node.status();
-        let id = status.leader.ok_or(Refusal::Unavailable(Unavailable::NoLeader))?;
+        let id = status.leader.ok_or(RequestError::Unavailable(Unavailable::NoLeader))?;
         Ok(self.describe_leader(node, id, status.term))
     }
 
     /// Transfers leadership to another member.
-    pub async fn transfer_leadership(&self, context: &Context<'_>, to: u64) -> Result<Leader, Refused> {
+    pub async fn transfer_leadership(&self, context: &Context<'_>, to: u64) -> Result<Leader, FailedRequest> {
         let reply = self.0.access.ask_leader(context, LeaderRequest::Transfer { to }).await?;
         let LeaderReply::Transferred { id, term } = reply else {
             return Err(odd_reply(&reply));
@@ -191,13 +191,13 @@ impl Api {
     }
 
     /// Waits until this member has applied a change that the leader confirmed. An error must report an unknown outcome.
-    async fn applied_here(&self, deadline: Instant) -> Result<(), Refused> {
+    async fn applied_here(&self, deadline: Instant) -> Result<(), FailedRequest> {
         let caught_up = self.0.access.catch_up(deadline).await;
-        caught_up.map_err(|_| Unavailable::Timeout(Late::Here).into())
+        caught_up.map_err(|_| Unavailable::Timeout(TimeoutCause::Here).into())
     }
 
     /// Waits until this member has applied a removal. Also works without a quorum, which a forced removal may have lost.
-    async fn removed_here(&self, deadline: Instant, id: u64) -> Result<(), Refused> {
+    async fn removed_here(&self, deadline: Instant, id: u64) -> Result<(), FailedRequest> {
         let reader = self.after_change()?.reader();
         let is_seen = async {
             loop {
@@ -215,18 +215,18 @@ impl Api {
     }
 
     /// Returns the node without a second permission check: an error would wrongly report the change as not applied.
-    fn after_change(&self) -> Result<&Node, Refused> {
+    fn after_change(&self) -> Result<&Node, FailedRequest> {
         self.0.access.look(&Caller::Local, Request::Members)
     }
 
-    fn changed(&self, id: u64, progress: Progress) -> Result<Changed, Refused> {
+    fn changed(&self, id: u64, progress: Progress) -> Result<Changed, FailedRequest> {
         let reader = self.after_change()?.reader();
         let record = reader.members().into_iter().find(|member| member.id == id);
         let member = record.map(|record| self.describe(record, &reader.applied()));
         Ok(Changed { id, progress, member })
     }
 
-    fn describe(&self, record: MemberRecord, applied: &Applied) -> Member {
+    fn describe(&self, record: MemberRecord, applied: &LogPosition) -> Member {
         let conf = &applied.conf_state;
         Member {
             votes: conf.voters.contains(&record.id) || conf.voters_outgoing.contains(&record.id),
@@ -279,9 +279,9 @@ fn is_healthy(id: u64, leader: Option<u64>, own: u64, progress: Option<&PeerProg
 }
 
 /// Reports a reply of the wrong type. This is a bug, and the client gets an unknown outcome.
-pub(super) fn odd_reply(reply: &LeaderReply) -> Refused {
+pub(super) fn odd_reply(reply: &LeaderReply) -> FailedRequest {
     tracing::error!(?reply, "leader returned a reply of the wrong type");
-    Refusal::Internal.into()
+    RequestError::Internal.into()
 }
 
 #[cfg(test)]

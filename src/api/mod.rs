@@ -5,28 +5,28 @@
 //!
 //! Invariants:
 //! - [`access`] checks permissions before a request has any effect, and again for each chunk of a streamed response.
-//! - [`Refusal::outcome`] reports whether a failed write can still be applied. It is never [`Outcome::NotApplied`] for a proposal whose
+//! - [`RequestError::outcome`] reports whether a failed write can still be applied. It is never [`Outcome::NotApplied`] for a proposal whose
 //!   result is unknown.
 //! - Limits common to all protocols are checked here. An API layer may check them earlier, to name the field or to avoid an upload.
 //! - This module contains no status codes, headers or JSON.
 
 mod access;
 mod auth;
+mod authentication;
 mod backup;
 mod context;
-mod figures;
+mod error;
 mod history;
 mod kv;
 mod lease;
 mod logins;
 mod member;
+mod metrics;
 mod passwords;
+mod permissions;
 mod permits;
 mod range;
-mod refusal;
-mod rights;
-mod sign_in;
-mod standing;
+mod responder;
 mod status;
 mod txn;
 mod wait;
@@ -38,22 +38,22 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use self::access::Access;
+use self::access::AuthorizedNode;
 pub use self::access::Request;
 pub use self::auth::{AuthStatus, NewToken};
+use self::authentication::Renewals;
+pub use self::authentication::{LoginLifetime, NewPassword};
 pub use self::backup::Backup;
-pub use self::context::{Applied, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, SignedIn};
-pub use self::figures::Figures;
-pub use self::kv::{MAX_KEY_BYTES, Seen, check_key, check_key_size};
+pub use self::context::{Authenticated, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, WriteResult};
+pub use self::error::{FailedRequest, Outcome, RequestError};
+pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
 pub use self::lease::{Lease, Leases, MAX_TTL};
 use self::logins::Logins;
 pub use self::member::{Changed, Health, Leader, Member, Members, Progress};
+pub use self::metrics::MemberMetrics;
 use self::permits::{Permit, Permits};
 pub use self::range::{CHUNK_BYTES, RangeStream};
-pub use self::refusal::{Outcome, Refusal, Refused};
-use self::sign_in::Renewals;
-pub use self::sign_in::{Lasting, NewPassword};
-pub use self::standing::Standing;
+pub use self::responder::ResponderInfo;
 pub use self::status::Status;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub(crate) use self::txn::check_txn;
@@ -62,12 +62,12 @@ pub use self::watch::{NewWatch, Watch};
 use crate::config::Config;
 use crate::node::Node;
 pub use crate::node::{Histogram, HistogramView, NodeStatus, PeerProgress, Role, StageTimes, Stages, WalShare};
-pub use crate::node::{Late, NewMember, Unavailable};
-pub use crate::state::auth::command::{Access as KeyAccess, DeleteNamed, Permission, PutRole, PutUser, RoleNames};
+pub use crate::node::{NewMember, TimeoutCause, Unavailable};
+pub use crate::state::auth::command::{DeleteNamed, Permission, PermissionType as KeyAccess, PutRole, PutUser, RoleNames};
 pub use crate::state::auth::needs::BuiltIn;
 pub use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
 use crate::state::auth::share::{Consumer, Tier};
-pub use crate::state::auth::{ANONYMOUS, AuthDone, AuthRefusal, Credentials, Needed};
+pub use crate::state::auth::{ANONYMOUS, AuthDone, AuthError, Credentials, Needed};
 pub use crate::state::command::{
     Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, KeySpan, LeaseGrant, MemberUpdate, Put, RevisionFilter, SortBy,
     Txn, TxnGet, TxnOp, TxnOpBody,
@@ -75,10 +75,10 @@ pub use crate::state::command::{
 pub use crate::state::folders::{FolderPage, FolderQuery};
 pub use crate::state::history::{HistoryPage, HistoryQuery, PastChange};
 pub use crate::state::outcome::{
-    ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Refusal as CommandError, TxnResponse, TxnResult,
+    CommandError, ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, TxnResponse, TxnResult,
 };
 pub use crate::state::reader::{LeaseInfo, RangePage, RangeQuery};
-pub use crate::state::watch::{Change, Changes, Encoded, Event, EventKind, WatchFilter, WatchMark};
+pub use crate::state::watch::{Changes, Encoded, Event, EventKind, RevisionEvents, WatchFilter, WatchMark};
 pub use crate::transport::{PeerMetrics, StreamMetrics};
 
 /// Authentication settings that do not come from the replicated state.
@@ -87,7 +87,7 @@ pub struct Administration {
     /// Hash of `admin-token` in the data directory.
     pub local_token: Option<[u8; 32]>,
     /// Set while the cluster requires authentication and this member has not loaded the users. All requests fail until then.
-    pub awaits_users: Option<Arc<AtomicBool>>,
+    pub awaits_auth: Option<Arc<AtomicBool>>,
 }
 
 /// The operations available to the API layers. Cheap to clone.
@@ -95,7 +95,7 @@ pub struct Administration {
 pub struct Api(Arc<Inner>);
 
 struct Inner {
-    access: Access,
+    access: AuthorizedNode,
     config: Arc<Config>,
     /// Hash of `admin-token` in the data directory.
     local_token: Option<[u8; 32]>,
@@ -111,9 +111,9 @@ struct Inner {
 impl Api {
     /// Creates the API for a running node.
     pub fn new(node: Node, config: Arc<Config>, administration: Administration) -> Api {
-        let Administration { local_token, awaits_users } = administration;
+        let Administration { local_token, awaits_auth } = administration;
         Api(Arc::new(Inner {
-            access: Access::new(node, config.idempotency.max_entries, awaits_users),
+            access: AuthorizedNode::new(node, config.idempotency.max_entries, awaits_auth),
             config,
             local_token,
             renewals: Renewals::default(),
@@ -151,23 +151,23 @@ impl Api {
     }
 
     /// Acquires a permit for a watch or long poll (`limits.max_watchers`).
-    fn watch_permit(&self, caller: &Caller) -> Result<WatchPermit, Refused> {
+    fn watch_permit(&self, caller: &Caller) -> Result<WatchPermit, FailedRequest> {
         self.acquire(&self.0.watches, &self.0.backups, self.0.access.consumer(caller))
     }
 
     /// Acquires a permit for a backup. Users with the role `backup` have the guarantee of administrators.
-    fn backup_permit(&self, caller: &Caller) -> Result<WatchPermit, Refused> {
+    fn backup_permit(&self, caller: &Caller) -> Result<WatchPermit, FailedRequest> {
         let is_permitted = self.0.access.confirm(caller, Request::Backup).is_ok();
         let tier = if is_permitted { Tier::Admin } else { Tier::Unprivileged };
         let consumer = self.0.access.consumer(caller).map(|consumer| Consumer { tier, ..consumer });
         self.acquire(&self.0.backups, &self.0.watches, consumer)
     }
 
-    fn acquire(&self, permits: &Permits, others: &Permits, consumer: Option<Consumer>) -> Result<WatchPermit, Refused> {
+    fn acquire(&self, permits: &Permits, others: &Permits, consumer: Option<Consumer>) -> Result<WatchPermit, FailedRequest> {
         let max = self.0.config.limits.max_watchers;
         let permit = permits
             .acquire(consumer, others.in_use(), max)
-            .ok_or(Refusal::TooManyWatchers { max })?;
+            .ok_or(RequestError::TooManyWatchers { max })?;
         Ok(WatchPermit {
             api: self.clone(),
             _permit: permit,
@@ -182,18 +182,18 @@ struct WatchPermit {
 }
 
 impl WatchPermit {
-    fn access(&self) -> &Access {
+    fn access(&self) -> &AuthorizedNode {
         &self.api.0.access
     }
 }
 
 /// Runs a potentially large read on the blocking thread pool.
-async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Refused> + Send + 'static) -> Result<T, Refused> {
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, FailedRequest> + Send + 'static) -> Result<T, FailedRequest> {
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => result,
         Err(cause) => {
             tracing::error!(%cause, "blocking read task failed");
-            Err(Refusal::Internal.into())
+            Err(RequestError::Internal.into())
         }
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::queue::{FairQueue, Source};
 use super::context::Context;
-use super::refusal::{Refusal, Refused};
+use super::error::{FailedRequest, RequestError};
 use crate::state::auth::reader::KnownPassword;
 
 /// Longer passwords add cost and no security.
@@ -112,7 +112,7 @@ impl Passwords {
         given: &str,
         known: Option<&KnownPassword>,
         context: &Context<'_>,
-    ) -> Result<bool, Refused> {
+    ) -> Result<bool, FailedRequest> {
         // An oversized password cannot match, and must not use memory in the queue.
         let (given, known) = if given.len() > MAX_PASSWORD_BYTES {
             ("", None)
@@ -133,7 +133,7 @@ impl Passwords {
         given: &str,
         known: Option<&KnownPassword>,
         address: Option<IpAddr>,
-    ) -> Result<Shared<Verdict>, Refused> {
+    ) -> Result<Shared<Verdict>, FailedRequest> {
         let id = known.map_or(0, |known| known.id).to_string();
         let attempt = self.keyed(&[user, &id, given]);
         let mut underway = self.underway.lock();
@@ -150,14 +150,14 @@ impl Passwords {
     }
 
     /// Hashes a new password for storage.
-    pub(super) async fn hash(&self, password: &str, context: &Context<'_>) -> Result<String, Refused> {
+    pub(super) async fn hash(&self, password: &str, context: &Context<'_>) -> Result<String, FailedRequest> {
         let password = password.to_owned();
         let (result, hashed) = oneshot::channel();
         self.submit(Source::new(context.address, ""), Job::Hash { password, result })?;
-        wait(hashed, context.deadline).await?.ok_or_else(|| Refusal::Internal.into())
+        wait(hashed, context.deadline).await?.ok_or_else(|| RequestError::Internal.into())
     }
 
-    fn submit(&self, source: Source, job: Job) -> Result<(), Refused> {
+    fn submit(&self, source: Source, job: Job) -> Result<(), FailedRequest> {
         let wake = self.thread()?;
         let mut queue = self.queue.lock();
         queue.retain(Job::is_awaited);
@@ -168,7 +168,7 @@ impl Passwords {
         Ok(())
     }
 
-    fn thread(&self) -> Result<SyncSender<()>, Refused> {
+    fn thread(&self) -> Result<SyncSender<()>, FailedRequest> {
         let mut thread = self.thread.lock();
         if let Some(running) = &*thread {
             return Ok(running.clone());
@@ -185,7 +185,7 @@ impl Passwords {
         });
         if let Err(cause) = begun {
             tracing::error!(%cause, "failed to start the password hashing thread");
-            return Err(Refusal::Internal.into());
+            return Err(RequestError::Internal.into());
         }
         *thread = Some(wake.clone());
         Ok(wake)
@@ -193,9 +193,9 @@ impl Passwords {
 }
 
 /// Waits for a job. Reports overload if the deadline passes or the queue drops the job.
-async fn wait<T>(result: impl Future<Output = Result<T, oneshot::error::RecvError>>, deadline: Instant) -> Result<T, Refused> {
+async fn wait<T>(result: impl Future<Output = Result<T, oneshot::error::RecvError>>, deadline: Instant) -> Result<T, FailedRequest> {
     let result = timeout_at(deadline, result).await.ok().and_then(Result::ok);
-    result.ok_or_else(|| Refusal::TooManySignIns.into())
+    result.ok_or_else(|| RequestError::TooManyLogins.into())
 }
 
 fn is_right(given: &str, hash: Option<&str>) -> bool {
@@ -225,7 +225,7 @@ mod tests {
 
     fn context(stages: &Stages) -> Context<'_> {
         Context {
-            caller: Caller::Anybody,
+            caller: Caller::Anonymous,
             address: Some([127, 0, 0, 1].into()),
             deadline: Instant::now() + Duration::from_secs(60),
             consistency: Consistency::default(),
@@ -264,7 +264,7 @@ mod tests {
         let begin = |n: usize| passwords.begin_comparing("alice", &n.to_string(), None, None).unwrap();
         let poll = |verdict| wait(verdict, Instant::now() + Duration::from_secs(60)).now_or_never();
         let pending: Vec<_> = (0..queue::CAPACITY).map(begin).collect();
-        assert_eq!(poll(begin(1000)).unwrap().unwrap_err().refusal, Refusal::TooManySignIns);
+        assert_eq!(poll(begin(1000)).unwrap().unwrap_err().rejection, RequestError::TooManyLogins);
         drop(pending);
         assert!(poll(begin(1001)).is_none());
     }

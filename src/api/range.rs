@@ -4,9 +4,9 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::access::Request;
-use super::context::{Applied, Caller, Context, IdempotencyKey};
-use super::refusal::Refused;
-use super::txn::max_answer_bytes;
+use super::context::{Caller, Context, IdempotencyKey, WriteResult};
+use super::error::FailedRequest;
+use super::txn::max_response_bytes;
 use super::{Api, Unavailable, blocking};
 use crate::state::command::{Body, DeleteRange};
 use crate::state::outcome::{DeleteRangeResult, Success};
@@ -25,7 +25,7 @@ impl Api {
         context: &Context<'_>,
         query: RangeQuery,
         answer: impl FnOnce(&RangeQuery, RangePage) -> T + Send + 'static,
-    ) -> Result<T, Refused> {
+    ) -> Result<T, FailedRequest> {
         let access = &self.0.access;
         let reader = access.read(context, Request::Range(&query.span)).await?.clone();
         let span = query.span.clone();
@@ -42,7 +42,12 @@ impl Api {
 
     /// Streams a range, or its first `limit` keys, at one revision. The revision is protected from compaction for `limits.max_stream`. A
     /// slower stream continues until the revision is compacted.
-    pub async fn stream_range(&self, context: &Context<'_>, mut query: RangeQuery, limit: Option<u64>) -> Result<RangeStream, Refused> {
+    pub async fn stream_range(
+        &self,
+        context: &Context<'_>,
+        mut query: RangeQuery,
+        limit: Option<u64>,
+    ) -> Result<RangeStream, FailedRequest> {
         let reader = self.0.access.read(context, Request::Range(&query.span)).await?;
         let pin = reader.pin(query.revision)?;
         let deadline = Instant::now() + self.0.config.limits.max_stream;
@@ -65,10 +70,10 @@ impl Api {
         context: &Context<'_>,
         mut delete: DeleteRange,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<Applied<DeleteRangeResult>, Refused> {
+    ) -> Result<WriteResult<DeleteRangeResult>, FailedRequest> {
         let limits = &self.0.config.limits;
         delete.max_keys = limits.max_range_delete;
-        delete.max_answer_bytes = if delete.want_prev { max_answer_bytes(limits) } else { 0 };
+        delete.max_response_bytes = if delete.want_prev { max_response_bytes(limits) } else { 0 };
         let applied = self.0.access.propose(context, Body::DeleteRange(delete), idempotency).await?;
         applied.of_kind(Success::into_delete_range)
     }
@@ -99,7 +104,7 @@ impl RangeStream {
     }
 
     /// Returns the next page. An error ends the stream.
-    pub async fn next(&mut self) -> Result<RangePage, Refused> {
+    pub async fn next(&mut self) -> Result<RangePage, FailedRequest> {
         let page = self.read().await;
         match &page {
             Ok(page) => self.pass(page),
@@ -108,7 +113,7 @@ impl RangeStream {
         page
     }
 
-    async fn read(&mut self) -> Result<RangePage, Refused> {
+    async fn read(&mut self) -> Result<RangePage, FailedRequest> {
         let access = &self.api.0.access;
         let reader = access.read_on(&self.caller, Request::Range(&self.query.span))?.clone();
         self.query.limit = self

@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::access::Request;
-use super::context::{Applied, Caller, Context, IdempotencyKey};
-use super::refusal::{Refusal, Refused};
-use super::{Api, Late, Unavailable, blocking};
+use super::context::{Caller, Context, IdempotencyKey, WriteResult};
+use super::error::{FailedRequest, RequestError};
+use super::{Api, TimeoutCause, Unavailable, blocking};
 use crate::node::NodeStatus;
-use crate::state::command::{Body, Compact, FEATURE_LEVEL, Leap};
+use crate::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump};
 use crate::state::outcome::Success;
 
 /// Timeout of the read barrier in [`Api::ready`]: several heartbeats.
@@ -44,7 +44,7 @@ pub struct Status {
 
 impl Api {
     /// Returns the local status without contacting a peer.
-    pub fn status(&self, caller: &Caller) -> Result<Status, Refused> {
+    pub fn status(&self, caller: &Caller) -> Result<Status, FailedRequest> {
         let node = self.0.access.look(caller, Request::Status)?;
         let reader = node.reader();
         let id = node.id();
@@ -79,56 +79,56 @@ impl Api {
 
     /// Checks that this member has a leader and has caught up. The local commit index in `status` may be stale after a restart, so the
     /// check includes a read barrier.
-    pub async fn ready(&self, status: &NodeStatus) -> Result<(), Refusal> {
+    pub async fn ready(&self, status: &NodeStatus) -> Result<(), RequestError> {
         if let Some(reason) = &status.quarantined {
-            return Err(Refusal::Unavailable(Unavailable::Quarantined(reason.clone())));
+            return Err(RequestError::Unavailable(Unavailable::Quarantined(reason.clone())));
         }
         if !status.ready {
             let reason = status.not_ready_reason.as_deref().unwrap_or("not caught up with the leader yet");
-            return Err(Refusal::Unavailable(Unavailable::NotReady(reason.to_owned())));
+            return Err(RequestError::Unavailable(Unavailable::NotReady(reason.to_owned())));
         }
         let caught_up = self.0.access.catch_up(Instant::now() + READY_WITHIN).await;
         caught_up.map_err(|_| {
-            Refusal::Unavailable(Unavailable::NotReady(
+            RequestError::Unavailable(Unavailable::NotReady(
                 "not caught up with the commit index of the leader yet".to_owned(),
             ))
         })
     }
 
     /// Checks that this member serves serializable reads and is not about to shut down. Requires no leader.
-    pub fn ready_for_local_reads(&self) -> Result<(), Refusal> {
+    pub fn ready_for_local_reads(&self) -> Result<(), RequestError> {
         let node = self
             .0
             .access
             .look(&Caller::Local, Request::Leases)
-            .map_err(|refused| refused.refusal)?;
+            .map_err(|failed| failed.rejection)?;
         let life = &node.shared().life;
         if life.is_running() && life.is_draining() {
-            return Err(Refusal::Unavailable(Unavailable::NotReady(
+            return Err(RequestError::Unavailable(Unavailable::NotReady(
                 "about to shut down (server.drain)".to_owned(),
             )));
         }
         if !life.is_running() {
-            return Err(Refusal::Unavailable(Unavailable::NotReady("shutting down".to_owned())));
+            return Err(RequestError::Unavailable(Unavailable::NotReady("shutting down".to_owned())));
         }
-        node.ensure_serving().map_err(|error| Refused::from(error).refusal)
+        node.ensure_serving().map_err(|error| FailedRequest::from(error).rejection)
     }
 
     /// Checks that this member serves linearizable reads. Requires no credentials.
-    pub async fn healthy(&self, deadline: Instant) -> Result<(), Refused> {
+    pub async fn healthy(&self, deadline: Instant) -> Result<(), FailedRequest> {
         self.0.access.catch_up(deadline).await?;
         // Reads fail until the users are loaded, and during a cluster conflict.
         self.0.access.look(&Caller::Local, Request::Leases).map(drop)
     }
 
     /// Returns the reason if writes are rejected because of low disk space or the store quota.
-    pub fn write_refusal(&self) -> Option<String> {
-        self.0.access.write_refusal()
+    pub fn quota_error(&self) -> Option<String> {
+        self.0.access.quota_error()
     }
 
     /// Checks the permission for store maintenance. No work is needed, because space is reclaimed continuously.
-    pub async fn look_after_store(&self, context: &Context<'_>) -> Result<(), Refused> {
-        self.0.access.admit(context, Request::Upkeep).await.map(drop)
+    pub async fn authorize_maintenance(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
+        self.0.access.admit(context, Request::Maintenance).await.map(drop)
     }
 
     /// Compacts the history before a revision and returns the compacted revision.
@@ -137,30 +137,39 @@ impl Api {
         context: &Context<'_>,
         revision: u64,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<Applied<u64>, Refused> {
+    ) -> Result<WriteResult<u64>, FailedRequest> {
         let compact = Body::Compact(Compact { revision });
         let applied = self.0.access.propose(context, compact, idempotency).await?;
         applied.of_kind(Success::into_compact)
     }
 
     /// Jumps to a later revision, compacts all history and returns the compacted revision.
-    pub async fn leap(&self, context: &Context<'_>, revision: u64, idempotency: Option<IdempotencyKey>) -> Result<Applied<u64>, Refused> {
-        let applied = self.0.access.propose(context, Body::Leap(Leap { revision }), idempotency).await?;
+    pub async fn leap(
+        &self,
+        context: &Context<'_>,
+        revision: u64,
+        idempotency: Option<IdempotencyKey>,
+    ) -> Result<WriteResult<u64>, FailedRequest> {
+        let applied = self
+            .0
+            .access
+            .propose(context, Body::RevisionJump(RevisionJump { revision }), idempotency)
+            .await?;
         applied.of_kind(Success::into_compact)
     }
 
     /// Waits until this member has deleted the history that was compacted up to a revision.
-    pub async fn wait_collected(&self, context: &Context<'_>, revision: u64) -> Result<(), Refused> {
+    pub async fn wait_collected(&self, context: &Context<'_>, revision: u64) -> Result<(), FailedRequest> {
         let node = self.0.access.look(&context.caller, Request::Status)?;
         tokio::select! {
             () = node.reader().wait_collected(revision) => Ok(()),
-            () = sleep_until(context.deadline) => Err(Unavailable::Timeout(Late::Here).into()),
+            () = sleep_until(context.deadline) => Err(Unavailable::Timeout(TimeoutCause::Here).into()),
             () = node.shutting_down() => Err(Unavailable::ShuttingDown.into()),
         }
     }
 
     /// Returns a revision (by default the current one) and the hash of the store at that revision. The hash is equal on all members.
-    pub async fn hash(&self, context: &Context<'_>, revision: Option<u64>) -> Result<(u64, u128), Refused> {
+    pub async fn hash(&self, context: &Context<'_>, revision: Option<u64>) -> Result<(u64, u128), FailedRequest> {
         let reader = self.0.access.read(context, Request::Hash).await?.clone();
         let hash = blocking(move || Ok(reader.hash(revision)?)).await?;
         self.0.access.confirm(&context.caller, Request::Hash)?;

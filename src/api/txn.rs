@@ -8,9 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::access::Request;
-use super::context::{Applied, Context, IdempotencyKey};
+use super::context::{Context, IdempotencyKey, WriteResult};
+use super::error::{FailedRequest, RequestError};
 use super::kv::{check_key, check_put};
-use super::refusal::{Refusal, Refused};
 use super::{Api, blocking};
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
@@ -45,7 +45,7 @@ impl Api {
         context: &Context<'_>,
         mut txn: Txn,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<Applied<TxnResult>, Refused> {
+    ) -> Result<WriteResult<TxnResult>, FailedRequest> {
         check_txn(&mut txn, &self.0.config.limits)?;
         if idempotency.is_none() && only_reads(&txn) {
             return self.read_txn(context, txn).await;
@@ -54,7 +54,7 @@ impl Api {
         applied.of_kind(Success::into_txn)
     }
 
-    async fn read_txn(&self, context: &Context<'_>, txn: Txn) -> Result<Applied<TxnResult>, Refused> {
+    async fn read_txn(&self, context: &Context<'_>, txn: Txn) -> Result<WriteResult<TxnResult>, FailedRequest> {
         let access = &self.0.access;
         let txn = Arc::new(txn);
         let reader = access.read(context, Request::Txn(&txn)).await?.clone();
@@ -64,8 +64,8 @@ impl Api {
         let read = if is_quick { read() } else { blocking(read).await };
         access.confirm(&context.caller, Request::Txn(&txn))?;
         let (revision, result) = read?;
-        let result = result.map_err(|refusal| Refusal::from(refusal).at(revision))?;
-        let applied = Applied {
+        let result = result.map_err(|rejection| RequestError::from(rejection).at(revision))?;
+        let applied = WriteResult {
             revision,
             replayed: false,
             result,
@@ -89,22 +89,22 @@ fn reads_few_keys(txn: &Txn) -> bool {
 }
 
 /// Returns the size limit of the key-values in the response to a write.
-pub(super) fn max_answer_bytes(limits: &LimitsConfig) -> u64 {
+pub(super) fn max_response_bytes(limits: &LimitsConfig) -> u64 {
     MAX_ANSWER_BYTES.max(limits.max_request_bytes).max(limits.max_value_bytes)
 }
 
 /// Validates a transaction and sets the limits for apply.
-pub(crate) fn check_txn(txn: &mut Txn, limits: &LimitsConfig) -> Result<(), Refusal> {
+pub(crate) fn check_txn(txn: &mut Txn, limits: &LimitsConfig) -> Result<(), RequestError> {
     check_level(txn, limits, limits.max_txn_ops, MAX_TXN_DEPTH)?;
-    txn.max_answer_bytes = max_answer_bytes(limits);
+    txn.max_response_bytes = max_response_bytes(limits);
     txn.max_keys = MAX_KEYS.max(limits.max_range_delete);
     Ok(())
 }
 
 /// Validates one nesting level. Nested transactions get `max` minus the length of the longest list of their parent.
-fn check_level(txn: &mut Txn, limits: &LimitsConfig, max: usize, depth: usize) -> Result<(), Refusal> {
+fn check_level(txn: &mut Txn, limits: &LimitsConfig, max: usize, depth: usize) -> Result<(), RequestError> {
     if depth == 0 {
-        return Err(Refusal::TxnTooDeep { max: MAX_TXN_DEPTH });
+        return Err(RequestError::TxnTooDeep { max: MAX_TXN_DEPTH });
     }
     for (list, length) in [
         (TxnList::Compare, txn.compare.len()),
@@ -112,7 +112,7 @@ fn check_level(txn: &mut Txn, limits: &LimitsConfig, max: usize, depth: usize) -
         (TxnList::Else, txn.or_else.len()),
     ] {
         if length > max {
-            return Err(Refusal::TooManyOperations { list, length, max });
+            return Err(RequestError::TooManyOperations { list, length, max });
         }
     }
     for compare in txn.compare.iter().filter(|compare| compare.span.is_none()) {
@@ -125,14 +125,14 @@ fn check_level(txn: &mut Txn, limits: &LimitsConfig, max: usize, depth: usize) -
             Some(TxnOpBody::Delete(delete)) => delete.max_keys = limits.max_range_delete,
             Some(TxnOpBody::Get(_)) => {}
             Some(TxnOpBody::Txn(txn)) => check_level(txn, limits, left, depth - 1)?,
-            None => return Err(Refusal::Invalid("an operation of the transaction is empty".to_owned())),
+            None => return Err(RequestError::Invalid("an operation of the transaction is empty".to_owned())),
         }
     }
     Ok(())
 }
 
 /// Checks that no branch puts a key twice, or puts and deletes the same key. Nested transactions are checked separately.
-pub fn changes_each_key_once(txn: &Txn) -> Result<(), Refusal> {
+pub fn changes_each_key_once(txn: &Txn) -> Result<(), RequestError> {
     changes_once(TxnList::Then, &txn.then)?;
     changes_once(TxnList::Else, &txn.or_else)?;
     for op in txn.then.iter().chain(&txn.or_else) {
@@ -143,14 +143,14 @@ pub fn changes_each_key_once(txn: &Txn) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn changes_once(list: TxnList, ops: &[TxnOp]) -> Result<(), Refusal> {
+fn changes_once(list: TxnList, ops: &[TxnOp]) -> Result<(), RequestError> {
     let bodies = || ops.iter().filter_map(|op| op.body.as_ref());
     let mut put_keys: Vec<&Bytes> = bodies()
         .filter_map(|body| if let TxnOpBody::Put(put) = body { Some(&put.key) } else { None })
         .collect();
     put_keys.sort_unstable();
     if let Some(pair) = put_keys.windows(2).find(|pair| pair[0] == pair[1]) {
-        return Err(Refusal::PutTwice {
+        return Err(RequestError::PutTwice {
             list,
             key: pair[0].clone(),
         });
@@ -158,7 +158,7 @@ fn changes_once(list: TxnList, ops: &[TxnOp]) -> Result<(), Refusal> {
     for body in bodies() {
         let TxnOpBody::Delete(delete) = body else { continue };
         if let Some(&key) = put_keys.iter().find(|key| delete.span.contains(key)) {
-            return Err(Refusal::PutAndDeleted { list, key: key.clone() });
+            return Err(RequestError::PutAndDeleted { list, key: key.clone() });
         }
     }
     Ok(())
@@ -212,7 +212,7 @@ mod tests {
         ops.into_iter().map(|body| TxnOp { body: Some(body) }).collect()
     }
 
-    fn checked(then: Vec<TxnOp>, or_else: Vec<TxnOp>) -> Result<Txn, Refusal> {
+    fn checked(then: Vec<TxnOp>, or_else: Vec<TxnOp>) -> Result<Txn, RequestError> {
         let mut txn = Txn {
             then,
             or_else,
@@ -232,27 +232,27 @@ mod tests {
         let key = || Bytes::from("a");
         let list = TxnList::Then;
         let twice = checked(ops([put("a", ""), put("b", ""), put("a", "x")]), Vec::new());
-        assert_eq!(twice, Err(Refusal::PutTwice { list, key: key() }));
+        assert_eq!(twice, Err(RequestError::PutTwice { list, key: key() }));
         let list = TxnList::Else;
         let gone = checked(Vec::new(), ops([put("a", ""), delete(b"")]));
-        assert_eq!(gone, Err(Refusal::PutAndDeleted { list, key: key() }));
+        assert_eq!(gone, Err(RequestError::PutAndDeleted { list, key: key() }));
         checked(ops([put("a", ""), delete(b"b")]), ops([put("a", "")])).unwrap();
     }
 
     #[test]
     fn limits_are_enforced_and_set() {
         let txn = checked(ops([get(), get(), delete(b"a")]), Vec::new()).unwrap();
-        assert_eq!((txn.max_answer_bytes, txn.max_keys), (MAX_ANSWER_BYTES, MAX_KEYS));
+        assert_eq!((txn.max_response_bytes, txn.max_keys), (MAX_ANSWER_BYTES, MAX_KEYS));
         assert!(matches!(&txn.then[2].body, Some(TxnOpBody::Delete(delete)) if delete.max_keys == 100));
         let (list, length, max) = (TxnList::Else, 4, 3);
         let many = checked(Vec::new(), ops([get(), get(), get(), get()]));
-        assert_eq!(many, Err(Refusal::TooManyOperations { list, length, max }));
+        assert_eq!(many, Err(RequestError::TooManyOperations { list, length, max }));
         assert_eq!(
             checked(ops([put("a", "123456789")]), Vec::new()),
-            Err(Refusal::ValueTooLarge { max: 8 })
+            Err(RequestError::ValueTooLarge { max: 8 })
         );
-        assert_eq!(checked(ops([put("", "")]), Vec::new()), Err(Refusal::EmptyKey));
-        assert!(matches!(checked(vec![TxnOp::default()], Vec::new()), Err(Refusal::Invalid(_))));
+        assert_eq!(checked(ops([put("", "")]), Vec::new()), Err(RequestError::EmptyKey));
+        assert!(matches!(checked(vec![TxnOp::default()], Vec::new()), Err(RequestError::Invalid(_))));
     }
 
     #[test]
@@ -268,9 +268,9 @@ mod tests {
         assert!(matches!(&txn.or_else[1].body, Some(TxnOpBody::Delete(delete)) if delete.max_keys == 100));
         let (list, length, max) = (TxnList::Else, 3, 2);
         let many = checked(within(inner(ops([get(), get(), get()]))), Vec::new());
-        assert_eq!(many, Err(Refusal::TooManyOperations { list, length, max }));
+        assert_eq!(many, Err(RequestError::TooManyOperations { list, length, max }));
         let large = checked(within(inner(ops([put("a", "123456789")]))), Vec::new());
-        assert_eq!(large, Err(Refusal::ValueTooLarge { max: 8 }));
+        assert_eq!(large, Err(RequestError::ValueTooLarge { max: 8 }));
     }
 
     /// An entry that cannot be decoded would stop all members.
@@ -290,7 +290,7 @@ mod tests {
             })
         };
         let max = MAX_TXN_DEPTH;
-        assert_eq!(check_txn(&mut nested(max + 1), &limits), Err(Refusal::TxnTooDeep { max }));
+        assert_eq!(check_txn(&mut nested(max + 1), &limits), Err(RequestError::TxnTooDeep { max }));
         let mut deepest = nested(max);
         check_txn(&mut deepest, &limits).unwrap();
         let command = crate::state::command::Command {

@@ -4,8 +4,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::access::Request;
 use super::context::{Caller, Context};
-use super::kv::Seen;
-use super::refusal::Refused;
+use super::error::FailedRequest;
+use super::kv::GetResult;
 use super::{Api, CommandError, Unavailable};
 use crate::state::command::KeySpan;
 use crate::state::reader::ReadError;
@@ -13,7 +13,13 @@ use crate::state::watch::WatchFilter;
 
 impl Api {
     /// Returns the key after its first change after a revision, or `None` on timeout. Call [`get`](Api::get) first for the read barrier.
-    pub async fn next_change(&self, context: &Context<'_>, key: &[u8], after: u64, until: Instant) -> Result<Option<Seen>, Refused> {
+    pub async fn next_change(
+        &self,
+        context: &Context<'_>,
+        key: &[u8],
+        after: u64,
+        until: Instant,
+    ) -> Result<Option<GetResult>, FailedRequest> {
         // Excludes the long poll from the slow request log.
         context.stages.note(|times| times.waited = true);
         let _permit = self.watch_permit(&context.caller)?;
@@ -43,7 +49,14 @@ impl Api {
     }
 
     /// Returns the key after a change after a revision, or unchanged on timeout. `seen` is the result of the initial read.
-    pub async fn change_after(&self, context: &Context<'_>, key: &[u8], after: u64, seen: Seen, until: Instant) -> Result<Seen, Refused> {
+    pub async fn change_after(
+        &self,
+        context: &Context<'_>,
+        key: &[u8],
+        after: u64,
+        seen: GetResult,
+        until: Instant,
+    ) -> Result<GetResult, FailedRequest> {
         let current = seen.revision;
         if after > current {
             return Err(CommandError::FutureRevision { current }.into());
@@ -60,7 +73,7 @@ impl Api {
         }
     }
 
-    fn reread(&self, caller: &Caller, key: &[u8]) -> Result<Seen, Refused> {
+    fn reread(&self, caller: &Caller, key: &[u8]) -> Result<GetResult, FailedRequest> {
         let access = &self.0.access;
         let seen = access.read_on(caller, Request::Key(key))?.get(key, None)?.into();
         access.confirm(caller, Request::Key(key))?;

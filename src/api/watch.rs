@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::access::Request;
 use super::context::{Caller, Consistency, Context};
-use super::refusal::Refused;
+use super::error::FailedRequest;
 use super::{Api, Unavailable, WatchPermit};
 use crate::node::Stages;
 use crate::state::command::KeySpan;
@@ -37,7 +37,7 @@ pub struct Watch {
 
 impl Api {
     /// Prepares a watch of the changes after a revision, by default the current one. [`NewWatch::open`] starts it.
-    pub fn watch(&self, context: &Context<'_>, filter: WatchFilter, after: Option<u64>) -> Result<NewWatch, Refused> {
+    pub fn watch(&self, context: &Context<'_>, filter: WatchFilter, after: Option<u64>) -> Result<NewWatch, FailedRequest> {
         Ok(NewWatch {
             permit: self.watch_permit(&context.caller)?,
             caller: context.caller.clone(),
@@ -50,7 +50,7 @@ impl Api {
     }
 
     /// Prepares a watch that starts at a revision. For a future revision, the watch is silent until then.
-    pub fn watch_from(&self, context: &Context<'_>, filter: WatchFilter, revision: u64) -> Result<NewWatch, Refused> {
+    pub fn watch_from(&self, context: &Context<'_>, filter: WatchFilter, revision: u64) -> Result<NewWatch, FailedRequest> {
         Ok(NewWatch {
             is_ahead: true,
             ..self.watch(context, filter, Some(revision.saturating_sub(1)))?
@@ -60,14 +60,14 @@ impl Api {
 
 impl Api {
     /// Like [`Watch::confirm`], for use while another task owns the watch.
-    pub fn confirm_watch(&self, caller: &Caller, span: &KeySpan) -> Result<(), Refused> {
+    pub fn confirm_watch(&self, caller: &Caller, span: &KeySpan) -> Result<(), FailedRequest> {
         self.0.access.confirm(caller, Request::Range(span))
     }
 }
 
 impl NewWatch {
     /// Waits until the local state has the requested consistency. May be retried.
-    pub async fn ready(&self, deadline: Instant, stages: &Stages) -> Result<(), Refused> {
+    pub async fn ready(&self, deadline: Instant, stages: &Stages) -> Result<(), FailedRequest> {
         let context = Context {
             caller: self.caller.clone(),
             address: self.address,
@@ -80,7 +80,7 @@ impl NewWatch {
     }
 
     /// Starts the watch.
-    pub fn open(self) -> Result<Watch, Refused> {
+    pub fn open(self) -> Result<Watch, FailedRequest> {
         let span = self.filter.span.clone();
         let reader = self.permit.access().read_on(&self.caller, Request::Range(&span))?;
         let after = self.after.unwrap_or_else(|| reader.revision());
@@ -120,18 +120,18 @@ impl Watch {
     }
 
     /// Checks permissions again before buffered events are sent to a slow watcher.
-    pub fn confirm(&self) -> Result<(), Refused> {
+    pub fn confirm(&self) -> Result<(), FailedRequest> {
         self.permit.access().confirm(&self.caller, Request::Range(&self.span))
     }
 
     /// Returns the next events, or `None` at `until`. Cancel safe.
-    pub async fn next(&mut self, until: Instant) -> Result<Option<Changes>, Refused> {
+    pub async fn next(&mut self, until: Instant) -> Result<Option<Changes>, FailedRequest> {
         let access = self.permit.access();
         let changes = tokio::select! {
             // After a blocked connection resumes, pending events take priority over a progress notification.
             biased;
             () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
-            changes = self.watcher.next() => changes.map(Some).map_err(Refused::from),
+            changes = self.watcher.next() => changes.map(Some).map_err(FailedRequest::from),
             () = sleep_until(until) => Ok(None),
         };
         // The reason why the member is not serving is more useful than the watcher's error.

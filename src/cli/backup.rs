@@ -62,13 +62,13 @@ pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
     verify_file(&input.path).map_err(|error| unusable(&input, &error))?;
     let Loaded { config, .. } = args.config.load()?;
     let restored = recovery::restore(&input.path, &config, args.drop_tokens).map_err(failed)?;
-    if restored.has_users && !args.drop_tokens {
+    if restored.is_auth_enabled && !args.drop_tokens {
         warn(
             "warning: the backup contains credentials: passwords and tokens that were revoked after the backup are valid again. \
              Use --drop-tokens to omit all tokens",
         );
     }
-    if !restored.has_users && config.auth.root_token_file.is_some() {
+    if !restored.is_auth_enabled && config.auth.root_token_file.is_some() {
         warn(
             "note: authentication is disabled in this backup. The cluster enables it before serving, with the user root and the token in auth.root_token_file",
         );

@@ -53,7 +53,7 @@ fn check(file: PathBuf) -> Result<(), CliError> {
         return Err(report(&name, &problems));
     }
     let certificates = certificate_warnings(&loaded.config);
-loaded.warnings.extend(authentication_warning(&loaded.config));
+    loaded.warnings.extend(authentication_warning(&loaded.config));
     let warnings = loaded
         .warnings
         .iter()
@@ -95,9 +95,9 @@ fn certificate_warnings(config: &Config) -> Vec<String> {
 
 /// Only a running member knows whether authentication is enabled, so this warning is conditional.
 fn authentication_warning(config: &config::Config) -> Option<String> {
-let address = config.listen.client;
-let has_credentials = config.auth.root_token_file.is_some() || config.cluster.join_token_file.is_some();
-(!has_credentials && !address.ip().to_canonical().is_loopback()).then(|| format!(
+    let address = config.listen.client;
+    let has_credentials = config.auth.root_token_file.is_some() || config.cluster.join_token_file.is_some();
+    (!has_credentials && !address.ip().to_canonical().is_loopback()).then(|| format!(
 "listen.client = \"{address}\" accepts other machines, and auth.root_token_file is not set: clients need no credentials unless `metcd auth enable` was run"
 ))
 }

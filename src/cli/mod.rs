@@ -188,7 +188,7 @@ fn command() -> clap::Command {
 
 fn run(cli: &Cli) -> Result<(), CliError> {
     if !matches!(cli.command, Command::Client(_) | Command::Cert(cert::CertCommand::Show { .. })) {
-        cli.client.refuse_elsewhere(matches!(cli.command, Command::Version))?;
+        cli.client.reject_elsewhere(matches!(cli.command, Command::Version))?;
     }
     match &cli.command {
         Command::Serve(args) => serve::run(args),

@@ -73,7 +73,7 @@ pub(super) fn explain(mut error: clap::Error, command: &clap::Command, args: &[O
     if [ErrorKind::DisplayHelp, ErrorKind::DisplayVersion].contains(&error.kind()) {
         return print(&error.to_string());
     }
-    let place = Place::of(&error, command, args);
+    let place = ErrorPosition::of(&error, command, args);
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         let names = place.level.get_subcommands().map(clap::Command::get_name);
         let names: Vec<&str> = names.filter(|name| *name != "help").collect();
@@ -117,7 +117,7 @@ pub(super) fn explain(mut error: clap::Error, command: &clap::Command, args: &[O
 }
 
 /// The position of an error in the command line.
-struct Place<'a> {
+struct ErrorPosition<'a> {
     /// The innermost command before the error.
     level: &'a clap::Command,
     /// The command path, the invalid argument and the arguments after it, in lowercase and without flags.
@@ -126,8 +126,8 @@ struct Place<'a> {
     typed: Option<&'a str>,
 }
 
-impl<'a> Place<'a> {
-    fn of(error: &clap::Error, command: &'a clap::Command, args: &'a [OsString]) -> Place<'a> {
+impl<'a> ErrorPosition<'a> {
+    fn of(error: &clap::Error, command: &'a clap::Command, args: &'a [OsString]) -> ErrorPosition<'a> {
         let wrong = text(error, ContextKind::InvalidSubcommand).or_else(|| text(error, ContextKind::InvalidArg));
         let args: Vec<&str> = args.iter().filter_map(|arg| arg.to_str()).collect();
         let is_wrong = |arg: &&str| wrong.is_some_and(|wrong| *arg == wrong || wrong.starts_with('-') && arg.starts_with(wrong));
@@ -142,7 +142,7 @@ impl<'a> Place<'a> {
             None => level,
         });
         words.extend(after.iter().filter(|arg| !arg.starts_with('-')).map(|arg| arg.to_lowercase()));
-        Place {
+        ErrorPosition {
             level,
             words,
             typed: after.first().copied(),
@@ -178,7 +178,7 @@ fn slip(error: &clap::Error) -> Option<&str> {
 }
 
 /// Redacts possible values in an error.
-fn hide_values(error: &mut clap::Error, place: &Place<'_>) {
+fn hide_values(error: &mut clap::Error, place: &ErrorPosition<'_>) {
     let is_harmless = |text: &str| text.chars().count() <= SHOWN && !text.contains(char::is_control);
     let is_word = |text: &str| is_harmless(text) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     let hide = |error: &mut clap::Error, kind| {
@@ -204,7 +204,7 @@ fn hide_values(error: &mut clap::Error, place: &Place<'_>) {
 }
 
 /// Returns a hint for a command or flag of another tool.
-fn by_habit(error: &clap::Error, command: &clap::Command, place: &Place<'_>) -> Option<String> {
+fn by_habit(error: &clap::Error, command: &clap::Command, place: &ErrorPosition<'_>) -> Option<String> {
     if error.kind() == ErrorKind::UnknownArgument {
         return place.flag_here().map(|here| format!("the equivalent is {here}"));
     }
@@ -223,7 +223,7 @@ fn by_habit(error: &clap::Error, command: &clap::Command, place: &Place<'_>) -> 
 }
 
 /// Returns a hint for a missing or surplus argument.
-fn by_position(error: &clap::Error, command: &clap::Command, place: &Place<'_>) -> Option<String> {
+fn by_position(error: &clap::Error, command: &clap::Command, place: &ErrorPosition<'_>) -> Option<String> {
     if error.kind() == ErrorKind::MissingRequiredArgument {
         let Some(ContextValue::Strings(missing)) = error.get(ContextKind::InvalidArg) else {
             return None;
@@ -259,7 +259,7 @@ fn by_position(error: &clap::Error, command: &clap::Command, place: &Place<'_>) 
 }
 
 /// Suggests the subcommand that is within two edits of the input, or starts with it.
-fn meant(error: &clap::Error, place: &Place<'_>) -> Option<String> {
+fn meant(error: &clap::Error, place: &ErrorPosition<'_>) -> Option<String> {
     let typed = text(error, ContextKind::InvalidSubcommand)?;
     // A benchmark changes only its own keys.
     let is_load = place.level.get_name() == "bench";

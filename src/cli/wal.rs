@@ -69,7 +69,7 @@ fn write_facts(facts: &Facts, out: &mut dyn Write) -> io::Result<()> {
                 "durable     unit {}, term {}, vote {}, last index {}",
                 fence.seq, fence.term, fence.vote, fence.last_index
             )?;
-            match fence.is_damaged {
+            match fence.is_corrupted {
                 true => writeln!(
                     out,
                     "            one of the two copies of the durability record is corrupted, and is rewritten at the next start"

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::encode::Target;
-use super::request::Call;
+use super::request::ClientRequest;
 use super::{Client, ClientError, json, percent_encode};
 
 /// Maximum number of attempts of a read-modify-write that conflicts with concurrent changes.
@@ -107,7 +107,7 @@ impl Client {
     /// See [`ClientError`]. A wrong user name or password fails with 401 `unauthenticated`.
     pub async fn login(&self, user: &str, password: &str) -> Result<NewToken, ClientError> {
         let body = json::to_bytes(&json!({"user": user, "password": password}))?;
-        let call = Call::once(Method::POST, Target::new("/v1/auth/login"), body);
+        let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/login"), body);
         self.answer(&call).await?.json()
     }
 
@@ -136,7 +136,7 @@ impl Client {
     /// See [`ClientError`]. Fails with 409 `last_admin` if no user with the role `root` has credentials.
     pub async fn enable_auth(&self, enabled: bool) -> Result<Vec<String>, ClientError> {
         let body = json::to_bytes(&json!({"enabled": enabled}))?;
-        let call = Call::once(Method::PUT, Target::new("/v1/auth"), body).harmless();
+        let call = ClientRequest::once(Method::PUT, Target::new("/v1/auth"), body).harmless();
         let Switched { warnings } = self.answer(&call).await?.json()?;
         Ok(warnings)
     }
@@ -150,7 +150,7 @@ impl Client {
         if let Some(user) = user {
             body["user"] = user.into();
         }
-        let call = Call::once(Method::POST, Target::new("/v1/auth/check"), json::to_bytes(&body)?).harmless();
+        let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/check"), json::to_bytes(&body)?).harmless();
         self.answer(&call).await?.json()
     }
 
@@ -188,7 +188,7 @@ impl Client {
         if let Some(old) = old {
             body["old_password"] = old.into();
         }
-        let call = Call::once(Method::PATCH, user_target(name), json::to_bytes(&body)?);
+        let call = ClientRequest::once(Method::PATCH, user_target(name), json::to_bytes(&body)?);
         self.answer(&call).await?.json()
     }
 
@@ -218,7 +218,9 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Can fail with `user_not_found` or `last_admin`.
     pub async fn remove_user(&self, name: &str) -> Result<(), ClientError> {
-        self.answer(&Call::once(Method::DELETE, user_target(name), "")).await.map(drop)
+        self.answer(&ClientRequest::once(Method::DELETE, user_target(name), ""))
+            .await
+            .map(drop)
     }
 
     /// Lists all roles.
@@ -255,7 +257,9 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Fails with `role_not_found` for an unknown role.
     pub async fn remove_role(&self, name: &str) -> Result<(), ClientError> {
-        self.answer(&Call::once(Method::DELETE, role_target(name), "")).await.map(drop)
+        self.answer(&ClientRequest::once(Method::DELETE, role_target(name), ""))
+            .await
+            .map(drop)
     }
 
     /// Lists the tokens visible to the caller.
@@ -295,7 +299,7 @@ impl Client {
         if let Some(ttl) = ttl {
             body["ttl"] = ttl.as_secs_f64().into();
         }
-        let call = Call::once(Method::POST, Target::new("/v1/auth/tokens"), json::to_bytes(&body)?);
+        let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/tokens"), json::to_bytes(&body)?);
         let Created { token, ttl } = self.answer(&call).await?.json()?;
         Ok((token, ttl.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())))
     }
@@ -306,11 +310,11 @@ impl Client {
     /// See [`ClientError`]. Fails with `token_not_found` for an unknown ID.
     pub async fn remove_token(&self, id: &str) -> Result<(), ClientError> {
         let target = Target::new(&format!("/v1/auth/tokens/{}", percent_encode(id.as_bytes())));
-        self.answer(&Call::once(Method::DELETE, target, "")).await.map(drop)
+        self.answer(&ClientRequest::once(Method::DELETE, target, "")).await.map(drop)
     }
 
     async fn add<T: serde::de::DeserializeOwned>(&self, target: &Target, body: &Value) -> Result<Option<T>, ClientError> {
-        let call = Call::once(Method::PUT, target.clone(), json::to_bytes(body)?).header(header::IF_NONE_MATCH, "*")?;
+        let call = ClientRequest::once(Method::PUT, target.clone(), json::to_bytes(body)?).header(header::IF_NONE_MATCH, "*")?;
         match self.answer(&call).await {
             Ok(answer) => answer.json().map(Some),
             Err(error) if is_changed(&error) => Ok(None),
@@ -325,7 +329,7 @@ impl Client {
             let tag = found.headers.get(header::ETAG).cloned();
             let tag = tag.ok_or_else(|| ClientError::Protocol("no ETag".to_owned()))?;
             let body = edit(&mut found.json()?);
-            let call = Call::once(Method::PUT, target.clone(), json::to_bytes(&body)?).header(header::IF_MATCH, tag)?;
+            let call = ClientRequest::once(Method::PUT, target.clone(), json::to_bytes(&body)?).header(header::IF_MATCH, tag)?;
             match self.answer(&call).await {
                 Err(error) if is_changed(&error) && left > 0 => {}
                 answer => return answer?.json(),

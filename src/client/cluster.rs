@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::encode::Target;
-use super::request::Call;
+use super::request::ClientRequest;
 use super::{ByteStream, Client, ClientError, json};
 
 /// A cluster member.
@@ -94,14 +94,14 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Can fail with 409 `member_exists`, `member_id_used` or `change_in_progress`.
     pub async fn add_member(&self, member: &NewMember) -> Result<(Member, bool), ClientError> {
-        let call = Call::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
+        let call = ClientRequest::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
         let answer = self.answer(&call).await?;
         Ok((answer.json()?, answer.status == http::StatusCode::CREATED))
     }
 
     /// Registers a joining member. The body contains the fields of [`NewMember`] and the member's incarnation.
     pub(crate) async fn register(&self, member: &Value) -> Result<Member, ClientError> {
-        let call = Call::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
+        let call = ClientRequest::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
         self.answer(&call).await?.json()
     }
 
@@ -112,7 +112,7 @@ impl Client {
     pub async fn remove_member(&self, id: u64, force: bool) -> Result<(), ClientError> {
         let mut target = Target::new(&format!("/members/{id}"));
         target.set_flag("force", force);
-        self.answer(&Call::once(Method::DELETE, target, "")).await?;
+        self.answer(&ClientRequest::once(Method::DELETE, target, "")).await?;
         Ok(())
     }
 
@@ -122,7 +122,7 @@ impl Client {
     /// See [`ClientError`]; 409 `not_a_learner`, or `unsafe_change` if it is not caught up.
     pub async fn promote_member(&self, id: u64) -> Result<Member, ClientError> {
         let target = Target::new(&format!("/members/{id}/promote"));
-        self.answer(&Call::once(Method::POST, target, "")).await?.json()
+        self.answer(&ClientRequest::once(Method::POST, target, "")).await?.json()
     }
 
     /// Updates the `peer_url`, `client_url` or `name` of a member.
@@ -131,7 +131,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn update_member(&self, id: u64, fields: &Value) -> Result<Member, ClientError> {
         let target = Target::new(&format!("/members/{id}"));
-        let call = Call::once(Method::PATCH, target, json::to_bytes(fields)?).harmless();
+        let call = ClientRequest::once(Method::PATCH, target, json::to_bytes(fields)?).harmless();
         self.answer(&call).await?.json()
     }
 
@@ -142,7 +142,7 @@ impl Client {
     pub async fn replace_member(&self, remove: u64, add: &NewMember) -> Result<(Member, bool), ClientError> {
         let body = json::to_bytes(&json!({"remove": remove, "add": add}))?;
         let answer = self
-            .answer(&Call::once(Method::POST, Target::new("/members/replace"), body))
+            .answer(&ClientRequest::once(Method::POST, Target::new("/members/replace"), body))
             .await?;
         Ok((answer.json()?, answer.status != http::StatusCode::ACCEPTED))
     }
@@ -161,7 +161,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn transfer_leader(&self, id: u64) -> Result<Leader, ClientError> {
         let body = json::to_bytes(&json!({"id": id}))?;
-        self.answer(&Call::once(Method::POST, Target::new("/leader"), body).harmless())
+        self.answer(&ClientRequest::once(Method::POST, Target::new("/leader"), body).harmless())
             .await?
             .json()
     }
@@ -171,7 +171,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn status(&self) -> Result<Value, ClientError> {
-        self.answer(&Call::read(Target::new("/status")).untimed()).await?.json()
+        self.answer(&ClientRequest::read(Target::new("/status")).untimed()).await?.json()
     }
 
     /// Checks that a linearizable read succeeds.
@@ -179,7 +179,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn health(&self) -> Result<Value, ClientError> {
-        self.answer(&Call::read(Target::new("/health"))).await?.json()
+        self.answer(&ClientRequest::read(Target::new("/health"))).await?.json()
     }
 
     /// Checks that the member's process is running.
@@ -187,7 +187,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn live(&self) -> Result<(), ClientError> {
-        self.answer(&Call::read(Target::new("/livez")).untimed()).await.map(drop)
+        self.answer(&ClientRequest::read(Target::new("/livez")).untimed()).await.map(drop)
     }
 
     /// Checks that the responding member has a leader and has caught up.
@@ -195,7 +195,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn ready(&self) -> Result<(), ClientError> {
-        self.answer(&Call::read(Target::new("/readyz")).untimed()).await.map(drop)
+        self.answer(&ClientRequest::read(Target::new("/readyz")).untimed()).await.map(drop)
     }
 
     /// Compacts the history before a revision and returns the JSON response.
@@ -204,7 +204,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn compact(&self, revision: u64) -> Result<Value, ClientError> {
         let body = json::to_bytes(&json!({"revision": revision}))?;
-        self.answer(&Call::keyed(Method::POST, Target::new("/v1/compact"), body))
+        self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/compact"), body))
             .await?
             .json()
     }
@@ -216,7 +216,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn leap(&self, revision: u64) -> Result<Value, ClientError> {
         let body = json::to_bytes(&json!({"revision": revision, "leap": true}))?;
-        self.answer(&Call::keyed(Method::POST, Target::new("/v1/compact"), body))
+        self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/compact"), body))
             .await?
             .json()
     }

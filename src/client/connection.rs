@@ -63,7 +63,7 @@ impl Connections {
             .body(Full::new(body))
             .map_err(|error| Failure::Malformed(error.to_string()))?;
         *request.headers_mut() = headers;
-        let answer = self.pool.request(request).await.map_err(|error| {
+        let response = self.pool.request(request).await.map_err(|error| {
             let cause = root_cause(&error);
             if error.is_connect() {
                 Failure::NotConnected(cause)
@@ -71,7 +71,7 @@ impl Connections {
                 Failure::Broken(cause)
             }
         })?;
-        let (head, body) = answer.into_parts();
+        let (head, body) = response.into_parts();
         Ok(Received {
             status: head.status,
             headers: head.headers,

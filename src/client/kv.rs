@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::encode::Target;
-use super::request::Call;
+use super::request::ClientRequest;
 use super::{Client, ClientError, KeyValue, json};
 
 /// Precondition of a put or delete.
@@ -26,7 +26,7 @@ pub enum Condition {
 }
 
 impl Condition {
-    fn apply(self, call: Call) -> Result<Call, ClientError> {
+    fn apply(self, call: ClientRequest) -> Result<ClientRequest, ClientError> {
         match self {
             Self::Always => Ok(call),
             Self::Revision(revision) => call.header(header::IF_MATCH, format!("\"{revision}\"")),
@@ -181,7 +181,7 @@ impl Client {
         }
         target.set_number("lease", options.lease);
         target.set_flag("prev", options.prev);
-        let call = options.condition.apply(Call::keyed(Method::PUT, target, value))?;
+        let call = options.condition.apply(ClientRequest::keyed(Method::PUT, target, value))?;
         let answer = self.answer(&call).await?;
         if !options.prev {
             let created = answer.status == StatusCode::CREATED;
@@ -244,7 +244,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn delete(&self, key: &[u8], condition: Condition) -> Result<Option<Deleted>, ClientError> {
-        let call = Call::keyed(Method::DELETE, Target::key(check(key)?), Bytes::new());
+        let call = ClientRequest::keyed(Method::DELETE, Target::key(check(key)?), Bytes::new());
         let answer = self.answer(&condition.apply(call)?).await;
         let revision = found(answer.and_then(|answer| answer.revision()))?;
         Ok(revision.map(|revision| Deleted { revision, deleted: 1 }))
@@ -257,7 +257,9 @@ impl Client {
     pub async fn delete_range(&self, range: &Range) -> Result<Deleted, ClientError> {
         let mut target = Target::new("/v1/kv");
         range.set(&mut target);
-        self.answer(&Call::keyed(Method::DELETE, target, Bytes::new())).await?.json()
+        self.answer(&ClientRequest::keyed(Method::DELETE, target, Bytes::new()))
+            .await?
+            .json()
     }
 
     /// Returns one page of a key range.
@@ -268,7 +270,7 @@ impl Client {
         self.answer(&self.list_call(range, options)).await?.json()
     }
 
-    pub(super) fn list_call(&self, range: &Range, options: &ListOptions) -> Call {
+    pub(super) fn list_call(&self, range: &Range, options: &ListOptions) -> ClientRequest {
         let mut target = Target::new("/v1/kv");
         range.set(&mut target);
         target.set_number("limit", options.limit);
@@ -289,16 +291,16 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn txn(&self, txn: &Value) -> Result<Value, ClientError> {
-        let call = Call::keyed(Method::POST, Target::new("/v1/txn"), json::to_bytes(txn)?);
+        let call = ClientRequest::keyed(Method::POST, Target::new("/v1/txn"), json::to_bytes(txn)?);
         self.answer(&call).await?.json()
     }
 
     /// Builds a read with this client's consistency level.
-    pub(super) fn reading(&self, mut target: Target) -> Call {
+    pub(super) fn reading(&self, mut target: Target) -> ClientRequest {
         if self.serializable {
             target.set("consistency", "serializable");
         }
-        Call::read(target)
+        ClientRequest::read(target)
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::encode::Target;
 use super::kv::millis;
-use super::request::Call;
+use super::request::ClientRequest;
 use super::{Client, ClientError, json};
 
 /// A lease.
@@ -56,7 +56,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn grant_lease(&self, ttl: Duration) -> Result<Lease, ClientError> {
         let body = json::to_bytes(&json!({"ttl": ttl.as_secs_f64()}))?;
-        self.answer(&Call::keyed(Method::POST, Target::new("/v1/leases"), body))
+        self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/leases"), body))
             .await?
             .json()
     }
@@ -67,7 +67,7 @@ impl Client {
     /// See [`ClientError`]. Fails with `lease_exists` if the ID is in use.
     pub async fn grant_lease_as(&self, id: u64, ttl: Duration) -> Result<Lease, ClientError> {
         let body = json::to_bytes(&json!({"ttl": ttl.as_secs_f64(), "id": id.to_string()}))?;
-        self.answer(&Call::keyed(Method::POST, Target::new("/v1/leases"), body))
+        self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/leases"), body))
             .await?
             .json()
     }
@@ -94,7 +94,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Fails with `lease_not_found` if the lease has expired or was revoked.
     pub async fn keep_lease_alive(&self, id: &str) -> Result<Lease, ClientError> {
-        let call = Call::once(Method::POST, lease_target(id, "/keepalive"), Bytes::new()).harmless();
+        let call = ClientRequest::once(Method::POST, lease_target(id, "/keepalive"), Bytes::new()).harmless();
         self.answer(&call).await?.json()
     }
 
@@ -105,7 +105,7 @@ impl Client {
     pub async fn keep_lease_alive_for(&self, id: &str, left: Duration) -> Result<Lease, ClientError> {
         let mut target = lease_target(id, "/keepalive");
         target.set("remaining", millis(left));
-        self.answer(&Call::once(Method::POST, target, Bytes::new()).harmless())
+        self.answer(&ClientRequest::once(Method::POST, target, Bytes::new()).harmless())
             .await?
             .json()
     }
@@ -115,7 +115,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Can fail with `lease_not_found`.
     pub async fn revoke_lease(&self, id: &str) -> Result<(), ClientError> {
-        self.answer(&Call::keyed(Method::DELETE, lease_target(id, ""), Bytes::new()))
+        self.answer(&ClientRequest::keyed(Method::DELETE, lease_target(id, ""), Bytes::new()))
             .await?;
         Ok(())
     }

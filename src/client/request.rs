@@ -39,7 +39,7 @@ pub(super) enum Repeat {
 
 /// A request before it is sent.
 #[derive(Debug, Clone)]
-pub(super) struct Call {
+pub(super) struct ClientRequest {
     pub(super) method: Method,
     pub(super) target: Target,
     pub(super) headers: HeaderMap,
@@ -51,9 +51,9 @@ pub(super) struct Call {
     pub(super) wait: Duration,
 }
 
-impl Call {
-    pub(super) fn read(target: Target) -> Call {
-        Call {
+impl ClientRequest {
+    pub(super) fn read(target: Target) -> ClientRequest {
+        ClientRequest {
             method: Method::GET,
             target,
             headers: HeaderMap::new(),
@@ -65,8 +65,8 @@ impl Call {
     }
 
     /// A mutation with a fresh idempotency key.
-    pub(super) fn keyed(method: Method, target: Target, body: impl Into<Bytes>) -> Call {
-        let mut call = Call::once(method, target, body);
+    pub(super) fn keyed(method: Method, target: Target, body: impl Into<Bytes>) -> ClientRequest {
+        let mut call = ClientRequest::once(method, target, body);
         call.repeat = Repeat::Keyed;
         if let Ok(key) = HeaderValue::try_from(format!("{:032x}", rand::rng().random::<u128>())) {
             call.headers.insert(HeaderName::from_static("idempotency-key"), key);
@@ -75,34 +75,34 @@ impl Call {
     }
 
     /// A mutation that is retried only if it is known not to have been applied.
-    pub(super) fn once(method: Method, target: Target, body: impl Into<Bytes>) -> Call {
-        Call {
+    pub(super) fn once(method: Method, target: Target, body: impl Into<Bytes>) -> ClientRequest {
+        ClientRequest {
             method,
             body: body.into(),
             repeat: Repeat::Never,
-            ..Call::read(target)
+            ..ClientRequest::read(target)
         }
     }
 
     /// Marks the request as idempotent.
-    pub(super) fn harmless(mut self) -> Call {
+    pub(super) fn harmless(mut self) -> ClientRequest {
         self.repeat = Repeat::Harmless;
         self
     }
 
     /// Omits `?timeout=` for a route that does not accept it.
-    pub(super) fn untimed(mut self) -> Call {
+    pub(super) fn untimed(mut self) -> ClientRequest {
         self.timed = false;
         self
     }
 
-    pub(super) fn header(mut self, name: HeaderName, value: impl AsRef<[u8]>) -> Result<Call, ClientError> {
+    pub(super) fn header(mut self, name: HeaderName, value: impl AsRef<[u8]>) -> Result<ClientRequest, ClientError> {
         let value = HeaderValue::from_bytes(value.as_ref()).map_err(|error| ClientError::Invalid(error.to_string()))?;
         self.headers.insert(name, value);
         Ok(self)
     }
 
-    pub(super) fn accept(mut self, kind: &'static str) -> Call {
+    pub(super) fn accept(mut self, kind: &'static str) -> ClientRequest {
         self.headers.insert(header::ACCEPT, HeaderValue::from_static(kind));
         self
     }
@@ -140,13 +140,13 @@ impl Call {
 
 /// A buffered response with status 2xx or 304.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct RawResponse {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Bytes,
 }
 
-impl Answer {
+impl RawResponse {
     pub(super) fn revision(&self) -> Result<u64, ClientError> {
         number(&self.headers, "metcd-revision").ok_or_else(|| ClientError::Protocol("no Metcd-Revision".to_owned()))
     }
@@ -188,7 +188,7 @@ struct Attempts {
 
 impl Client {
     /// Sends a request and buffers the response. Any status except 2xx and 304 is an error.
-    pub(super) async fn answer(&self, call: &Call) -> Result<Answer, ClientError> {
+    pub(super) async fn answer(&self, call: &ClientRequest) -> Result<RawResponse, ClientError> {
         self.repeat(call, async |client, call, endpoint, until| {
             let received = client.attempt(call, endpoint, until).await?;
             let Received { status, headers, body } = received;
@@ -203,7 +203,7 @@ impl Client {
     }
 
     /// Sends a request and returns after the headers of a 2xx response, without reading the body.
-    pub(super) async fn stream(&self, call: &Call) -> Result<Received<Incoming>, ClientError> {
+    pub(super) async fn stream(&self, call: &ClientRequest) -> Result<Received<Incoming>, ClientError> {
         self.repeat(call, async |client, call, endpoint, until| {
             let received = client.attempt(call, endpoint, until).await?;
             if received.status.is_success() {
@@ -224,8 +224,8 @@ impl Client {
 
     async fn repeat<T>(
         &self,
-        call: &Call,
-        attempt: impl AsyncFn(&Client, &Call, usize, Instant) -> Result<T, AttemptError>,
+        call: &ClientRequest,
+        attempt: impl AsyncFn(&Client, &ClientRequest, usize, Instant) -> Result<T, AttemptError>,
     ) -> Result<T, ClientError> {
         let mut attempts = Attempts {
             deadline: Instant::now() + self.timeout + call.wait,
@@ -249,7 +249,7 @@ impl Client {
     }
 
     /// Prepares the next attempt, or returns the final error of the request.
-    async fn prepare_retry(&self, call: &Call, attempts: &mut Attempts, attempt_error: AttemptError) -> Result<(), ClientError> {
+    async fn prepare_retry(&self, call: &ClientRequest, attempts: &mut Attempts, attempt_error: AttemptError) -> Result<(), ClientError> {
         if is_timeout_refused(&attempt_error.error) && attempts.named_timeout {
             self.endpoints.leave_timeout_to_server(attempts.endpoint);
             return Ok(());
@@ -286,7 +286,7 @@ impl Client {
     }
 
     /// Returns the deadline of the next attempt.
-    fn share(&self, call: &Call, deadline: Instant) -> Instant {
+    fn share(&self, call: &ClientRequest, deadline: Instant) -> Instant {
         if call.repeat == Repeat::Never || self.endpoints.len() == 1 || !call.wait.is_zero() {
             return deadline;
         }
@@ -296,7 +296,7 @@ impl Client {
     }
 
     /// Sends one attempt and waits for the response headers.
-    async fn attempt(&self, call: &Call, endpoint: usize, until: Instant) -> Result<Received<Incoming>, AttemptError> {
+    async fn attempt(&self, call: &ClientRequest, endpoint: usize, until: Instant) -> Result<Received<Incoming>, AttemptError> {
         let left = until.saturating_duration_since(Instant::now());
         let url = call.url(
             self.endpoints.url(endpoint),
@@ -316,7 +316,7 @@ impl Client {
         }
     }
 
-    fn attempt_error(&self, call: &Call, endpoint: usize, failure: Failure) -> AttemptError {
+    fn attempt_error(&self, call: &ClientRequest, endpoint: usize, failure: Failure) -> AttemptError {
         match failure {
             Failure::NotConnected(cause) => AttemptError {
                 error: ClientError::Invalid(cause),
@@ -338,7 +338,7 @@ impl Client {
         }
     }
 
-    fn deadline_error(&self, call: &Call) -> AttemptError {
+    fn deadline_error(&self, call: &ClientRequest) -> AttemptError {
         AttemptError {
             error: ClientError::Deadline {
                 timeout: self.timeout + call.wait,
@@ -377,9 +377,9 @@ impl AttemptError {
 }
 
 /// Classifies a response as a success, a retryable error or a final error.
-fn classify(call: &Call, status: StatusCode, headers: HeaderMap, body: Bytes) -> Result<Answer, AttemptError> {
+fn classify(call: &ClientRequest, status: StatusCode, headers: HeaderMap, body: Bytes) -> Result<RawResponse, AttemptError> {
     if status.is_success() || status == StatusCode::NOT_MODIFIED {
-        return Ok(Answer { status, headers, body });
+        return Ok(RawResponse { status, headers, body });
     }
     let problem = Problem::read(status, &headers, &body);
     let busy = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);

@@ -98,7 +98,7 @@ impl Lines {
             }
             self.searched = self.buffer.len();
             match self.stream.next().await? {
-                Some(piece) => self.buffer.extend_from_slice(&piece),
+                Some(chunk) => self.buffer.extend_from_slice(&chunk),
                 None => return Ok(None),
             }
         }

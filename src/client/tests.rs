@@ -76,10 +76,10 @@ impl Scripted {
 
 async fn read_request(stream: &mut TcpStream) -> Option<String> {
     let mut request = Vec::new();
-    let mut piece = [0; 4096];
+    let mut chunk = [0; 4096];
     loop {
-        let read = stream.read(&mut piece).await.ok().filter(|read| *read > 0)?;
-        request.extend_from_slice(&piece[..read]);
+        let read = stream.read(&mut chunk).await.ok().filter(|read| *read > 0)?;
+        request.extend_from_slice(&chunk[..read]);
         let text = String::from_utf8_lossy(&request).into_owned();
         let Some((head, body)) = text.split_once("\r\n\r\n") else {
             continue;

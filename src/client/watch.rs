@@ -196,7 +196,7 @@ impl Watch {
                     code,
                     detail,
                     compacted_revision,
-                }) => refusal(code, detail, compacted_revision),
+                }) => rejection(code, detail, compacted_revision),
                 Err(error) => error,
             };
             self.lines = None;
@@ -267,7 +267,7 @@ impl Watch {
 }
 
 /// Converts an `error` message in the stream to the equivalent HTTP error.
-fn refusal(code: String, detail: String, compacted_revision: Option<u64>) -> ClientError {
+fn rejection(code: String, detail: String, compacted_revision: Option<u64>) -> ClientError {
     let status = if code == "compacted" { 410 } else { 503 };
     ClientError::Refused(Box::new(Problem {
         status,
@@ -304,13 +304,13 @@ mod tests {
     #[test]
     fn compacted_is_not_retryable() {
         assert_eq!(
-            refusal("compacted".to_owned(), String::new(), Some(9))
+            rejection("compacted".to_owned(), String::new(), Some(9))
                 .problem()
                 .map(|problem| problem.status),
             Some(410)
         );
         assert_eq!(
-            refusal("shutting_down".to_owned(), String::new(), None)
+            rejection("shutting_down".to_owned(), String::new(), None)
                 .problem()
                 .map(|problem| problem.status),
             Some(503)

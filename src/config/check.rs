@@ -40,7 +40,7 @@ impl Problems<'_> {
         self.found.push(Problem {
             origin: origin.to_owned(),
             message,
-            is_refusal: true,
+            is_rejection: true,
         });
     }
 }
@@ -152,14 +152,14 @@ fn insecure_ports(config: &Config) -> Vec<(&'static str, String)> {
     let open = [client, peer]
         .into_iter()
         .filter(|(_, address, _, is_secure)| !is_secure && !address.ip().is_loopback());
-    let told = open.map(|(key, address, section, _)| {
+    let reported = open.map(|(key, address, section, _)| {
         let message = format!(
             "{key} = \"{address}\" is open to other machines without TLS: anyone who can connect can read and change all data. \
              Run `metcd cert new` to create the files for [{section}]"
         );
         (key, message)
     });
-    told.collect()
+    reported.collect()
 }
 
 impl Config {
@@ -169,7 +169,7 @@ impl Config {
     }
 
     /// Returns warnings about listeners that remain insecure when authentication is enabled.
-    pub fn ports_without_users(&self) -> Vec<String> {
+    pub fn unauthenticated_ports(&self) -> Vec<String> {
         let (client, peer) = (self.listen.client, self.listen.peer);
         let peer = self.tls_peer.secret_file.is_none().then(|| {
             format!(

@@ -10,7 +10,7 @@ pub struct Problem {
     /// Description of the error and its remedy.
     pub message: String,
     /// Whether the value is syntactically valid, but unusable or inconsistent with other settings.
-    pub is_refusal: bool,
+    pub is_rejection: bool,
 }
 
 impl Problem {
@@ -19,7 +19,7 @@ impl Problem {
         Self {
             origin: origin.into(),
             message: message.into(),
-            is_refusal: false,
+            is_rejection: false,
         }
     }
 
@@ -51,7 +51,7 @@ impl ConfigError {
 
     /// Marks all problems as semantic errors (see [`Problem::is_refusal`]).
     pub(super) fn refusing(mut self) -> Self {
-        self.problems.iter_mut().for_each(|problem| problem.is_refusal = true);
+        self.problems.iter_mut().for_each(|problem| problem.is_rejection = true);
         self
     }
 
@@ -60,7 +60,7 @@ impl ConfigError {
     pub fn is_usage(&self) -> bool {
         self.problems
             .iter()
-            .all(|problem| problem.origin.starts_with("--") && !problem.origin.starts_with("--set") && !problem.is_refusal)
+            .all(|problem| problem.origin.starts_with("--") && !problem.origin.starts_with("--set") && !problem.is_rejection)
     }
 }
 

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::kind::{Kind, days, hours, mins, ms, secs};
 use super::texts;
-use super::types::{FoundingMember, InsecurePort, LogFormat, LogRotation, PlainHttp, StoreBackend, Ui, WalEngine};
+use super::types::{InitialMember, InsecurePort, LogFormat, LogRotation, PlainHttp, StoreBackend, Ui, WalEngine};
 
 /// Definition of a configuration key.
 pub(super) struct Key {
@@ -123,7 +123,7 @@ configuration! {
         /// Initial members, including this member. The list must be identical on all of them. Default: a single-member cluster.
         /// After the first start, the list only provides addresses: this member advertises its own entry, and the other entries are
         /// fallbacks for peers that do not respond at their registered URL. Use `POST /members` to change the membership.
-        members: Vec<FoundingMember>, example [
+        members: Vec<InitialMember>, example [
             { id = 1, peer_url = "http://127.0.0.1:3380" },
             { id = 2, peer_url = "http://127.0.0.1:4380" },
             { id = 3, peer_url = "http://127.0.0.1:5380" }

@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn out_of_range_error_reports_the_range() {
-        for (path, value, refused) in [
+        for (path, value, failed) in [
             (
                 "raft.tick",
                 Value::from("5ms"),
@@ -296,7 +296,7 @@ mod tests {
                 "0 is out of range: the valid range is 1 to 9007199254740991",
             ),
         ] {
-            assert_eq!(read(path, value), Err(refused.to_owned()));
+            assert_eq!(read(path, value), Err(failed.to_owned()));
         }
         assert!(read("raft.tick", "1s").is_ok());
         assert!(read("raft.tick", 50).is_err_and(|e| e.contains("with its unit")));

@@ -141,7 +141,7 @@ impl Layer {
                 None => layer.read_text(&flag.path, &flag.value, &flag.origin),
             };
             problems.extend(result.err().map(|message| Problem {
-                is_refusal: names_a_url(flag),
+                is_rejection: names_a_url(flag),
                 ..Problem::new(&flag.origin, message)
             }));
         }

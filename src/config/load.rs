@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::error::ConfigError;
 use super::keys::KEYS;
 use super::layer::{DEFAULT_ORIGIN, Flag, Layer};
-use super::{Config, FoundingMember, check, environment, expand_home, find_home, member_of};
+use super::{Config, InitialMember, check, environment, expand_home, find_home, member_of};
 use crate::text::to_utf8;
 
 /// Configuration sources in increasing order of precedence. All override the built-in defaults.
@@ -135,7 +135,7 @@ fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError>
     advertise(config, settings)?;
     if let (Some(id), true, true) = (config.node.id, config.cluster.join.is_empty(), config.cluster.members.is_empty()) {
         let peer_url = config.advertise.peer_url.clone();
-        config.cluster.members = vec![FoundingMember { id, peer_url }];
+        config.cluster.members = vec![InitialMember { id, peer_url }];
     }
     Ok(())
 }

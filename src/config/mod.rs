@@ -37,7 +37,7 @@ pub use load::{Loaded, Sources, load};
 pub use show::show;
 pub use template::template;
 pub use texts::peer_url as parse_peer_url;
-pub use types::{FoundingMember, InsecurePort, LogFormat, LogPeriod, LogRotation, PlainHttp, StoreBackend, Ui, WalEngine};
+pub use types::{InitialMember, InsecurePort, LogFormat, LogPeriod, LogRotation, PlainHttp, StoreBackend, Ui, WalEngine};
 
 /// The documented configuration: every key with its default.
 pub const DEFAULTS: &str = include_str!("../../config/metcd.toml");

@@ -92,7 +92,7 @@ choice! {
 
 /// An initial member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FoundingMember {
+pub struct InitialMember {
     /// Member ID, never 0.
     pub id: u64,
     /// Peer URL.

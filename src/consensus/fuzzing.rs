@@ -7,7 +7,7 @@ use protobuf::Message as _;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, EntryType, HardState, Message, MessageType};
 
 use super::{Consensus, Input, LogImage, Options};
-use crate::state::Applied;
+use crate::state::LogPosition;
 use crate::wal::{LogStart, Recovered};
 
 /// ID of the member under test.
@@ -70,7 +70,7 @@ fn initial_member() -> Option<Consensus> {
         },
         ..LogImage::default()
     };
-    let applied = Applied {
+    let applied = LogPosition {
         index: 1,
         term: 1,
         conf_state,

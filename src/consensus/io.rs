@@ -3,7 +3,7 @@
 use raft::Error;
 use raft::eraftpb::{Entry, HardState, Message, Snapshot};
 
-use super::log::FetchWish;
+use super::log::FetchRequest;
 use super::log_size::LogSize;
 use crate::wal::{LogStart, Recovered};
 
@@ -90,7 +90,7 @@ pub enum Input {
         settled: Vec<u64>,
     },
     /// Entries that were read from the WAL on request.
-    Fetched(FetchWish, Vec<Entry>),
+    Fetched(FetchRequest, Vec<Entry>),
     /// Sets or withdraws the snapshot (metadata only) that is offered to followers.
     SnapshotOffered(Option<Snapshot>),
     /// A snapshot transfer to a follower finished.
@@ -102,7 +102,7 @@ pub enum Input {
     /// Transfers leadership to the given member.
     TransferLeader(u64),
     /// A peer reports that this member was removed and is no longer needed. See [`Consensus::has_left`](super::Consensus::has_left).
-    ToldRemoved,
+    RemovalNotice,
     /// Sends the commit index to followers that lack it. The replica steps this after [`Effects::commit_unannounced`].
     Announce,
     /// Starts an election immediately. A sole voter does this at startup.
@@ -111,7 +111,7 @@ pub enum Input {
 
 /// Why a configuration change was not proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ConfRefused {
+pub enum ConfChangeError {
     /// This member is not the leader, or a leadership transfer is in progress.
     NotLeader,
     /// Another change is pending, or no entry of this term has been applied yet.
@@ -143,7 +143,7 @@ pub struct Effects {
     /// (token, index) of reads that can be served once the index is applied.
     pub reads: Vec<(u64, u64)>,
     /// Entries to fetch from the WAL.
-    pub fetch: Vec<FetchWish>,
+    pub fetch: Vec<FetchRequest>,
     /// Some followers lack the commit index. The caller steps [`Input::Announce`] unless an append is sent soon.
     pub commit_unannounced: bool,
     /// A follower needs a snapshot. The caller provides it with [`Input::SnapshotOffered`].

@@ -70,7 +70,7 @@ impl Consensus {
     }
 
     /// Records a removal notice from a peer.
-    pub(super) fn handle_told_removed(&mut self) {
+    pub(super) fn handle_removal_notice(&mut self) {
         if self.leaving.notified_at.is_none() {
             self.leaving.notified_at = Some(self.tick);
         }

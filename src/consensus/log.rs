@@ -11,7 +11,7 @@ use crate::wal::LogStart;
 
 /// A request for entries that are no longer cached.
 #[derive(Debug)]
-pub struct FetchWish {
+pub struct FetchRequest {
     /// First requested index.
     pub low: u64,
     /// End of the range, exclusive.
@@ -30,7 +30,7 @@ pub struct LogCache {
     term_runs: Vec<(u64, u64)>,
     entries: VecDeque<Entry>,
     cached_bytes: usize,
-    fetch_requests: RefCell<Vec<FetchWish>>,
+    fetch_requests: RefCell<Vec<FetchRequest>>,
     /// First indexes of in-flight fetches. Avoids duplicates: raft-rs requests a follower's missing entries again on every proposal.
     fetching: RefCell<BTreeSet<u64>>,
     fetched: RefCell<BTreeMap<u64, Vec<Entry>>>,
@@ -143,7 +143,7 @@ impl LogCache {
     }
 
     /// Takes the fetch requests recorded since the last call.
-    pub fn take_fetch_requests(&mut self) -> Vec<FetchWish> {
+    pub fn take_fetch_requests(&mut self) -> Vec<FetchRequest> {
         self.fetch_requests.take()
     }
 
@@ -225,7 +225,7 @@ impl Storage for LogCache {
             return Err(Error::Store(StorageError::Unavailable));
         }
         if self.fetching.borrow_mut().insert(low) {
-            self.fetch_requests.borrow_mut().push(FetchWish {
+            self.fetch_requests.borrow_mut().push(FetchRequest {
                 low,
                 high,
                 max_bytes,
@@ -349,8 +349,8 @@ mod tests {
         let mut log = log();
         let wanted = log.entries(4, 6, None, GetEntriesContext::empty(true));
         assert_eq!(wanted, Err(Error::Store(StorageError::LogTemporarilyUnavailable)));
-        let wish = log.take_fetch_requests().remove(0);
-        assert_eq!((wish.low, wish.high), (4, 6));
+        let fetch_request = log.take_fetch_requests().remove(0);
+        assert_eq!((fetch_request.low, fetch_request.high), (4, 6));
         let again = log.entries(4, 6, None, GetEntriesContext::empty(true));
         assert_eq!(again, Err(Error::Store(StorageError::LogTemporarilyUnavailable)));
         assert_eq!(log.take_fetch_requests().len(), 0, "the fetch is already in flight");

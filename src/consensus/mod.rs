@@ -23,7 +23,7 @@ mod ready;
 mod status;
 pub mod validate;
 
-pub use io::{ConfRefused, Effects, Input, LogImage, Options, Persist, StartError};
+pub use io::{ConfChangeError, Effects, Input, LogImage, Options, Persist, StartError};
 pub use log_size::LogSize;
 pub use status::{CAUGHT_UP_ENTRIES, PeerProgress, Role, View};
 
@@ -33,7 +33,7 @@ use bytes::Bytes;
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry, HardState, Message, MessageType};
 use raft::{Error, RawNode, SnapshotStatus, StateRole, Storage};
 
-use crate::state::Applied;
+use crate::state::LogPosition;
 use crate::state::command::Stamp;
 use log::LogCache;
 use proposals::{Proposal, Proposals};
@@ -53,7 +53,7 @@ const MAX_COMMITTED_BYTES: u64 = 8 << 20;
 const MAX_LOGGED_REJECTIONS: usize = 100;
 
 /// Whether the message is a response, which proves that this member can reach the sender.
-pub fn is_answer(message: &Message) -> bool {
+pub fn is_response(message: &Message) -> bool {
     matches!(
         message.get_msg_type(),
         MessageType::MsgAppendResponse
@@ -119,7 +119,7 @@ impl Consensus {
     pub fn start(
         options: Options,
         image: LogImage,
-        applied: Applied,
+        applied: LogPosition,
         cluster_time_ms: u64,
         logger: &slog::Logger,
     ) -> Result<Consensus, StartError> {
@@ -210,9 +210,9 @@ impl Consensus {
                 cluster_time_ms,
                 settled,
             } => self.handle_applied(index, cluster_time_ms, &settled),
-            Input::Fetched(wish, entries) => {
-                self.node.mut_store().fetched(wish.low, entries);
-                self.node.on_entries_fetched(wish.context);
+            Input::Fetched(fetch_request, entries) => {
+                self.node.mut_store().fetched(fetch_request.low, entries);
+                self.node.on_entries_fetched(fetch_request.context);
             }
             Input::SnapshotOffered(snapshot) => self.node.mut_store().offer_snapshot(snapshot),
             Input::SnapshotSent { to, ok } => {
@@ -221,7 +221,7 @@ impl Consensus {
             }
             Input::Unreachable(peer) => self.node.report_unreachable(peer),
             Input::Compacted(to) => self.node.mut_store().compact(to),
-            Input::ToldRemoved => self.handle_told_removed(),
+            Input::RemovalNotice => self.handle_removal_notice(),
             Input::Announce => self.announce_to_all(),
             Input::TransferLeader(to) => self.node.transfer_leader(to),
             Input::Campaign => {
@@ -251,17 +251,17 @@ impl Consensus {
 
     /// Proposes a configuration change on the leader. Fails if another change is pending, because Raft would silently drop the new one
     /// (rule 21). Returns the index and term of the entry. The change takes effect only if an entry with that index and term is applied.
-    pub fn propose_conf_change(&mut self, change: &ConfChangeV2) -> Result<(u64, u64), ConfRefused> {
+    pub fn propose_conf_change(&mut self, change: &ConfChangeV2) -> Result<(u64, u64), ConfChangeError> {
         let raft = &self.node.raft;
         if raft.state != StateRole::Leader || raft.lead_transferee.is_some() {
-            return Err(ConfRefused::NotLeader);
+            return Err(ConfChangeError::NotLeader);
         }
         let leaving = change.changes.is_empty();
         if raft.has_pending_conf()
             || !raft.apply_to_current_term()
             || (raft.prs().conf().to_conf_state().voters_outgoing.is_empty() == leaving)
         {
-            return Err(ConfRefused::Busy);
+            return Err(ConfChangeError::Busy);
         }
         let term = raft.term;
         let context = self.context().to_vec();
@@ -273,7 +273,7 @@ impl Consensus {
                 }
                 Ok((self.node.raft.raft_log.last_index(), term))
             }
-            Err(_) => Err(ConfRefused::Busy),
+            Err(_) => Err(ConfChangeError::Busy),
         }
     }
 
@@ -393,7 +393,7 @@ impl Consensus {
             return;
         }
         self.heard.insert(message.from, self.tick);
-        if is_answer(&message) {
+        if is_response(&message) {
             self.answered.insert(message.from, self.tick);
         }
         self.note_departing(&message);

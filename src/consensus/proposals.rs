@@ -388,8 +388,8 @@ mod tests {
             })),
             ..Command::default()
         };
-        let refused = Proposal::new(&dialled_by_tls, 1, Arc::default(), 10).unwrap_err();
-        assert_eq!((refused.needed, refused.cluster), (2, 1));
+        let failed = Proposal::new(&dialled_by_tls, 1, Arc::default(), 10).unwrap_err();
+        assert_eq!((failed.needed, failed.cluster), (2, 1));
 
         let mut proposals = Proposals::new(7, 3);
         let mut level_of_next = |proposed: Vec<Proposal>| {

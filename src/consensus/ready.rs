@@ -120,7 +120,7 @@ mod tests {
     use raft::eraftpb::{ConfState, HardState};
 
     use super::super::{Consensus, Input, LogImage, Options};
-    use crate::state::Applied;
+    use crate::state::LogPosition;
     use crate::wal::{LogStart, Recovered};
 
     /// A sole voter elects itself within one call, and has a learner to send to.
@@ -151,7 +151,7 @@ mod tests {
             recovered,
             ..LogImage::default()
         };
-        let applied = Applied {
+        let applied = LogPosition {
             index: 1,
             term: 1,
             conf_state: ConfState::from((vec![1], vec![2])),

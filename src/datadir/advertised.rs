@@ -16,7 +16,7 @@ const ADVERTISED_NAME: &str = "advertised.toml";
 
 /// The configured name and URLs of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
+pub struct AdvertisedInfo {
     /// The member name.
     pub name: String,
     /// The client URL.
@@ -29,7 +29,7 @@ pub struct Told {
 /// The content of `advertised.toml`.
 #[derive(Debug, Clone, Default)]
 pub struct Advertised {
-    told: Option<Told>,
+    told: Option<AdvertisedInfo>,
 }
 
 impl Advertised {
@@ -50,7 +50,7 @@ impl Advertised {
     }
 
     /// Returns the value to publish for a field that is `record` in the cluster and `now` in the configuration.
-    pub fn news(&self, field: fn(&Told) -> &str, record: &str, now: &str) -> Option<String> {
+    pub fn news(&self, field: fn(&AdvertisedInfo) -> &str, record: &str, now: &str) -> Option<String> {
         let has_changed = self.told.as_ref().is_some_and(|told| field(told) != now);
         ((record.is_empty() || has_changed) && record != now).then(|| now.to_owned())
     }
@@ -65,8 +65,8 @@ impl Advertised {
         (has_changed && record != now).then(|| now.to_owned())
     }
 
-    /// Records published values. Returns whether they must be [written](Told::write).
-    pub fn note(&mut self, told: &Told) -> bool {
+    /// Records published values. Returns whether they must be [written](AdvertisedInfo::write).
+    pub fn note(&mut self, told: &AdvertisedInfo) -> bool {
         let is_new = self.told.as_ref() != Some(told);
         if is_new {
             self.told = Some(told.clone());
@@ -75,7 +75,7 @@ impl Advertised {
     }
 }
 
-impl Told {
+impl AdvertisedInfo {
     /// Writes the file unless it exists.
     pub fn write_first(&self, data_dir: &Path) -> io::Result<()> {
         match data_dir.join(ADVERTISED_NAME).try_exists()? {
@@ -96,8 +96,8 @@ impl Told {
 mod tests {
     use super::*;
 
-    fn told(name: &str) -> Told {
-        Told {
+    fn told(name: &str) -> AdvertisedInfo {
+        AdvertisedInfo {
             name: name.to_owned(),
             client_url: "http://a:1".to_owned(),
             peer_url: Some("http://a:2".to_owned()),

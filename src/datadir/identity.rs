@@ -53,7 +53,7 @@ impl Identity {
     pub(super) fn read(data_dir: &Path) -> Result<Option<Self>, DataDirError> {
         let path = data_dir.join(IDENTITY_NAME);
         let Some(text) = read_text(&path)? else { return Ok(None) };
-        refuse_newer(&path, &text)?;
+        reject_newer(&path, &text)?;
         let body = verified(&path, &text)?;
         toml::from_str(body)
             .map(Some)
@@ -98,7 +98,7 @@ pub(super) fn read_text(path: &Path) -> Result<Option<String>, DataDirError> {
 }
 
 /// Runs before the checksum is verified, because a newer format may use another checksum.
-fn refuse_newer(path: &Path, text: &str) -> Result<(), DataDirError> {
+fn reject_newer(path: &Path, text: &str) -> Result<(), DataDirError> {
     let format = toml::from_str::<toml::Table>(text)
         .ok()
         .and_then(|table| table.get("format")?.as_integer());

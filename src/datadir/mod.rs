@@ -37,7 +37,7 @@ use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::Xxh3Default;
 
-use crate::config::{Config, FoundingMember};
+use crate::config::{Config, InitialMember};
 use crate::disk::{self, Locked};
 pub use boot::is_outdated;
 pub use identity::{FORMAT, Identity};
@@ -153,14 +153,14 @@ impl DataDir {
     fn open_as(config: &Config, restores: bool) -> Result<Self, DataDirError> {
         let path = &config.node.data_dir;
         let io_error = |source| DataDirError::io(path, source);
-        refuse_foreign(path, config)?;
+        reject_foreign(path, config)?;
         disk::create_dir_durably(path).map_err(io_error)?;
         let lock = lock(path)?;
         replace::settle(path)?;
         let found = Identity::read(path)?;
         if let Some(identity) = &found {
             check(path, identity, config)?;
-            refuse_marked(path, identity)?;
+            reject_marked(path, identity)?;
         }
         release_reserve_if_full(path).map_err(io_error)?;
         let is_new = found.as_ref().is_none_or(|identity| identity.cluster_id.is_none());
@@ -319,7 +319,7 @@ impl DataDir {
     }
 }
 
-fn refuse_marked(path: &Path, identity: &Identity) -> Result<(), DataDirError> {
+fn reject_marked(path: &Path, identity: &Identity) -> Result<(), DataDirError> {
     let has = |name: &str| path.join(name).try_exists().map_err(|source| DataDirError::io(path, source));
     let (path_name, id) = (path.display().to_string(), identity.node_id.unwrap_or_default());
     if has(DEPARTED_NAME)? {
@@ -332,8 +332,8 @@ fn refuse_marked(path: &Path, identity: &Identity) -> Result<(), DataDirError> {
 }
 
 /// Derives the cluster ID from the cluster name and the IDs and peer URLs of the initial members.
-pub fn founding_cluster_id(name: &str, members: &[FoundingMember]) -> u64 {
-    let mut members: Vec<&FoundingMember> = members.iter().collect();
+pub fn initial_cluster_id(name: &str, members: &[InitialMember]) -> u64 {
+    let mut members: Vec<&InitialMember> = members.iter().collect();
     members.sort_by_key(|member| member.id);
     let mut hash = Xxh3Default::new();
     let mut add = |bytes: &[u8]| {
@@ -350,7 +350,7 @@ pub fn founding_cluster_id(name: &str, members: &[FoundingMember]) -> u64 {
 }
 
 /// Runs before any write, so that a mistyped path does not create files in an unrelated directory.
-fn refuse_foreign(path: &Path, config: &Config) -> Result<(), DataDirError> {
+fn reject_foreign(path: &Path, config: &Config) -> Result<(), DataDirError> {
     let entries = match fs::read_dir(path) {
         Ok(entries) => entries,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),

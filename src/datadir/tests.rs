@@ -17,7 +17,7 @@ fn started(dir: &DataDir) -> u64 {
     dir.boot() >> 16
 }
 
-fn refusal(config: &Config) -> String {
+fn rejection(config: &Config) -> String {
     DataDir::open(config).expect_err("must be rejected").to_string()
 }
 
@@ -46,7 +46,7 @@ fn directory_of_a_removed_member_is_rejected() {
     let starts = started(&opened);
     opened.note_departure().expect("noted");
     drop(opened);
-    let refused = refusal(&config(root.path()));
+    let refused = rejection(&config(root.path()));
     assert!(refused.contains("member 1, which was removed"), "{refused}");
     let offline = DataDir::open_offline(root.path()).expect("offline access is allowed");
     assert_eq!(started(&offline), starts, "no start was counted");
@@ -59,7 +59,7 @@ fn outdated_directory_is_rejected() {
     let opened = DataDir::open(&config(root.path())).expect("open");
     opened.note_outdated().expect("noted");
     drop(opened);
-    let refused = refusal(&config(root.path()));
+    let refused = rejection(&config(root.path()));
     assert!(refused.contains("metcd member remove 1"), "{refused}");
 }
 
@@ -74,7 +74,7 @@ fn two_directories_have_different_incarnations() {
 fn lock_error_reports_the_holder() {
     let root = tempfile::tempdir().expect("tempdir");
     let held = DataDir::open(&config(root.path())).expect("open");
-    let refused = refusal(&config(root.path()));
+    let refused = rejection(&config(root.path()));
     assert!(refused.contains(&format!("in use by process {}", std::process::id())), "{refused}");
     drop(held);
     assert_eq!(
@@ -128,7 +128,7 @@ fn configuration_mismatch_is_rejected() {
     let refused = |change: fn(&mut Config)| {
         let mut changed = config(root.path());
         change(&mut changed);
-        refusal(&changed)
+        rejection(&changed)
     };
     assert!(refused(|c| c.cluster.name = "other".to_owned()).contains("a cluster named \"metcd\", but the configuration has \"other\""));
     assert!(refused(|c| (c.node.id, c.id_is_given) = (Some(2), true)).contains("node id 1, but the configuration has 2"));
@@ -171,7 +171,7 @@ fn unrelated_directory_is_rejected_and_unchanged() {
     for name in ["d.jpg", "a.jpg", "c.jpg", "b.jpg"] {
         fs::write(root.path().join(name), "photograph").expect("write");
     }
-    let refused = refusal(&config(root.path()));
+    let refused = rejection(&config(root.path()));
     assert!(
         refused.contains("it contains a.jpg, b.jpg, c.jpg and 1 more and no identity.toml"),
         "{refused}"
@@ -189,7 +189,7 @@ fn leftovers_of_a_first_start_and_own_logs_are_not_foreign() {
     for name in ["lost+found", "logs"] {
         fs::create_dir(root.path().join(name)).expect("mkdir");
     }
-    assert!(refusal(&config(root.path())).contains("it contains logs and"));
+    assert!(rejection(&config(root.path())).contains("it contains logs and"));
     let mut with_logs = config(root.path());
     with_logs.log.directory = Some(root.path().join("logs"));
     assert!(DataDir::open(&with_logs).is_ok());
@@ -220,12 +220,12 @@ fn newer_format_and_missing_boot_count_are_rejected() {
     let path = root.path().join("identity.toml");
     let good = fs::read_to_string(&path).expect("read");
     fs::write(&path, good.replace("format = 1", &format!("format = {}", FORMAT + 1))).expect("write");
-    let refused = refusal(&config(root.path()));
+    let refused = rejection(&config(root.path()));
     let both = format!("has format {}, this program knows formats up to {FORMAT}", FORMAT + 1);
     assert!(refused.contains(&both), "{refused}");
     fs::write(&path, good).expect("write");
     fs::remove_file(root.path().join("boot")).expect("remove");
-    assert!(refusal(&config(root.path())).contains("boot is corrupted (it is missing)"));
+    assert!(rejection(&config(root.path())).contains("boot is corrupted (it is missing)"));
 }
 
 #[test]
@@ -248,23 +248,23 @@ fn offline_access_keeps_the_boot_count() {
     founded(root.path());
     let tool = DataDir::open_offline(root.path()).expect("open_offline");
     assert_eq!((started(&tool), tool.node_id()), (1, Some(1)));
-    assert!(refusal(&config(root.path())).contains("in use"));
+    assert!(rejection(&config(root.path())).contains("in use"));
     drop(tool);
     assert_eq!(started(&DataDir::open(&config(root.path())).expect("open")), 2);
 }
 
 #[test]
 fn cluster_id_depends_on_name_and_initial_members() {
-    let member = |id: u64, url: &str| FoundingMember {
+    let member = |id: u64, url: &str| InitialMember {
         id,
         peer_url: url.to_owned(),
     };
     let (a, b) = (member(1, "http://a:1"), member(2, "http://b:1"));
-    let id = founding_cluster_id("metcd", &[a.clone(), b.clone()]);
-    assert_eq!(id, founding_cluster_id("metcd", &[b.clone(), a.clone()]));
-    assert_ne!(id, founding_cluster_id("other", &[a.clone(), b.clone()]));
-    assert_ne!(id, founding_cluster_id("metcd", std::slice::from_ref(&a)));
-    assert_ne!(id, founding_cluster_id("metcd", &[a, member(2, "http://c:1")]));
+    let id = initial_cluster_id("metcd", &[a.clone(), b.clone()]);
+    assert_eq!(id, initial_cluster_id("metcd", &[b.clone(), a.clone()]));
+    assert_ne!(id, initial_cluster_id("other", &[a.clone(), b.clone()]));
+    assert_ne!(id, initial_cluster_id("metcd", std::slice::from_ref(&a)));
+    assert_ne!(id, initial_cluster_id("metcd", &[a, member(2, "http://c:1")]));
 }
 
 #[test]
@@ -273,13 +273,13 @@ fn interrupted_restore_prevents_a_start() {
     let config = config(root.path());
     for _ in 0..2 {
         assert!(DataDir::open_to_restore(&config).expect("a restore can be repeated").is_new());
-        assert!(refusal(&config).contains("run metcd snapshot restore again"));
+        assert!(rejection(&config).contains("run metcd snapshot restore again"));
     }
     // Interrupted before the identity was written.
     std::fs::remove_file(root.path().join("identity.toml")).expect("remove");
     std::fs::remove_file(root.path().join("boot")).expect("remove");
     std::fs::remove_file(root.path().join("reserve")).expect("remove");
-    assert!(refusal(&config).contains("run metcd snapshot restore again"));
+    assert!(rejection(&config).contains("run metcd snapshot restore again"));
     let mut restored = DataDir::open_to_restore(&config).expect("open");
     restored.set_cluster(17, 1).expect("set_cluster");
     drop(restored);
@@ -294,7 +294,7 @@ fn newer_feature_level_is_rejected() {
     DataDir::note_feature_level(root.path(), 1).expect("unchanged level");
     assert_eq!(started(&DataDir::open(&config(root.path())).expect("open")), 2);
     DataDir::note_feature_level(root.path(), FORMAT + 1).expect("noted");
-    let refused = refusal(&config(root.path()));
+    let refused = rejection(&config(root.path()));
     assert!(refused.contains("start the newer version"), "{refused}");
     DataDir::note_feature_level(root.path(), FORMAT + 1).expect_err("a newer directory is not modified");
 }

@@ -149,7 +149,7 @@ mod tests {
         let (old, new) = (records(&before).len(), records(&after));
         assert!(old < new.len());
         assert_eq!(valid_bytes(&new).0, new.len(), "the checksums are understood");
-        let mut refused = 0;
+        let mut failed = 0;
         for at in old..new.len() {
             let blank = vec![0; new.len() - at];
             let mut without_sector = new.clone();
@@ -161,13 +161,13 @@ mod tests {
                     fs::write(torn.join(fs::read_to_string(torn.join("CURRENT")).unwrap().trim_end()), &content).unwrap();
                 };
                 tear();
-                refused += u32::from(open_unrepaired(&torn).is_err());
+                failed += u32::from(open_unrepaired(&torn).is_err());
                 tear();
                 let db = open(&torn).unwrap_or_else(|error| panic!("torn at {at} of {old}..{}: {error}", new.len()));
                 assert_eq!(db.get(b"a").unwrap().as_deref(), Some(&[1; 100][..]));
             }
         }
-        assert!(refused > 0, "RocksDB no longer needs this workaround");
+        assert!(failed > 0, "RocksDB no longer needs this workaround");
     }
 
     /// Encodes an unfragmented record.

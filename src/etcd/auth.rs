@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::call::Call;
-use super::message::{Answer, FRAME_HEAD};
+use super::call::RpcCall;
+use super::message::{FRAME_HEAD, ResponseFrames};
 use super::proto::authpb;
 use super::proto::etcdserverpb::{
     AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest, AuthRoleAddResponse,
@@ -19,8 +19,8 @@ use super::services::{Requests, one};
 use super::status::{Code, Status};
 use super::{Front, error, range};
 use crate::api::{
-    ANONYMOUS, AuthRefusal, Caller, CommandError, Conditions, Credentials, DeleteNamed, KeyAccess, KeySpan, Lasting, NewPassword,
-    Permission, PutRole, PutUser, Refusal, Refused, SignedIn,
+    ANONYMOUS, AuthError, Authenticated, Caller, CommandError, Conditions, Credentials, DeleteNamed, FailedRequest, KeyAccess, KeySpan,
+    LoginLifetime, NewPassword, Permission, PutRole, PutUser, RequestError,
 };
 
 /// Name of the user and the role that etcd requires while authentication is enabled.
@@ -28,7 +28,7 @@ const ROOT: &str = "root";
 
 impl Front {
     /// Dispatches a call of the `Auth` service.
-    pub(super) async fn answer_auth(&self, call: &Call, method: &str, messages: Requests<'_>) -> Result<Answer, Status> {
+    pub(super) async fn answer_auth(&self, call: &RpcCall, method: &str, messages: Requests<'_>) -> Result<ResponseFrames, Status> {
         let front = self;
         match method {
             "AuthEnable" => one(messages, |AuthEnableRequest {}| front.auth_enable(call)).await,
@@ -58,9 +58,9 @@ impl Front {
 
     // ---- authentication status and login
 
-    async fn auth_enable(&self, call: &Call) -> Result<AuthEnableResponse, Status> {
+    async fn auth_enable(&self, call: &RpcCall) -> Result<AuthEnableResponse, Status> {
         let context = call.context();
-        if !self.api.has_users() {
+        if !self.api.is_auth_enabled() {
             match self.api.user(&context, ROOT).await {
                 Ok(root) if root.roles.iter().any(|role| role == ROOT) => {}
                 Ok(_) => return Err(unmet("root user does not have root role")),
@@ -68,18 +68,18 @@ impl Front {
                 Err(refused) => return Err(error::refused(refused)),
             }
         }
-        self.api.enable_auth(&context, true).await.map_err(error::refused_change)?;
+        self.api.enable_auth(&context, true).await.map_err(error::rejected_change)?;
         let header = self.header_now();
         Ok(AuthEnableResponse { header })
     }
 
-    async fn auth_disable(&self, call: &Call) -> Result<AuthDisableResponse, Status> {
-        self.api.enable_auth(&call.context(), false).await.map_err(error::refused_change)?;
+    async fn auth_disable(&self, call: &RpcCall) -> Result<AuthDisableResponse, Status> {
+        self.api.enable_auth(&call.context(), false).await.map_err(error::rejected_change)?;
         let header = self.header_now();
         Ok(AuthDisableResponse { header })
     }
 
-    async fn auth_status(&self, call: &Call) -> Result<AuthStatusResponse, Status> {
+    async fn auth_status(&self, call: &RpcCall) -> Result<AuthStatusResponse, Status> {
         let status = self.api.auth_status(&call.context()).await.map_err(error::refused)?;
         Ok(AuthStatusResponse {
             header: self.header_now(),
@@ -89,23 +89,23 @@ impl Front {
     }
 
     /// A token that is sent as the password is returned unchanged. This lets clients that support only passwords use tokens.
-    async fn authenticate(&self, call: &Call, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
+    async fn authenticate(&self, call: &RpcCall, request: AuthenticateRequest) -> Result<AuthenticateResponse, Status> {
         let AuthenticateRequest { name, password } = request;
         if let Some(claimed) = &self.claimed_user {
             claimed.set(&name);
         }
         let mut context = call.context();
         // A lagging member may not have applied `auth enable` yet.
-        if !self.api.has_users() && !self.api.auth_status(&context).await.map_err(error::refused)?.enabled {
+        if !self.api.is_auth_enabled() && !self.api.auth_status(&context).await.map_err(error::refused)?.enabled {
             // After this error, clients continue without credentials.
             return Err(unmet("authentication is not enabled"));
         }
         let credentials = Credentials::new(Some(&name), &password);
         let token = if credentials.is_token() {
             context.caller = Caller::Known(credentials.into());
-            self.api.sign_in(&context).await.map(|_| password)
+            self.api.authenticate_caller(&context).await.map(|_| password)
         } else {
-            let made = self.api.login(&context, &name, &password, Lasting::WhileUsed).await;
+            let made = self.api.login(&context, &name, &password, LoginLifetime::WhileUsed).await;
             made.map(|made| made.text)
         };
         let token = token.map_err(|refused| match error::refused(refused) {
@@ -118,8 +118,8 @@ impl Front {
 
     // ---- users
 
-    async fn user_add(&self, call: &Call, request: AuthUserAddRequest) -> Result<AuthUserAddResponse, Status> {
-        refuse_hash(&request.hashed_password)?;
+    async fn user_add(&self, call: &RpcCall, request: AuthUserAddRequest) -> Result<AuthUserAddResponse, Status> {
+        reject_hash(&request.hashed_password)?;
         let AuthUserAddRequest {
             name, password, options, ..
         } = request;
@@ -140,29 +140,34 @@ impl Front {
             ..PutUser::default()
         };
         let added = self.api.put_user(&call.context(), put, password).await;
-        let is_there = |refused: &Refused| matches!(refused.refusal, Refusal::State(CommandError::Auth(AuthRefusal::Changed { .. })));
+        let is_there = |refused: &FailedRequest| {
+            matches!(
+                refused.rejection,
+                RequestError::State(CommandError::Auth(AuthError::Changed { .. }))
+            )
+        };
         added.map_err(|refused| match is_there(&refused) {
             true => unmet("user name already exists"),
-            false => error::refused_change(refused),
+            false => error::rejected_change(refused),
         })?;
         let header = self.header_now();
         Ok(AuthUserAddResponse { header })
     }
 
-    async fn user_get(&self, call: &Call, request: AuthUserGetRequest) -> Result<AuthUserGetResponse, Status> {
+    async fn user_get(&self, call: &RpcCall, request: AuthUserGetRequest) -> Result<AuthUserGetResponse, Status> {
         let user = self.api.user(&call.context(), &request.name).await.map_err(error::refused)?;
         let (header, roles) = (self.header_now(), user.roles);
         Ok(AuthUserGetResponse { header, roles })
     }
 
-    async fn user_list(&self, call: &Call) -> Result<AuthUserListResponse, Status> {
+    async fn user_list(&self, call: &RpcCall) -> Result<AuthUserListResponse, Status> {
         let users = self.api.users(&call.context()).await.map_err(error::refused)?;
         let users = users.into_iter().map(|user| user.name).collect();
         let header = self.header_now();
         Ok(AuthUserListResponse { header, users })
     }
 
-    async fn user_delete(&self, call: &Call, request: AuthUserDeleteRequest) -> Result<AuthUserDeleteResponse, Status> {
+    async fn user_delete(&self, call: &RpcCall, request: AuthUserDeleteRequest) -> Result<AuthUserDeleteResponse, Status> {
         if request.name == ROOT {
             self.keep_root(call).await?;
         }
@@ -171,14 +176,14 @@ impl Front {
             conditions: None,
         };
         let deleted = self.api.delete_user(&call.context(), delete).await;
-        deleted.map_err(error::refused_change)?;
+        deleted.map_err(error::rejected_change)?;
         let header = self.header_now();
         Ok(AuthUserDeleteResponse { header })
     }
 
     /// Rejects the removal of `root` while authentication is enabled. etcd does this even if other administrators exist.
-    async fn keep_root(&self, call: &Call) -> Result<(), Status> {
-        if self.api.has_users() {
+    async fn keep_root(&self, call: &RpcCall) -> Result<(), Status> {
+        if self.api.is_auth_enabled() {
             // A permission error takes precedence.
             self.api.users(&call.context()).await.map_err(error::refused)?;
             return Err(error::invalid("invalid auth management"));
@@ -188,22 +193,22 @@ impl Front {
 
     async fn user_change_password(
         &self,
-        call: &Call,
+        call: &RpcCall,
         request: AuthUserChangePasswordRequest,
     ) -> Result<AuthUserChangePasswordResponse, Status> {
-        refuse_hash(&request.hashed_password)?;
+        reject_hash(&request.hashed_password)?;
         let put = PutUser {
             name: request.name,
             must_exist: true,
             ..PutUser::default()
         };
         let changed = self.api.put_user(&call.context(), put, NewPassword::Text(&request.password)).await;
-        changed.map_err(error::refused_change)?;
+        changed.map_err(error::rejected_change)?;
         let header = self.header_now();
         Ok(AuthUserChangePasswordResponse { header })
     }
 
-    async fn user_grant_role(&self, call: &Call, request: AuthUserGrantRoleRequest) -> Result<AuthUserGrantRoleResponse, Status> {
+    async fn user_grant_role(&self, call: &RpcCall, request: AuthUserGrantRoleRequest) -> Result<AuthUserGrantRoleResponse, Status> {
         let AuthUserGrantRoleRequest { user, role } = request;
         let grant = |roles: &mut Vec<String>| {
             if !roles.contains(&role) {
@@ -212,12 +217,12 @@ impl Front {
             true
         };
         let granted = self.api.edit_roles(&call.context(), &user, grant).await;
-        granted.map_err(error::refused_change)?;
+        granted.map_err(error::rejected_change)?;
         let header = self.header_now();
         Ok(AuthUserGrantRoleResponse { header })
     }
 
-    async fn user_revoke_role(&self, call: &Call, request: AuthUserRevokeRoleRequest) -> Result<AuthUserRevokeRoleResponse, Status> {
+    async fn user_revoke_role(&self, call: &RpcCall, request: AuthUserRevokeRoleRequest) -> Result<AuthUserRevokeRoleResponse, Status> {
         let AuthUserRevokeRoleRequest { name, role } = request;
         if name == ROOT && role == ROOT {
             self.keep_root(call).await?;
@@ -228,7 +233,7 @@ impl Front {
             roles.len() < before
         };
         let revoked = self.api.edit_roles(&call.context(), &name, revoke).await;
-        let revoked = revoked.map_err(error::refused_change)?;
+        let revoked = revoked.map_err(error::rejected_change)?;
         revoked.ok_or_else(|| unmet("role is not granted to the user"))?;
         let header = self.header_now();
         Ok(AuthUserRevokeRoleResponse { header })
@@ -236,7 +241,7 @@ impl Front {
 
     // ---- roles
 
-    async fn role_add(&self, call: &Call, request: AuthRoleAddRequest) -> Result<AuthRoleAddResponse, Status> {
+    async fn role_add(&self, call: &RpcCall, request: AuthRoleAddRequest) -> Result<AuthRoleAddResponse, Status> {
         if request.name.is_empty() {
             return Err(error::invalid("role name is empty"));
         }
@@ -247,21 +252,21 @@ impl Front {
         };
         let added = self.api.put_role(&call.context(), put).await;
         // `Invalid` is the error for a built-in role.
-        let is_there = |refused: &Refused| {
+        let is_there = |refused: &FailedRequest| {
             matches!(
-                refused.refusal,
-                Refusal::State(CommandError::Auth(AuthRefusal::Changed { .. } | AuthRefusal::Invalid(_)))
+                refused.rejection,
+                RequestError::State(CommandError::Auth(AuthError::Changed { .. } | AuthError::Invalid(_)))
             )
         };
         added.map_err(|refused| match is_there(&refused) {
             true => unmet("role name already exists"),
-            false => error::refused_change(refused),
+            false => error::rejected_change(refused),
         })?;
         let header = self.header_now();
         Ok(AuthRoleAddResponse { header })
     }
 
-    async fn role_get(&self, call: &Call, request: AuthRoleGetRequest) -> Result<AuthRoleGetResponse, Status> {
+    async fn role_get(&self, call: &RpcCall, request: AuthRoleGetRequest) -> Result<AuthRoleGetResponse, Status> {
         let role = self.api.role(&call.context(), &request.role).await.map_err(error::refused)?;
         let mut permissions = role.permissions;
         permissions.sort_by(|one, other| one.span.start.cmp(&other.span.start));
@@ -276,7 +281,7 @@ impl Front {
         Ok(AuthRoleGetResponse { header, perm })
     }
 
-    async fn role_list(&self, call: &Call) -> Result<AuthRoleListResponse, Status> {
+    async fn role_list(&self, call: &RpcCall) -> Result<AuthRoleListResponse, Status> {
         let roles = self.api.roles(&call.context()).await.map_err(error::refused)?;
         let mut roles: Vec<String> = roles.into_iter().map(|role| role.name).collect();
         // The API lists built-in roles first.
@@ -285,7 +290,7 @@ impl Front {
         Ok(AuthRoleListResponse { header, roles })
     }
 
-    async fn role_delete(&self, call: &Call, request: AuthRoleDeleteRequest) -> Result<AuthRoleDeleteResponse, Status> {
+    async fn role_delete(&self, call: &RpcCall, request: AuthRoleDeleteRequest) -> Result<AuthRoleDeleteResponse, Status> {
         if request.role == ROOT {
             self.keep_root(call).await?;
         }
@@ -294,14 +299,14 @@ impl Front {
             conditions: None,
         };
         let deleted = self.api.delete_role(&call.context(), delete).await;
-        deleted.map_err(error::refused_change)?;
+        deleted.map_err(error::rejected_change)?;
         let header = self.header_now();
         Ok(AuthRoleDeleteResponse { header })
     }
 
     async fn role_grant_permission(
         &self,
-        call: &Call,
+        call: &RpcCall,
         request: AuthRoleGrantPermissionRequest,
     ) -> Result<AuthRoleGrantPermissionResponse, Status> {
         let AuthRoleGrantPermissionRequest { name, perm } = request;
@@ -319,7 +324,7 @@ impl Front {
                 true
             };
             let done = self.api.edit_permissions(&context, &name, grant).await;
-            done.map_err(error::refused_change)?;
+            done.map_err(error::rejected_change)?;
         }
         let header = self.header_now();
         Ok(AuthRoleGrantPermissionResponse { header })
@@ -327,7 +332,7 @@ impl Front {
 
     async fn role_revoke_permission(
         &self,
-        call: &Call,
+        call: &RpcCall,
         request: AuthRoleRevokePermissionRequest,
     ) -> Result<AuthRoleRevokePermissionResponse, Status> {
         let AuthRoleRevokePermissionRequest { role, key, range_end } = request;
@@ -338,7 +343,7 @@ impl Front {
             permissions.len() < before
         };
         let revoked = self.api.edit_permissions(&call.context(), &role, revoke).await;
-        let revoked = revoked.map_err(error::refused_change)?;
+        let revoked = revoked.map_err(error::rejected_change)?;
         revoked.ok_or_else(|| unmet("permission is not granted to the role"))?;
         let header = self.header_now();
         Ok(AuthRoleRevokePermissionResponse { header })
@@ -346,20 +351,20 @@ impl Front {
 }
 
 /// Returns the user who logged in if the call is `Authenticate`.
-pub(super) fn signed_in_by(name: &str, answer: &Bytes) -> Option<SignedIn> {
+pub(super) fn authenticated_by(name: &str, response: &Bytes) -> Option<Authenticated> {
     if name != "etcdserverpb.Auth/Authenticate" {
         return None;
     }
-    let answer = AuthenticateResponse::decode(answer.slice(FRAME_HEAD..)).ok()?;
-    Some(SignedIn(Caller::with_token(&answer.token)))
+    let response = AuthenticateResponse::decode(response.slice(FRAME_HEAD..)).ok()?;
+    Some(Authenticated(Caller::with_token(&response.token)))
 }
 
 fn unmet(message: &str) -> Status {
     error::known(Code::FailedPrecondition, message)
 }
 
-fn is_no_such_user(refused: &Refused) -> bool {
-    matches!(refused.refusal, Refusal::State(CommandError::Auth(AuthRefusal::NoSuchUser(_))))
+fn is_no_such_user(refused: &FailedRequest) -> bool {
+    matches!(refused.rejection, RequestError::State(CommandError::Auth(AuthError::NoSuchUser(_))))
 }
 
 fn is_new() -> Conditions {
@@ -370,7 +375,7 @@ fn is_new() -> Conditions {
 }
 
 /// Rejects `hashedPassword`, which etcd uses only between its own members.
-fn refuse_hash(hash: &str) -> Result<(), Status> {
+fn reject_hash(hash: &str) -> Result<(), Status> {
     match hash {
         "" => Ok(()),
         _ => Err(error::invalid("hashedPassword is not understood: send the password")),

@@ -11,7 +11,7 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::message::{Answer, Stream};
+use super::message::{ResponseFrames, Stream};
 use super::status::Status;
 use super::{Front, error};
 use crate::api::{Api, Caller, ClaimedUser, Consistency, Context, Credentials, Stages};
@@ -42,7 +42,7 @@ impl<'a> Head<'a> {
 }
 
 /// Per-call state of a handler.
-pub(super) struct Call {
+pub(super) struct RpcCall {
     pub(super) caller: Caller,
     address: Option<SocketAddr>,
     deadline: Instant,
@@ -52,7 +52,7 @@ pub(super) struct Call {
 /// Returns the unverified caller. A malformed token yields invalid credentials and is never treated as anonymous.
 pub fn caller_of(headers: &HeaderMap) -> Caller {
     let Some(value) = headers.get(&TOKEN).or_else(|| headers.get(AUTHORIZATION)) else {
-        return Caller::Anybody;
+        return Caller::Anonymous;
     };
     let text = value.to_str().unwrap_or_default().trim();
     let token = match text.split_once(' ') {
@@ -93,15 +93,19 @@ impl Bounds {
     }
 
     /// Applies the client's deadline to a unary or streaming response. A stream that requires a leader also ends if the leader is lost.
-    pub(super) async fn bound(self, api: &Api, answer: impl Future<Output = Result<Answer, Status>>) -> Result<Answer, Status> {
-        let answer = match self.end() {
-            None => answer.await?,
-            Some(end) => timeout_at(end, answer).await.map_err(|_elapsed| error::deadline_exceeded())??,
+    pub(super) async fn bound(
+        self,
+        api: &Api,
+        response: impl Future<Output = Result<ResponseFrames, Status>>,
+    ) -> Result<ResponseFrames, Status> {
+        let response = match self.end() {
+            None => response.await?,
+            Some(end) => timeout_at(end, response).await.map_err(|_elapsed| error::deadline_exceeded())??,
         };
         let is_bounded = self.timeout.is_some() || self.needs_leader;
-        Ok(match answer {
-            Answer::Many(frames) if is_bounded => Answer::Many(until(frames, self.over(api.clone())).boxed()),
-            Answer::Many(_) | Answer::One(_) => answer,
+        Ok(match response {
+            ResponseFrames::Many(frames) if is_bounded => ResponseFrames::Many(until(frames, self.over(api.clone())).boxed()),
+            ResponseFrames::Many(_) | ResponseFrames::One(_) => response,
         })
     }
 
@@ -150,8 +154,8 @@ fn parse_timeout(text: &[u8]) -> Option<Duration> {
 
 impl Front {
     /// Creates a call with the client's deadline.
-    pub(super) fn call(&self, bounds: Bounds) -> Call {
-        Call {
+    pub(super) fn call(&self, bounds: Bounds) -> RpcCall {
+        RpcCall {
             caller: self.caller.clone(),
             address: self.address,
             deadline: self.api.deadline(bounds.arrived, bounds.timeout),
@@ -160,8 +164,8 @@ impl Front {
     }
 
     /// Creates a call with the default timeout, for one step of a stream.
-    pub(super) fn call_now(&self) -> Call {
-        Call {
+    pub(super) fn call_now(&self) -> RpcCall {
+        RpcCall {
             caller: self.caller.clone(),
             address: self.address,
             deadline: self.api.deadline(Instant::now(), None),
@@ -170,7 +174,7 @@ impl Front {
     }
 }
 
-impl Call {
+impl RpcCall {
     /// Returns the context for a write or a linearizable read.
     pub(super) fn context(&self) -> Context<'_> {
         self.read(false)
@@ -214,7 +218,7 @@ mod tests {
             assert_eq!(caller(name, value), known, "{name}: {value}");
         }
         assert_eq!(caller("token", "nonsense"), Caller::Known(Arc::new(Credentials::unreadable())));
-        assert_eq!(caller("x", "mct_7_aa"), Caller::Anybody);
+        assert_eq!(caller("x", "mct_7_aa"), Caller::Anonymous);
     }
 
     #[test]

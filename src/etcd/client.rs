@@ -102,7 +102,7 @@ impl Connection {
     }
 
     /// Sends this token from `Authenticate` with all later calls.
-    pub(crate) fn sign_in(&mut self, token: &str) -> Result<(), Trouble> {
+    pub(crate) fn log_in(&mut self, token: &str) -> Result<(), Trouble> {
         let token = HeaderValue::try_from(token).map_err(|error| lost(&error))?;
         self.token = Some(token);
         Ok(())
@@ -111,10 +111,10 @@ impl Connection {
     /// Makes a unary call, such as `etcdserverpb.KV/Range`, with a response of at most `max_bytes`.
     pub(crate) async fn call<A: Message + Default>(&self, name: &str, request: &impl Message, max_bytes: usize) -> Result<A, Trouble> {
         let mut answers = self.send(name, Full::new(frame(request)).boxed_unsync(), max_bytes).await?;
-        let answer = answers.next().await?;
-        match answer {
+        let response = answers.next().await?;
+        match response {
             // Read the status from the trailers.
-            Some(answer) => answers.next().await.map(|_: Option<A>| answer),
+            Some(response) => answers.next().await.map(|_: Option<A>| response),
             None => Err(Trouble::Lost("the response is empty".to_owned())),
         }
     }
@@ -125,7 +125,7 @@ impl Connection {
         name: &str,
         first: Q,
         max_bytes: usize,
-    ) -> Result<(mpsc::Sender<Q>, Answers), Trouble> {
+    ) -> Result<(mpsc::Sender<Q>, ResponseStream), Trouble> {
         let (requests_tx, requests) = mpsc::channel::<Q>(REQUESTS);
         // The new queue is empty.
         let _ = requests_tx.try_send(first);
@@ -137,7 +137,7 @@ impl Connection {
         Ok((requests_tx, answers))
     }
 
-    async fn send(&self, name: &str, body: Outgoing, max_bytes: usize) -> Result<Answers, Trouble> {
+    async fn send(&self, name: &str, body: Outgoing, max_bytes: usize) -> Result<ResponseStream, Trouble> {
         let mut request = Request::post(format!("{}/{name}", self.url))
             .body(body)
             .map_err(|error| lost(&error))?;
@@ -149,16 +149,16 @@ impl Connection {
         if let Some(token) = &self.token {
             headers.insert("token", token.clone());
         }
-        let answer = self.sender.clone().send_request(request).await.map_err(|error| lost(&error))?;
-        if let Some(status) = Status::read(answer.headers()) {
+        let response = self.sender.clone().send_request(request).await.map_err(|error| lost(&error))?;
+        if let Some(status) = Status::read(response.headers()) {
             return Err(Trouble::Refused(status));
         }
         let is_grpc = |value: &HeaderValue| value.as_bytes().starts_with(b"application/grpc");
-        if answer.status() != StatusCode::OK || !answer.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
-            return Err(Trouble::Lost(format!("not an etcd server: HTTP status {}", answer.status())));
+        if response.status() != StatusCode::OK || !response.headers().get(CONTENT_TYPE).is_some_and(is_grpc) {
+            return Err(Trouble::Lost(format!("not an etcd server: HTTP status {}", response.status())));
         }
-        Ok(Answers {
-            body: answer.into_body(),
+        Ok(ResponseStream {
+            body: response.into_body(),
             buffer: BytesMut::new(),
             max_bytes,
         })
@@ -167,13 +167,13 @@ impl Connection {
 
 /// Response messages of a call.
 #[derive(Debug)]
-pub(crate) struct Answers {
+pub(crate) struct ResponseStream {
     body: Incoming,
     buffer: BytesMut,
     max_bytes: usize,
 }
 
-impl Answers {
+impl ResponseStream {
     /// Returns the next message, or `None` after a successful end. Cancellation safe.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Trouble> {
         loop {

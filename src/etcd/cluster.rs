@@ -1,17 +1,17 @@
 //! The `Cluster` service. Each member has one peer URL and one client URL.
 
-use super::call::Call;
+use super::call::RpcCall;
 use super::proto::etcdserverpb::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest, MemberPromoteResponse,
     MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
 use super::status::{Code, Status};
 use super::{Front, error};
-use crate::api::{self, CommandError, ConflictCode, MemberUpdate, NewMember, Progress, Refusal};
+use crate::api::{self, CommandError, ConflictCode, MemberUpdate, NewMember, Progress, RequestError};
 use crate::config::parse_peer_url;
 
 impl Front {
-    pub(super) async fn member_add(&self, call: &Call, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
+    pub(super) async fn member_add(&self, call: &RpcCall, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
         let MemberAddRequest { peer_ur_ls, is_learner } = request;
         let member = NewMember {
             id: None,
@@ -21,7 +21,7 @@ impl Front {
             voter: !is_learner,
             incarnation: None,
         };
-        let added = self.api.add_member(&call.context(), member).await.map_err(error::refused_change)?;
+        let added = self.api.add_member(&call.context(), member).await.map_err(error::rejected_change)?;
         if added.progress == Progress::Before {
             return Err(error::known(Code::FailedPrecondition, "Peer URLs already exists"));
         }
@@ -32,17 +32,17 @@ impl Front {
         })
     }
 
-    pub(super) async fn member_remove(&self, call: &Call, request: MemberRemoveRequest) -> Result<MemberRemoveResponse, Status> {
+    pub(super) async fn member_remove(&self, call: &RpcCall, request: MemberRemoveRequest) -> Result<MemberRemoveResponse, Status> {
         let id = request.id;
         let removed = self.api.remove_member(&call.context(), id, false).await;
-        removed.map_err(error::refused_change)?;
+        removed.map_err(error::rejected_change)?;
         Ok(MemberRemoveResponse {
             header: self.header(0),
             members: self.members(call, true).await?,
         })
     }
 
-    pub(super) async fn member_update(&self, call: &Call, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Status> {
+    pub(super) async fn member_update(&self, call: &RpcCall, request: MemberUpdateRequest) -> Result<MemberUpdateResponse, Status> {
         let MemberUpdateRequest { id, peer_ur_ls } = request;
         let update = MemberUpdate {
             id,
@@ -50,14 +50,14 @@ impl Front {
             ..MemberUpdate::default()
         };
         let updated = self.api.update_member(&call.context(), update).await;
-        updated.map_err(error::refused_change)?;
+        updated.map_err(error::rejected_change)?;
         Ok(MemberUpdateResponse {
             header: self.header(0),
             members: self.members(call, true).await?,
         })
     }
 
-    pub(super) async fn member_list(&self, call: &Call, request: MemberListRequest) -> Result<MemberListResponse, Status> {
+    pub(super) async fn member_list(&self, call: &RpcCall, request: MemberListRequest) -> Result<MemberListResponse, Status> {
         let serializable = !request.linearizable;
         Ok(MemberListResponse {
             header: self.header(0),
@@ -65,16 +65,16 @@ impl Front {
         })
     }
 
-    pub(super) async fn member_promote(&self, call: &Call, request: MemberPromoteRequest) -> Result<MemberPromoteResponse, Status> {
+    pub(super) async fn member_promote(&self, call: &RpcCall, request: MemberPromoteRequest) -> Result<MemberPromoteResponse, Status> {
         let promoted = self.api.promote_member(&call.context(), request.id).await;
         promoted.map_err(|refused| {
             let is_behind =
-                matches!(&refused.refusal, Refusal::State(CommandError::Conflict { code, .. }) if *code == ConflictCode::UnsafeChange);
+                matches!(&refused.rejection, RequestError::State(CommandError::Conflict { code, .. }) if *code == ConflictCode::UnsafeChange);
             if is_behind {
                 let message = "can only promote a learner member which is in sync with leader";
                 return error::known(Code::FailedPrecondition, message);
             }
-            error::refused_change(refused)
+            error::rejected_change(refused)
         })?;
         Ok(MemberPromoteResponse {
             header: self.header(0),
@@ -84,7 +84,7 @@ impl Front {
 }
 
 impl Front {
-    async fn members(&self, call: &Call, serializable: bool) -> Result<Vec<Member>, Status> {
+    async fn members(&self, call: &RpcCall, serializable: bool) -> Result<Vec<Member>, Status> {
         let members = self.api.members(&call.read(serializable)).await.map_err(error::refused)?;
         Ok(members.members.into_iter().map(|(member, _)| listed(member)).collect())
     }

@@ -12,7 +12,7 @@ use super::proto::v3electionpb::{
 };
 use super::queue::{failed, is_created_at, operation, pass};
 use super::status::Status;
-use crate::api::{KeySpan, KeyValue, Put, Refused, Txn, TxnOpBody};
+use crate::api::{FailedRequest, KeySpan, KeyValue, Put, Txn, TxnOpBody};
 
 impl Front {
     pub(super) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
@@ -120,7 +120,7 @@ struct Observer {
 }
 
 impl Observer {
-    async fn next(&mut self) -> Result<LeaderResponse, Refused> {
+    async fn next(&mut self) -> Result<LeaderResponse, FailedRequest> {
         loop {
             match self.check().await {
                 Ok(Some(leader)) => return Ok(leader),
@@ -131,7 +131,7 @@ impl Observer {
     }
 
     /// Waits for a change. Returns the leader if it differs from the last reported one.
-    async fn check(&mut self) -> Result<Option<LeaderResponse>, Refused> {
+    async fn check(&mut self) -> Result<Option<LeaderResponse>, FailedRequest> {
         if let Some((key, _, revision)) = &self.seen {
             self.front.next_change(KeySpan::single(key), true, *revision).await?;
         }

@@ -2,7 +2,7 @@
 
 use super::status::{Code, Status};
 
-use crate::api::{AuthRefusal, CommandError, ConflictCode, Refusal, Refused, Unavailable};
+use crate::api::{AuthError, CommandError, ConflictCode, FailedRequest, RequestError, Unavailable};
 
 /// Creates a status with etcd's message prefix.
 pub(super) fn known(code: Code, message: &str) -> Status {
@@ -27,58 +27,60 @@ pub(super) fn deadline_exceeded() -> Status {
 }
 
 /// Maps the error of a read or lease call. After `UNAVAILABLE`, clients retry on another member.
-pub(super) fn refused(refused: Refused) -> Status {
-    of(refused.refusal)
+pub(super) fn refused(refused: FailedRequest) -> Status {
+    of(refused.rejection)
 }
 
 /// Maps the error of a write. A write that found no leader was not applied and gets a different code than an unknown outcome.
-pub(super) fn refused_change(refused: Refused) -> Status {
-    if refused.refusal == Refusal::Unavailable(Unavailable::NoLeader) {
+pub(super) fn rejected_change(refused: FailedRequest) -> Status {
+    if refused.rejection == RequestError::Unavailable(Unavailable::NoLeader) {
         return deadline_exceeded();
     }
-    of(refused.refusal)
+    of(refused.rejection)
 }
 
-pub(super) fn of(refusal: Refusal) -> Status {
-    match refusal {
-        Refusal::Invalid(detail) => invalid(&detail),
-        Refusal::EmptyKey => invalid("key is not provided"),
-        Refusal::KeyTooLarge { .. } | Refusal::ValueTooLarge { .. } => invalid("request is too large"),
+pub(super) fn of(rejection: RequestError) -> Status {
+    match rejection {
+        RequestError::Invalid(detail) => invalid(&detail),
+        RequestError::EmptyKey => invalid("key is not provided"),
+        RequestError::KeyTooLarge { .. } | RequestError::ValueTooLarge { .. } => invalid("request is too large"),
         // Returned by a put with `ignore_value` or `ignore_lease`.
-        Refusal::State(CommandError::NotFound) => invalid("key not found"),
-        Refusal::State(CommandError::LeaseNotFound { .. }) => known(Code::NotFound, "requested lease not found"),
-        Refusal::State(CommandError::LeaseExists { .. }) => known(Code::FailedPrecondition, "lease already exists"),
-        Refusal::State(CommandError::MemberNotFound { .. }) => known(Code::NotFound, "member not found"),
-        Refusal::State(CommandError::Conflict { code, detail }) => conflict(code, &detail),
-        Refusal::TooManyOperations { .. } | Refusal::TxnTooDeep { .. } => invalid("too many operations in txn request"),
-        Refusal::PutTwice { .. } | Refusal::PutAndDeleted { .. } => invalid("duplicate key given in txn request"),
-        Refusal::State(CommandError::FutureRevision { .. }) => known(Code::OutOfRange, "mvcc: required revision is a future revision"),
-        Refusal::State(CommandError::Compacted { .. }) => known(Code::OutOfRange, "mvcc: required revision has been compacted"),
-        Refusal::NotCapable(_) => known(Code::FailedPrecondition, "not capable"),
-        Refusal::QueueFull | Refusal::TooManySignIns => known(Code::ResourceExhausted, "too many requests"),
-        Refusal::QuotaExceeded(_) => known(Code::ResourceExhausted, "mvcc: database space exceeded"),
-        Refusal::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_)) => known(Code::Unavailable, "request timed out"),
-        Refusal::Unavailable(Unavailable::ShuttingDown) => stopped(),
-        Refusal::Unavailable(Unavailable::NotReady(reason)) => known(Code::Unavailable, &reason),
-        Refusal::Unavailable(Unavailable::Quarantined(_)) => known(Code::DataLoss, "corrupt cluster"),
-        Refusal::State(CommandError::RangeTooLarge { keys, max }) => exhausted(&format!(
+        RequestError::State(CommandError::NotFound) => invalid("key not found"),
+        RequestError::State(CommandError::LeaseNotFound { .. }) => known(Code::NotFound, "requested lease not found"),
+        RequestError::State(CommandError::LeaseExists { .. }) => known(Code::FailedPrecondition, "lease already exists"),
+        RequestError::State(CommandError::MemberNotFound { .. }) => known(Code::NotFound, "member not found"),
+        RequestError::State(CommandError::Conflict { code, detail }) => conflict(code, &detail),
+        RequestError::TooManyOperations { .. } | RequestError::TxnTooDeep { .. } => invalid("too many operations in txn request"),
+        RequestError::PutTwice { .. } | RequestError::PutAndDeleted { .. } => invalid("duplicate key given in txn request"),
+        RequestError::State(CommandError::FutureRevision { .. }) => known(Code::OutOfRange, "mvcc: required revision is a future revision"),
+        RequestError::State(CommandError::Compacted { .. }) => known(Code::OutOfRange, "mvcc: required revision has been compacted"),
+        RequestError::NotCapable(_) => known(Code::FailedPrecondition, "not capable"),
+        RequestError::QueueFull | RequestError::TooManyLogins => known(Code::ResourceExhausted, "too many requests"),
+        RequestError::QuotaExceeded(_) => known(Code::ResourceExhausted, "mvcc: database space exceeded"),
+        RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_)) => known(Code::Unavailable, "request timed out"),
+        RequestError::Unavailable(Unavailable::ShuttingDown) => stopped(),
+        RequestError::Unavailable(Unavailable::NotReady(reason)) => known(Code::Unavailable, &reason),
+        RequestError::Unavailable(Unavailable::Quarantined(_)) => known(Code::DataLoss, "corrupt cluster"),
+        RequestError::State(CommandError::RangeTooLarge { keys, max }) => exhausted(&format!(
             "the range holds {keys} keys, and one request may delete {max} (limits.max_range_delete)"
         )),
-        Refusal::State(CommandError::AnswerTooLarge { max }) => exhausted(&format!("the gets of a transaction may answer {max} bytes")),
-        Refusal::State(CommandError::TooManyKeys { max }) => exhausted(&format!("a transaction may look at {max} keys")),
-        Refusal::TooManyLeases { max } => exhausted(&format!(
+        RequestError::State(CommandError::ResponseTooLarge { max }) => {
+            exhausted(&format!("the gets of a transaction may answer {max} bytes"))
+        }
+        RequestError::State(CommandError::TooManyKeys { max }) => exhausted(&format!("a transaction may look at {max} keys")),
+        RequestError::TooManyLeases { max } => exhausted(&format!(
             "this user has reached its limit of {max} leases (limits.max_leases_per_user, lower for users without permissions)"
         )),
-        Refusal::TooManyWatchers { max } => exhausted(&format!("{max} watches are open already (limits.max_watchers)")),
-        Refusal::State(CommandError::Auth(refusal)) => auth(&refusal),
-        Refusal::State(
+        RequestError::TooManyWatchers { max } => exhausted(&format!("{max} watches are open already (limits.max_watchers)")),
+        RequestError::State(CommandError::Auth(rejection)) => auth(&rejection),
+        RequestError::State(
             CommandError::PreconditionFailed { .. }
             | CommandError::IdempotencyKeyReused
             | CommandError::IdempotencyTableFull
             | CommandError::AlreadyApplied
             | CommandError::Void,
         )
-        | Refusal::Internal => Status::internal("etcdserver: an internal error; the member's log says more"),
+        | RequestError::Internal => Status::internal("etcdserver: an internal error; the member's log says more"),
     }
 }
 
@@ -91,19 +93,19 @@ const NO_TOKEN: &str = "invalid auth token";
 const NO_RIGHT: &str = "permission denied";
 
 /// Returns whether the message reports an invalid token or a missing permission, regardless of the code.
-pub(super) fn is_for_rights(status: &Status) -> bool {
+pub(super) fn is_permission_error(status: &Status) -> bool {
     let message = status.message.strip_prefix("etcdserver: ");
     message.is_some_and(|message| [NO_TOKEN, NO_RIGHT].contains(&message))
 }
 
-fn auth(refusal: &AuthRefusal) -> Status {
-    match refusal {
-        AuthRefusal::NoCredentials => invalid("user name is empty"),
-        AuthRefusal::WrongCredentials => known(Code::Unauthenticated, NO_TOKEN),
-        AuthRefusal::Denied(_) => known(Code::PermissionDenied, NO_RIGHT),
-        AuthRefusal::NoSuchUser(_) => known(Code::FailedPrecondition, "user name not found"),
-        AuthRefusal::NoSuchRole(_) => known(Code::FailedPrecondition, "role name not found"),
-        AuthRefusal::NoSuchToken(_) | AuthRefusal::Changed { .. } | AuthRefusal::LastAdmin | AuthRefusal::Invalid(_) => {
+fn auth(rejection: &AuthError) -> Status {
+    match rejection {
+        AuthError::NoCredentials => invalid("user name is empty"),
+        AuthError::WrongCredentials => known(Code::Unauthenticated, NO_TOKEN),
+        AuthError::Denied(_) => known(Code::PermissionDenied, NO_RIGHT),
+        AuthError::NoSuchUser(_) => known(Code::FailedPrecondition, "user name not found"),
+        AuthError::NoSuchRole(_) => known(Code::FailedPrecondition, "role name not found"),
+        AuthError::NoSuchToken(_) | AuthError::Changed { .. } | AuthError::LastAdmin | AuthError::Invalid(_) => {
             invalid("invalid auth management")
         }
     }

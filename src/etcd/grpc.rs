@@ -13,10 +13,10 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Version};
 use hyper::body::Frame;
 
-use super::auth::signed_in_by;
+use super::auth::authenticated_by;
 use super::call::{Head, caller_of};
 use super::gzip::Gzip;
-use super::message::{self, Answer, ReadOptions, Stream};
+use super::message::{self, ReadOptions, ResponseFrames, Stream};
 use super::services::{MAX_OPEN_BYTES, has_request_stream};
 use super::status::{Status, write_ok};
 use super::{Etcd, error, health};
@@ -83,18 +83,18 @@ impl Etcd {
             stall_timeout: (!has_request_stream(name)).then_some(front.config.limits.header_timeout),
         };
         let messages = message::read(body, options);
-        let mut signed_in = None;
+        let mut authenticated = None;
         let (frames, is_stream) = match self.answer(name, Head::of(&parts, &parts.headers), messages).await {
-            Ok(Answer::One(frame)) => {
-                signed_in = signed_in_by(name, &frame);
+            Ok(ResponseFrames::One(frame)) => {
+                authenticated = authenticated_by(name, &frame);
                 (Frames::One(frame), false)
             }
-            Ok(Answer::Many(frames)) => (Frames::Many(batch(name, frames)), true),
+            Ok(ResponseFrames::Many(frames)) => (Frames::Many(batch(name, frames)), true),
             Err(status) => return refuse(&status),
         };
         let mut response = respond(frames);
-        if let Some(signed_in) = signed_in {
-            response.extensions_mut().insert(signed_in);
+        if let Some(authenticated) = authenticated {
+            response.extensions_mut().insert(authenticated);
         }
         if is_stream && is_accepted() {
             // The stream of a paused client stays open. Messages are produced only when the client reads.

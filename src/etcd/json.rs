@@ -18,13 +18,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
 use serde_json::json;
 
-use super::auth::signed_in_by;
+use super::auth::authenticated_by;
 use super::call::{Head, caller_of};
-use super::message::Answer;
+use super::message::ResponseFrames;
 use super::services::has_request_stream;
 use super::status::{Code, Status};
 use super::{Etcd, error};
-use crate::api::{Caller, SignedIn};
+use crate::api::{Authenticated, Caller};
 use crate::serve::{ReadBodyError, read_body};
 
 const DESCRIPTORS: &[u8] = include_bytes!("proto/descriptors.bin");
@@ -132,10 +132,10 @@ fn is_stream(method: &MethodDescriptor) -> bool {
 }
 
 /// Gateway methods by path.
-pub(super) struct Calls(HashMap<&'static str, Call>);
+pub(super) struct Calls(HashMap<&'static str, RpcCall>);
 
 /// A gateway method.
-struct Call {
+struct RpcCall {
     /// gRPC path without the leading `/`.
     name: String,
     request: MessageDescriptor,
@@ -144,7 +144,7 @@ struct Call {
     is_stream: bool,
 }
 
-impl Call {
+impl RpcCall {
     /// Maximum size of a JSON request: the largest message in base64, plus field names.
     fn max_bytes(&self, etcd: &Etcd) -> usize {
         etcd.front.max_message_bytes(&self.name) * 3 / 2
@@ -162,7 +162,7 @@ impl Calls {
         };
         let calls = PATHS.iter().filter_map(|&(path, service, name)| {
             let method = find(service, name)?;
-            let call = Call {
+            let call = RpcCall {
                 name: format!("{service}/{name}"),
                 request: method.input(),
                 answer: method.output(),
@@ -194,10 +194,10 @@ impl Etcd {
             return stream::serve(self, call, head, body).await;
         }
         match self.unary(call, head, body).await {
-            Ok((answer, signed_in)) => {
+            Ok((answer, authenticated)) => {
                 let mut response = document(StatusCode::OK, answer.into());
-                if let Some(signed_in) = signed_in {
-                    response.extensions_mut().insert(signed_in);
+                if let Some(authenticated) = authenticated {
+                    response.extensions_mut().insert(authenticated);
                 }
                 response
             }
@@ -205,7 +205,7 @@ impl Etcd {
         }
     }
 
-    async fn unary(&self, call: &Call, head: Head<'_>, body: Body) -> Result<(Bytes, Option<SignedIn>), Status> {
+    async fn unary(&self, call: &RpcCall, head: Head<'_>, body: Body) -> Result<(Bytes, Option<Authenticated>), Status> {
         let (descriptor, max_bytes) = (call.request.clone(), call.max_bytes(self));
         // The body is read only after authentication.
         let message = async move {
@@ -216,10 +216,10 @@ impl Etcd {
             codec::read(&descriptor, &body)
         };
         let messages = futures_util::stream::once(message).boxed();
-        let Answer::One(frame) = self.answer(&call.name, head, messages).await? else {
+        let ResponseFrames::One(frame) = self.answer(&call.name, head, messages).await? else {
             return Err(Status::internal("a unary method returned a stream"));
         };
-        let signed_in = signed_in_by(&call.name, &frame);
+        let authenticated = authenticated_by(&call.name, &frame);
         let descriptor = call.answer.clone();
         let written = if frame.len() < LARGE_ANSWER {
             codec::write(descriptor, frame)
@@ -227,7 +227,7 @@ impl Etcd {
             let written = tokio::task::spawn_blocking(move || codec::write(descriptor, frame)).await;
             written.unwrap_or_else(|_| Err(Status::internal("cannot serialize the response")))
         };
-        Ok((written?, signed_in))
+        Ok((written?, authenticated))
     }
 }
 
@@ -254,8 +254,8 @@ fn document(status: StatusCode, body: Body) -> Response {
 }
 
 /// Builds an error response with the fields of both old and new gateway versions.
-fn refuse(status: StatusCode, refusal: &Status) -> Response {
-    let (code, message) = (refusal.code as i32, &refusal.message);
+fn refuse(status: StatusCode, rejection: &Status) -> Response {
+    let (code, message) = (rejection.code as i32, &rejection.message);
     let body = json!({"error": message, "code": code, "message": message});
     document(status, body.to_string().into())
 }

@@ -3,7 +3,7 @@
 use futures_util::{StreamExt as _, stream};
 use prost::Message;
 
-use super::call::Call;
+use super::call::RpcCall;
 use super::header::{pair, signed};
 use super::message::Stream;
 use super::proto::etcdserverpb::{
@@ -18,7 +18,7 @@ use crate::api::{DeleteRange, Put, RangePage, RangeQuery, RangeStream};
 const CHUNK_BYTES: usize = 1 << 20;
 
 impl Front {
-    pub(super) async fn range(&self, call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
+    pub(super) async fn range(&self, call: &RpcCall, request: RangeRequest) -> Result<RangeResponse, Status> {
         let serializable = request.serializable;
         let query = range::query(request)?;
         let is_current = query.revision.is_none();
@@ -34,7 +34,7 @@ impl Front {
     }
 
     /// Streams a range in chunks, all at one revision. The last chunk carries the header, `count` and `more`.
-    pub(super) async fn range_stream(&self, call: &Call, request: RangeRequest) -> Result<Stream<RangeStreamResponse>, Status> {
+    pub(super) async fn range_stream(&self, call: &RpcCall, request: RangeRequest) -> Result<Stream<RangeStreamResponse>, Status> {
         range::check(&request)?;
         if range::is_sorted(&request) {
             return Ok(stream::iter(split_range(self.range(call, request).await?).into_iter().map(Ok)).boxed());
@@ -61,31 +61,31 @@ impl Front {
         Ok(messages.boxed())
     }
 
-    pub(super) async fn txn(&self, call: &Call, request: TxnRequest) -> Result<TxnResponse, Status> {
+    pub(super) async fn txn(&self, call: &RpcCall, request: TxnRequest) -> Result<TxnResponse, Status> {
         check_size(&request, self.config.etcd.max_request_bytes)?;
         let serializable = txn::is_serializable(&request);
         let txn = txn::txn(request, self.config.limits.max_txn_ops)?;
         let applied = self.api.txn(&call.read(serializable), txn, None).await;
-        let applied = applied.map_err(error::refused_change)?;
+        let applied = applied.map_err(error::rejected_change)?;
         Ok(TxnResponse {
             header: self.header(applied.revision),
             ..txn::answer(applied.result, applied.revision)
         })
     }
 
-    pub(super) async fn put(&self, call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
+    pub(super) async fn put(&self, call: &RpcCall, request: PutRequest) -> Result<PutResponse, Status> {
         check_size(&request, self.config.etcd.max_request_bytes)?;
         let put = put(request)?;
-        let applied = self.api.put(&call.context(), put, None).await.map_err(error::refused_change)?;
+        let applied = self.api.put(&call.context(), put, None).await.map_err(error::rejected_change)?;
         Ok(PutResponse {
             header: self.header(applied.revision),
             prev_kv: applied.result.prev.map(pair),
         })
     }
 
-    pub(super) async fn delete_range(&self, call: &Call, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
+    pub(super) async fn delete_range(&self, call: &RpcCall, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
         let applied = self.api.delete_range(&call.context(), delete(request)?, None).await;
-        let applied = applied.map_err(error::refused_change)?;
+        let applied = applied.map_err(error::rejected_change)?;
         Ok(DeleteRangeResponse {
             header: self.header(applied.revision),
             deleted: signed(applied.result.deleted),
@@ -94,10 +94,10 @@ impl Front {
     }
 
     /// Compacts the history. With `physical`, also waits until the space is freed.
-    pub(super) async fn compact(&self, call: &Call, request: CompactionRequest) -> Result<CompactionResponse, Status> {
+    pub(super) async fn compact(&self, call: &RpcCall, request: CompactionRequest) -> Result<CompactionResponse, Status> {
         let revision = u64::try_from(request.revision).unwrap_or(0);
         let applied = self.api.compact(&call.context(), revision, None).await;
-        let applied = applied.map_err(error::refused_change)?;
+        let applied = applied.map_err(error::rejected_change)?;
         if request.physical {
             let collected = self.api.wait_collected(&call.context(), applied.result).await;
             collected.map_err(error::refused)?;
@@ -157,12 +157,12 @@ impl Pages {
 
 /// Splits a complete range response into messages below the default receive limit of clients.
 fn split_range(mut whole: RangeResponse) -> Vec<RangeStreamResponse> {
-    let mut pieces = Vec::new();
+    let mut chunks = Vec::new();
     let (mut kvs, mut bytes) = (Vec::new(), 0);
     for pair in std::mem::take(&mut whole.kvs) {
         let more = pair.encoded_len();
         if bytes + more > CHUNK_BYTES && !kvs.is_empty() {
-            pieces.push(RangeResponse {
+            chunks.push(RangeResponse {
                 kvs: std::mem::take(&mut kvs),
                 ..RangeResponse::default()
             });
@@ -171,11 +171,11 @@ fn split_range(mut whole: RangeResponse) -> Vec<RangeStreamResponse> {
         kvs.push(pair);
         bytes += more;
     }
-    pieces.push(RangeResponse { kvs, ..whole });
-    let message = |piece| RangeStreamResponse {
-        range_response: Some(piece),
+    chunks.push(RangeResponse { kvs, ..whole });
+    let message = |chunk| RangeStreamResponse {
+        range_response: Some(chunk),
     };
-    pieces.into_iter().map(message).collect()
+    chunks.into_iter().map(message).collect()
 }
 
 /// Returns the page's revision and the response without its header. Runs on the thread that read the page.

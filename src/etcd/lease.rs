@@ -2,7 +2,7 @@
 
 mod keep_alive;
 
-use super::call::Call;
+use super::call::RpcCall;
 use super::header::signed;
 use super::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
@@ -10,10 +10,10 @@ use super::proto::etcdserverpb::{
 };
 use super::status::{Code, Status};
 use super::{Front, error};
-use crate::api::{CommandError, LeaseGrant, MAX_TTL, Refusal};
+use crate::api::{CommandError, LeaseGrant, MAX_TTL, RequestError};
 
 impl Front {
-    pub(super) async fn lease_grant(&self, call: &Call, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
+    pub(super) async fn lease_grant(&self, call: &RpcCall, request: LeaseGrantRequest) -> Result<LeaseGrantResponse, Status> {
         let LeaseGrantRequest { ttl, id } = request;
         let ttl = u64::try_from(ttl).unwrap_or(0).max(1);
         if ttl > MAX_TTL.as_secs() {
@@ -22,7 +22,7 @@ impl Front {
         let id = u64::try_from(id).map_err(|_| error::invalid("a lease's ID is positive"))?;
         let grant = LeaseGrant { ttl_ms: ttl * 1000, id };
         let applied = self.api.grant_lease(&call.context(), grant, None).await;
-        let applied = applied.map_err(error::refused_change)?;
+        let applied = applied.map_err(error::rejected_change)?;
         Ok(LeaseGrantResponse {
             header: self.header(applied.revision),
             id: signed(applied.result.id),
@@ -31,16 +31,20 @@ impl Front {
         })
     }
 
-    pub(super) async fn lease_revoke(&self, call: &Call, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
+    pub(super) async fn lease_revoke(&self, call: &RpcCall, request: LeaseRevokeRequest) -> Result<LeaseRevokeResponse, Status> {
         let id = request.id.cast_unsigned();
         let applied = self.api.revoke_lease(&call.context(), id, None).await;
-        let applied = applied.map_err(error::refused_change)?;
+        let applied = applied.map_err(error::rejected_change)?;
         Ok(LeaseRevokeResponse {
             header: self.header(applied.revision),
         })
     }
 
-    pub(super) async fn lease_time_to_live(&self, call: &Call, request: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Status> {
+    pub(super) async fn lease_time_to_live(
+        &self,
+        call: &RpcCall,
+        request: LeaseTimeToLiveRequest,
+    ) -> Result<LeaseTimeToLiveResponse, Status> {
         let LeaseTimeToLiveRequest { id, keys } = request;
         let gone = |revision| LeaseTimeToLiveResponse {
             header: self.header(revision),
@@ -49,7 +53,7 @@ impl Front {
             granted_ttl: 0,
             keys: Vec::new(),
         };
-        let answer = match self.api.lease(&call.context(), id.cast_unsigned(), keys).await {
+        let response = match self.api.lease(&call.context(), id.cast_unsigned(), keys).await {
             Ok(lease) => LeaseTimeToLiveResponse {
                 header: self.header(lease.revision),
                 id,
@@ -57,15 +61,15 @@ impl Front {
                 granted_ttl: seconds(lease.info.ttl_ms),
                 keys: lease.keys,
             },
-            Err(refused) if matches!(refused.refusal, Refusal::State(CommandError::LeaseNotFound { .. })) => {
+            Err(refused) if matches!(refused.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => {
                 gone(refused.revision.unwrap_or_else(|| self.api.revision()))
             }
             Err(refused) => return Err(error::refused(refused)),
         };
-        Ok(answer)
+        Ok(response)
     }
 
-    pub(super) async fn lease_leases(&self, call: &Call, _request: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
+    pub(super) async fn lease_leases(&self, call: &RpcCall, _request: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
         let leases = self.api.leases(&call.context()).await.map_err(error::refused)?;
         let ids = leases.leases.iter().map(|lease| LeaseStatus { id: signed(lease.id) });
         Ok(LeaseLeasesResponse {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Front;
-use super::call::Call;
+use super::call::RpcCall;
 use super::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use super::queue::failed;
 use super::status::Status;
@@ -23,7 +23,7 @@ impl Front {
         })
     }
 
-    pub(super) async fn unlock(&self, call: &Call, request: UnlockRequest) -> Result<UnlockResponse, Status> {
+    pub(super) async fn unlock(&self, call: &RpcCall, request: UnlockRequest) -> Result<UnlockResponse, Status> {
         let delete = DeleteRange {
             span: KeySpan::single(&request.key),
             ..DeleteRange::default()

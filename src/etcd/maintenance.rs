@@ -1,6 +1,6 @@
 //! The `Maintenance` service.
 
-use super::call::Call;
+use super::call::RpcCall;
 use super::header::signed;
 use super::proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, HashRequest,
@@ -8,15 +8,15 @@ use super::proto::etcdserverpb::{
 };
 use super::status::{Code, Status};
 use super::{Front, VERSION, error, range};
-use crate::api::{CommandError, Refusal, Role};
+use crate::api::{CommandError, RequestError, Role};
 
 impl Front {
-    pub(super) async fn alarm(&self, call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    pub(super) async fn alarm(&self, call: &RpcCall, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => self.alarms(call)?,
             // Alarms clear automatically, so deactivation has no effect.
             Ok(AlarmAction::Deactivate) => {
-                self.api.look_after_store(&call.context()).await.map_err(error::refused)?;
+                self.api.authorize_maintenance(&call.context()).await.map_err(error::refused)?;
                 Vec::new()
             }
             Ok(AlarmAction::Activate) | Err(_) => {
@@ -32,7 +32,7 @@ impl Front {
         })
     }
 
-    pub(super) async fn status(&self, call: &Call, _request: StatusRequest) -> Result<StatusResponse, Status> {
+    pub(super) async fn status(&self, call: &RpcCall, _request: StatusRequest) -> Result<StatusResponse, Status> {
         let status = self.api.status(&call.caller).map_err(error::refused)?;
         let mut errors: Vec<String> = Vec::new();
         if status.node.leader.is_none() {
@@ -64,12 +64,12 @@ impl Front {
     }
 
     /// Checks only the caller's permission, because space is reclaimed continuously.
-    pub(super) async fn defragment(&self, call: &Call, _request: DefragmentRequest) -> Result<DefragmentResponse, Status> {
-        self.api.look_after_store(&call.context()).await.map_err(error::refused)?;
+    pub(super) async fn defragment(&self, call: &RpcCall, _request: DefragmentRequest) -> Result<DefragmentResponse, Status> {
+        self.api.authorize_maintenance(&call.context()).await.map_err(error::refused)?;
         Ok(DefragmentResponse { header: None })
     }
 
-    pub(super) async fn hash(&self, call: &Call, _request: HashRequest) -> Result<HashResponse, Status> {
+    pub(super) async fn hash(&self, call: &RpcCall, _request: HashRequest) -> Result<HashResponse, Status> {
         let (revision, hash) = self.api.hash(&call.read(true), None).await.map_err(error::refused)?;
         Ok(HashResponse {
             header: self.header(revision),
@@ -77,7 +77,7 @@ impl Front {
         })
     }
 
-    pub(super) async fn hash_kv(&self, call: &Call, request: HashKvRequest) -> Result<HashKvResponse, Status> {
+    pub(super) async fn hash_kv(&self, call: &RpcCall, request: HashKvRequest) -> Result<HashKvResponse, Status> {
         let wanted = range::revision(request.revision);
         let (revision, hash) = self.api.hash(&call.read(true), wanted).await.map_err(error::refused)?;
         let compacted = self.api.status(&call.caller).map_err(error::refused)?.compacted_revision;
@@ -89,12 +89,12 @@ impl Front {
         })
     }
 
-    pub(super) async fn move_leader(&self, call: &Call, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
+    pub(super) async fn move_leader(&self, call: &RpcCall, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
         let moved = self.api.transfer_leadership(&call.context(), request.target_id).await;
         moved.map_err(|refused| {
             if matches!(
-                refused.refusal,
-                Refusal::State(CommandError::MemberNotFound { .. } | CommandError::Conflict { .. })
+                refused.rejection,
+                RequestError::State(CommandError::MemberNotFound { .. } | CommandError::Conflict { .. })
             ) {
                 return error::known(Code::FailedPrecondition, "bad leader transferee");
             }
@@ -106,13 +106,13 @@ impl Front {
 
 impl Front {
     /// Returns the active alarms of this member.
-    fn alarms(&self, call: &Call) -> Result<Vec<AlarmMember>, Status> {
+    fn alarms(&self, call: &RpcCall) -> Result<Vec<AlarmMember>, Status> {
         let status = self.api.status(&call.caller).map_err(error::refused)?;
         let alarm = |alarm: AlarmType| AlarmMember {
             member_id: status.node.id,
             alarm: alarm as i32,
         };
-        let is_full = self.api.write_refusal().is_some().then(|| alarm(AlarmType::Nospace));
+        let is_full = self.api.quota_error().is_some().then(|| alarm(AlarmType::Nospace));
         let is_corrupt = status.node.quarantined.is_some().then(|| alarm(AlarmType::Corrupt));
         Ok(is_full.into_iter().chain(is_corrupt).collect())
     }

@@ -18,7 +18,7 @@ pub(super) const FRAME_HEAD: usize = 5;
 pub(super) type Stream<T> = BoxStream<'static, Result<T, Status>>;
 
 /// The framed response of a call.
-pub(super) enum Answer {
+pub(super) enum ResponseFrames {
     One(Bytes),
     Many(Stream<Bytes>),
 }
@@ -142,8 +142,8 @@ pub(super) fn decode_all<T: Message + Default + 'static>(messages: Stream<Bytes>
 }
 
 /// Encodes a stream of responses.
-pub(super) fn encode_all<T: Message + 'static>(answers: Stream<T>) -> Answer {
-    Answer::Many(answers.map(|answer| Ok(frame(&answer?))).boxed())
+pub(super) fn encode_all<T: Message + 'static>(responses: Stream<T>) -> ResponseFrames {
+    ResponseFrames::Many(responses.map(|response| Ok(frame(&response?))).boxed())
 }
 
 #[cfg(test)]
@@ -152,14 +152,14 @@ mod tests {
 
     use super::*;
 
-    async fn messages(pieces: &[&[u8]]) -> Vec<Result<Bytes, Code>> {
-        let pieces: Vec<_> = pieces.iter().map(|piece| Ok::<_, std::io::Error>(piece.to_vec())).collect();
+    async fn messages(chunks: &[&[u8]]) -> Vec<Result<Bytes, Code>> {
+        let chunks: Vec<_> = chunks.iter().map(|chunk| Ok::<_, std::io::Error>(chunk.to_vec())).collect();
         let options = ReadOptions {
             max_bytes: 1024,
             gzip: None,
             stall_timeout: None,
         };
-        let messages = read(Body::from_stream(stream::iter(pieces)), options);
+        let messages = read(Body::from_stream(stream::iter(chunks)), options);
         messages.map(|message| message.map_err(|status| status.code)).collect().await
     }
 

@@ -13,9 +13,9 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::Etcd;
-use super::message::{Answer, Stream};
+use super::message::{ResponseFrames, Stream};
 use super::status::{CODES, Code, Status};
-use crate::api::{Figures, Status as MemberStatus};
+use crate::api::{MemberMetrics, Status as MemberStatus};
 
 /// Completed calls by method and status code.
 pub(super) struct Handled(BTreeMap<String, Counts>);
@@ -43,19 +43,19 @@ impl Handled {
     }
 
     /// Counts a completed call. A stream is counted when it ends or its client disconnects.
-    pub(super) fn count(self: &Arc<Self>, name: &str, answer: Result<Answer, Status>) -> Result<Answer, Status> {
-        match answer {
-            Ok(Answer::Many(frames)) => {
+    pub(super) fn count(self: &Arc<Self>, name: &str, response: Result<ResponseFrames, Status>) -> Result<ResponseFrames, Status> {
+        match response {
+            Ok(ResponseFrames::Many(frames)) => {
                 let call = Ending {
                     handled: self.clone(),
                     name: name.to_owned(),
                     code: Code::Cancelled,
                 };
-                Ok(Answer::Many(counted(frames, call)))
+                Ok(ResponseFrames::Many(counted(frames, call)))
             }
-            answer => {
-                self.note(name, answer.as_ref().err().map_or(Code::Ok, |status| status.code));
-                answer
+            response => {
+                self.note(name, response.as_ref().err().map_or(Code::Ok, |status| status.code));
+                response
             }
         }
     }
@@ -91,16 +91,16 @@ impl Drop for Ending {
 struct Scrape {
     handled: Arc<Handled>,
     status: MemberStatus,
-    figures: Figures,
+    metrics: MemberMetrics,
 }
 
 impl Etcd {
     /// Returns a collector of the current values, for a registry without a name prefix.
-    pub fn figures(&self, status: MemberStatus, figures: Figures) -> Box<dyn Collector> {
+    pub fn metrics(&self, status: MemberStatus, metrics: MemberMetrics) -> Box<dyn Collector> {
         Box::new(Scrape {
             handled: self.handled.clone(),
             status,
-            figures,
+            metrics,
         })
     }
 }
@@ -113,12 +113,12 @@ impl fmt::Debug for Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let (status, figures) = (&self.status, &self.figures);
+        let (status, metrics) = (&self.status, &self.metrics);
         // etcd's alerts divide by the quota, so "no limit" must not be zero.
-        let quota = if figures.max_store_bytes == 0 {
+        let quota = if metrics.max_store_bytes == 0 {
             u64::MAX
         } else {
-            figures.max_store_bytes
+            metrics.max_store_bytes
         };
         let gauges = [
             (
@@ -142,19 +142,19 @@ impl Collector for Scrape {
             (
                 "etcd_server_leader_changes_seen",
                 "Same as metcd_raft_leader_changes_total",
-                figures.leader_changes,
+                metrics.leader_changes,
             ),
             (
                 "etcd_server_proposals_failed",
                 "Writes that found no leader or timed out",
-                figures.failed_proposals,
+                metrics.failed_proposals,
             ),
         ];
         for (name, help, value) in counters {
             ConstCounter::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
         let (name, help) = ("etcd_disk_wal_fsync_duration_seconds", "Same as metcd_wal_sync_duration_seconds");
-        let syncs = &figures.wal_syncs;
+        let syncs = &metrics.wal_syncs;
         encoder
             .encode_descriptor(name, help, None, MetricType::Histogram)?
             .encode_histogram::<NoLabelSet>(syncs.sum_seconds, syncs.count, &syncs.buckets, None)?;

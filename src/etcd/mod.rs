@@ -88,7 +88,7 @@ impl Etcd {
             front: Front {
                 api,
                 config,
-                caller: Caller::Anybody,
+                caller: Caller::Anonymous,
                 address: None,
                 claimed_user: None,
                 shared: Arc::default(),

@@ -9,8 +9,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{Front, error};
 use crate::api::{
-    CommandError, Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, KeyValue, LeaseGrant, Put, RangePage, RangeQuery, Refusal,
-    Refused, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody, TxnResponse, Unavailable, WatchFilter,
+    CommandError, Compare, CompareOp, CompareTarget, DeleteRange, FailedRequest, KeySpan, KeyValue, LeaseGrant, Put, RangePage, RangeQuery,
+    RequestError, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody, TxnResponse, Unavailable, WatchFilter,
 };
 
 /// TTL of the lease granted for a request without a lease. It is never renewed.
@@ -21,7 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 /// A queue entry. Its key is deleted if the entry is dropped while waiting.
-pub(super) struct Place {
+pub(super) struct QueueEntry {
     front: Front,
     name: Bytes,
     pub(super) key: Bytes,
@@ -34,7 +34,7 @@ pub(super) struct Place {
 }
 
 /// Maps an error to `UNKNOWN`, as etcd does for locks and elections.
-pub(super) fn failed(refused: Refused) -> Status {
+pub(super) fn failed(refused: FailedRequest) -> Status {
     Status::unknown(error::refused(refused).message)
 }
 
@@ -60,7 +60,7 @@ pub(super) fn operation(body: TxnOpBody) -> Vec<TxnOp> {
 
 impl Front {
     /// Adds an entry to the queue, or returns the existing entry of this lease.
-    pub(super) async fn queue_up(&self, name: Bytes, lease: i64, value: Bytes) -> Result<Place, Status> {
+    pub(super) async fn queue_up(&self, name: Bytes, lease: i64, value: Bytes) -> Result<QueueEntry, Status> {
         let call = self.call_now();
         let lease = match lease {
             0 => {
@@ -95,7 +95,7 @@ impl Front {
             Some(TxnResponse::Get { kvs, .. }) => kvs.into_iter().next(),
             _ => None,
         };
-        Ok(Place {
+        Ok(QueueEntry {
             front: self.clone(),
             name,
             key,
@@ -107,7 +107,7 @@ impl Front {
     }
 
     /// Returns the read revision and the first entry of a queue.
-    pub(super) async fn first(&self, name: &[u8]) -> Result<(u64, Option<KeyValue>), Refused> {
+    pub(super) async fn first(&self, name: &[u8]) -> Result<(u64, Option<KeyValue>), FailedRequest> {
         let query = RangeQuery {
             limit: 1,
             sort_by: SortBy::CreateRevision,
@@ -116,14 +116,14 @@ impl Front {
         self.one(query).await
     }
 
-    async fn one(&self, query: RangeQuery) -> Result<(u64, Option<KeyValue>), Refused> {
+    async fn one(&self, query: RangeQuery) -> Result<(u64, Option<KeyValue>), FailedRequest> {
         let call = self.call_now();
         let first = |_: &RangeQuery, page: RangePage| (page.revision, page.kvs.into_iter().next());
         self.api.range(&call.context(), query, first).await
     }
 
     /// Waits for a change in a key range after a revision.
-    pub(super) async fn next_change(&self, span: KeySpan, puts: bool, after: u64) -> Result<(), Refused> {
+    pub(super) async fn next_change(&self, span: KeySpan, puts: bool, after: u64) -> Result<(), FailedRequest> {
         let filter = WatchFilter {
             span,
             puts,
@@ -136,19 +136,19 @@ impl Front {
     }
 
     /// Waits for a change of any entry in a queue.
-    pub(super) async fn next_arrival(&self, name: &[u8], after: u64) -> Result<(), Refused> {
+    pub(super) async fn next_arrival(&self, name: &[u8], after: u64) -> Result<(), FailedRequest> {
         self.next_change(prefix(name), true, after).await
     }
 }
 
 /// Sleeps before a retry if the error is transient, such as a missing leader or a compaction. Returns other errors.
-pub(super) async fn pass(refused: Refused) -> Result<(), Refused> {
+pub(super) async fn pass(refused: FailedRequest) -> Result<(), FailedRequest> {
     let is_passing = matches!(
-        refused.refusal,
-        Refusal::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_))
-            | Refusal::State(CommandError::Compacted { .. })
-            | Refusal::Unavailable(Unavailable::NotReady(_))
-            | Refusal::QueueFull
+        refused.rejection,
+        RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_))
+            | RequestError::State(CommandError::Compacted { .. })
+            | RequestError::Unavailable(Unavailable::NotReady(_))
+            | RequestError::QueueFull
     );
     if !is_passing {
         return Err(refused);
@@ -157,9 +157,9 @@ pub(super) async fn pass(refused: Refused) -> Result<(), Refused> {
     Ok(())
 }
 
-impl Place {
+impl QueueEntry {
     /// Waits without a timeout until the entry is first. Returns the revision at which this was observed.
-    pub(super) async fn turn(mut self) -> Result<(Place, u64), Status> {
+    pub(super) async fn turn(mut self) -> Result<(QueueEntry, u64), Status> {
         loop {
             match self.check().await {
                 Ok(Some(revision)) => {
@@ -173,7 +173,7 @@ impl Place {
     }
 
     /// Returns the revision if the entry is first. Otherwise waits for the deletion of its predecessor.
-    async fn check(&self) -> Result<Option<u64>, Refused> {
+    async fn check(&self) -> Result<Option<u64>, FailedRequest> {
         let before = RangeQuery {
             limit: 1,
             descending: true,
@@ -200,7 +200,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for QueueEntry {
     fn drop(&mut self) {
         if !self.is_waiting {
             return;
@@ -215,7 +215,7 @@ impl Drop for Place {
 
 impl Front {
     /// Deletes a key if it has this create revision. Returns the resulting revision.
-    pub(super) async fn leave(&self, key: &Bytes, created: u64) -> Result<u64, Refused> {
+    pub(super) async fn leave(&self, key: &Bytes, created: u64) -> Result<u64, FailedRequest> {
         let delete = DeleteRange {
             span: KeySpan::single(key),
             ..DeleteRange::default()

@@ -7,7 +7,7 @@ use futures_util::StreamExt as _;
 use prost::Message;
 
 use super::call::{Bounds, Head, caller_of};
-use super::message::{Answer, Stream, decode, decode_all, encode_all, frame};
+use super::message::{ResponseFrames, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
 use super::{Etcd, Front, error, health};
 use crate::api::Caller;
@@ -15,7 +15,7 @@ use crate::telemetry::{AUDIT_TARGET, admit_rejection};
 
 impl Etcd {
     /// Serves a method such as `etcdserverpb.KV/Range` within the client's deadline.
-    pub(super) async fn answer(&self, name: &str, head: Head<'_>, messages: Stream<Bytes>) -> Result<Answer, Status> {
+    pub(super) async fn answer(&self, name: &str, head: Head<'_>, messages: Stream<Bytes>) -> Result<ResponseFrames, Status> {
         let front = Front {
             caller: caller_of(head.headers),
             address: head.address,
@@ -34,7 +34,7 @@ impl Etcd {
             }
             Err(status) => Err(status),
         };
-        let answer = answer.map(|answer| front.stay_signed_in(answer));
+        let answer = answer.map(|answer| front.keep_token_alive(answer));
         let answer = answer.inspect_err(|status| front.note_failure(name, status));
         self.handled.count(name, answer)
     }
@@ -114,31 +114,31 @@ impl Front {
 
     /// Returns whether the local state authenticates the caller, or authentication is disabled.
     pub(super) fn accepts(&self, caller: &Caller) -> bool {
-        !self.api.has_users() || self.api.knows(caller)
+        !self.api.is_auth_enabled() || self.api.knows(caller)
     }
 
     /// Renews the caller's token while a stream is open, because streams outlive the token's idle timeout.
-    fn stay_signed_in(&self, answer: Answer) -> Answer {
-        let Answer::Many(frames) = answer else { return answer };
-        let Some(stays) = self.api.stay_signed_in(&self.caller) else {
-            return Answer::Many(frames);
+    fn keep_token_alive(&self, answer: ResponseFrames) -> ResponseFrames {
+        let ResponseFrames::Many(frames) = answer else { return answer };
+        let Some(stays) = self.api.keep_token_alive(&self.caller) else {
+            return ResponseFrames::Many(frames);
         };
         let frames = frames.map(move |frame| {
             let _until_it_ends = &stays;
             frame
         });
-        Answer::Many(frames.boxed())
+        ResponseFrames::Many(frames.boxed())
     }
 
     /// Audits permission errors of locks and elections. Their code is `UNKNOWN`, so the HTTP layer cannot recognize them.
     pub(super) fn note_failure(&self, name: &str, status: &Status) {
-        if status.code == Code::Unknown && error::is_for_rights(status) {
-            self.note_refusal(name);
+        if status.code == Code::Unknown && error::is_permission_error(status) {
+            self.audit_rejection(name);
         }
     }
 
     /// Audits a rejection that is not visible in the response status.
-    pub(super) fn note_refusal(&self, name: &str) {
+    pub(super) fn audit_rejection(&self, name: &str) {
         let Front { api, caller, address, .. } = self;
         let client = address.map(tracing::field::display);
         let (user, token) = (api.name_of(caller), caller.token());
@@ -148,18 +148,16 @@ impl Front {
         tracing::info!(target: AUDIT_TARGET, client, user, token, route = format!("/{name}"), refused = true);
     }
 
-    async fn serve(&self, name: &str, bounds: Bounds, messages: Stream<Bytes>) -> Result<Answer, Status> {
+    async fn serve(&self, name: &str, bounds: Bounds, messages: Stream<Bytes>) -> Result<ResponseFrames, Status> {
         let front = self;
         let call = &front.call(bounds);
         if !front.api.is_auth_state_current() && !name.starts_with("grpc.health.") {
             let context = call.read(name == "etcdserverpb.Maintenance/Status");
-            Box::pin(front.api.wait_for_auth_state(&context))
-                .await
-                .map_err(error::refused)?;
+            Box::pin(front.api.wait_for_auth_state(&context)).await.map_err(error::refused)?;
         }
-        if front.api.has_users() && !OPEN.contains(&name) {
+        if front.api.is_auth_enabled() && !OPEN.contains(&name) {
             // The credentials are always a token, so authentication returns the same caller.
-            front.api.sign_in(&call.context()).await.map_err(error::refused)?;
+            front.api.authenticate_caller(&call.context()).await.map_err(error::refused)?;
         }
         let messages = Requests { front, stream: messages };
         match name {
@@ -169,7 +167,7 @@ impl Front {
             "etcdserverpb.KV/DeleteRange" => one(messages, |request| front.delete_range(call, request)).await,
             "etcdserverpb.KV/Txn" => one(messages, |request| front.txn(call, request)).await,
             "etcdserverpb.KV/Compact" => one(messages, |request| front.compact(call, request)).await,
-            "etcdserverpb.Watch/Watch" => Ok(Answer::Many(front.watch(decode_all(messages.stream)))),
+            "etcdserverpb.Watch/Watch" => Ok(ResponseFrames::Many(front.watch(decode_all(messages.stream)))),
             "etcdserverpb.Lease/LeaseGrant" => one(messages, |request| front.lease_grant(call, request)).await,
             "etcdserverpb.Lease/LeaseRevoke" => one(messages, |request| front.lease_revoke(call, request)).await,
             "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(front.lease_keep_alive(decode_all(messages.stream)))),
@@ -226,14 +224,14 @@ pub(super) async fn first<Q: Message + Default>(mut messages: Requests<'_>) -> R
 }
 
 /// Serves a unary call.
-pub(super) async fn one<Q, A, F>(messages: Requests<'_>, handle: impl FnOnce(Q) -> F) -> Result<Answer, Status>
+pub(super) async fn one<Q, A, F>(messages: Requests<'_>, handle: impl FnOnce(Q) -> F) -> Result<ResponseFrames, Status>
 where
     Q: Message + Default,
     A: Message,
     F: Future<Output = Result<A, Status>>,
 {
     let answer = handle(first(messages).await?).await?;
-    Ok(Answer::One(frame(&answer)))
+    Ok(ResponseFrames::One(frame(&answer)))
 }
 
 #[cfg(test)]

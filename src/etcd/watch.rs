@@ -27,7 +27,7 @@ use super::proto::etcdserverpb::watch_request::RequestUnion;
 use super::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use super::status::Status;
 use super::{Front, error, range};
-use crate::api::{self, Caller, CommandError, KeySpan, Refusal, Refused, WatchFilter, WatchMark, check_key_size};
+use crate::api::{self, Caller, CommandError, FailedRequest, KeySpan, RequestError, WatchFilter, WatchMark, check_key_size};
 
 /// Cancel reason for a negative start revision. A compacted start revision is reported in `compact_revision` instead.
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
@@ -91,7 +91,7 @@ impl Session {
             if let Some(message) = self.messages.pop_front() {
                 match self.confirm(&message) {
                     Ok(()) => return Some(Ok(message)),
-                    Err(refused) => self.revoke(message.response.watch_id, refused.refusal),
+                    Err(failed) => self.revoke(message.response.watch_id, failed.rejection),
                 }
                 continue;
             }
@@ -106,7 +106,7 @@ impl Session {
     }
 
     /// Checks the permission again before events are sent. It may have been revoked while a slow client was not reading.
-    fn confirm(&self, message: &Message) -> Result<(), Refused> {
+    fn confirm(&self, message: &Message) -> Result<(), FailedRequest> {
         match self.open.get(&message.response.watch_id) {
             Some(open) if !message.events.is_empty() => self.front.api.confirm_watch(&self.front.caller, &open.span),
             Some(_) | None => Ok(()),
@@ -114,9 +114,9 @@ impl Session {
     }
 
     /// Cancels a watch and discards its queued messages. Clients discard incomplete fragments.
-    fn revoke(&mut self, id: i64, refusal: Refusal) {
+    fn revoke(&mut self, id: i64, rejection: RequestError) {
         self.messages.retain(|message| message.response.watch_id != id);
-        self.cancel(id, 0, &not_permitted(refusal));
+        self.cancel(id, 0, &not_permitted(rejection));
     }
 
     async fn step(&mut self) -> Result<(), Status> {
@@ -168,25 +168,25 @@ impl Session {
                 self.begin(id, watch, span, fragment, progress_notify);
                 Ok(())
             }
-            Err(refused) => self.not_opened(wanted, refused.refusal),
+            Err(failed) => self.not_opened(wanted, failed.rejection),
         }
     }
 
     /// Reports a failed create request. A compacted watch is created and canceled immediately. Errors of one watch leave the stream open.
-    fn not_opened(&mut self, wanted: i64, refusal: Refusal) -> Result<(), Status> {
-        if let Refusal::State(CommandError::Compacted { compacted_revision }) = refusal {
+    fn not_opened(&mut self, wanted: i64, rejection: RequestError) -> Result<(), Status> {
+        if let RequestError::State(CommandError::Compacted { compacted_revision }) = rejection {
             let id = self.created(wanted, self.front.api.revision());
             self.canceled(id, compacted_revision, "");
-        } else if let Refusal::State(CommandError::Auth(_)) = refusal {
+        } else if let RequestError::State(CommandError::Auth(_)) = rejection {
             // The response status does not show this rejection. The HTTP layer already audits anonymous callers.
-            if self.front.caller != Caller::Anybody {
-                self.front.note_refusal("etcdserverpb.Watch/Watch");
+            if self.front.caller != Caller::Anonymous {
+                self.front.audit_rejection("etcdserverpb.Watch/Watch");
             }
-            self.refuse(&not_permitted(refusal));
-        } else if let Refusal::TooManyWatchers { .. } = refusal {
-            self.refuse(&error::of(refusal).message);
+            self.refuse(&not_permitted(rejection));
+        } else if let RequestError::TooManyWatchers { .. } = rejection {
+            self.refuse(&error::of(rejection).message);
         } else {
-            return Err(error::of(refusal));
+            return Err(error::of(rejection));
         }
         Ok(())
     }
@@ -270,15 +270,15 @@ impl Session {
                 let Some(open) = self.open.get(&id) else { return Ok(()) };
                 message::push(&mut self.messages, &self.front, id, &changes, open.fragment);
             }
-            Update::Refused(Refusal::State(CommandError::Compacted { compacted_revision })) => {
+            Update::Refused(RequestError::State(CommandError::Compacted { compacted_revision })) => {
                 self.cancel(id, compacted_revision, "");
                 return Ok(());
             }
-            Update::Refused(refusal @ Refusal::State(CommandError::Auth(_))) => {
-                self.cancel(id, 0, &not_permitted(refusal));
+            Update::Refused(rejection @ RequestError::State(CommandError::Auth(_))) => {
+                self.cancel(id, 0, &not_permitted(rejection));
                 return Ok(());
             }
-            Update::Refused(refusal) => return Err(error::of(refusal)),
+            Update::Refused(rejection) => return Err(error::of(rejection)),
         }
         self.run(feed);
         Ok(())
@@ -302,8 +302,8 @@ impl Session {
 }
 
 /// Formats a cancel reason in the syntax that clients parse.
-fn not_permitted(refusal: Refusal) -> String {
-    let status = error::of(refusal);
+fn not_permitted(rejection: RequestError) -> String {
+    let status = error::of(rejection);
     format!("rpc error: code = {} desc = {}", status.code.name(), status.message)
 }
 
@@ -314,7 +314,7 @@ pub(super) fn filter(request: WatchCreateRequest) -> Result<(WatchFilter, Option
     }
     let key = if request.key.is_empty() { "\0".into() } else { request.key };
     for bound in [&key, &request.range_end] {
-        check_key_size(bound).map_err(|refusal| error::of(refusal).message)?;
+        check_key_size(bound).map_err(|rejection| error::of(rejection).message)?;
     }
     let span = range::span(key, request.range_end);
     if is_empty(&span) {

@@ -12,10 +12,10 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 
 use super::App;
+use super::credentials::basic_user;
 use super::route::Route;
-use super::sign_in::basic_user;
 use super::trace::TraceContext;
-use crate::api::{Caller, ClaimedUser, SignedIn};
+use crate::api::{Authenticated, Caller, ClaimedUser};
 use crate::etcd::{self, Kind};
 use crate::serve::Remote;
 use crate::telemetry::{AUDIT_TARGET, admit_rejection};
@@ -37,8 +37,8 @@ impl Subject {
     fn of(app: &App, parts: &Parts, response: &Response, caller: Caller) -> Subject {
         // A login ignores the credentials in its headers, which are often an expired token.
         let (caller, claimed_user) = match (response.extensions().get(), parts.extensions.get::<ClaimedUser>()) {
-            (Some(SignedIn(caller)), _) => (caller.clone(), None),
-            (None, Some(login)) => (Caller::Anybody, login.get().map(str::to_owned)),
+            (Some(Authenticated(caller)), _) => (caller.clone(), None),
+            (None, Some(login)) => (Caller::Anonymous, login.get().map(str::to_owned)),
             (None, None) => {
                 let name = caller.password_user().map(str::to_owned).or_else(|| basic_user(&parts.headers));
                 (caller, name)
@@ -107,7 +107,7 @@ pub(super) fn note_grpc(app: &App, parts: &Parts, response: &Response) -> bool {
     // PermissionDenied, Unauthenticated
     let is_denied = matches!(code, "7" | "16") || lacks_credentials(app, kind, &caller);
     let is_served = code == "0" && !is_denied;
-    if is_served && kind == Kind::Ordinary && caller == Caller::Anybody {
+    if is_served && kind == Kind::Ordinary && caller == Caller::Anonymous {
         app.anonymous.fetch_add(1, Ordering::Relaxed);
     }
     if !is_denied && !kind.is_remembered() {
@@ -138,7 +138,7 @@ pub(super) fn truncated(text: &str) -> &str {
 
 /// Returns whether an etcd call lacks required credentials. Its status is ambiguous, because etcd uses `InvalidArgument` for this error.
 fn lacks_credentials(app: &App, kind: Kind, caller: &Caller) -> bool {
-    *caller == Caller::Anybody && !kind.is_open() && !app.api.knows(caller)
+    *caller == Caller::Anonymous && !kind.is_open() && !app.api.knows(caller)
 }
 
 /// Returns whether a request logs in, reconfigures the cluster, compacts history or downloads a backup.

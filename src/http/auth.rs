@@ -5,7 +5,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::conditions::ConditionHeaders;
 use super::error::ApiError;
 use super::json::{Object, bytes_of, invalid, parse, seconds, to_base64};
@@ -13,8 +13,8 @@ use super::lease::ttl_ms;
 use super::params::decimal;
 use super::{respond, span};
 use crate::api::{
-    AuthStatus, Caller, ClaimedUser, Context, DeleteNamed, KeyAccess, KeySpan, Lasting, NewPassword, NewToken, Permission, PutRole,
-    PutUser, RoleInfo, RoleNames, SignedIn, UserInfo, check_key,
+    AuthStatus, Authenticated, Caller, ClaimedUser, Context, DeleteNamed, KeyAccess, KeySpan, LoginLifetime, NewPassword, NewToken,
+    Permission, PutRole, PutUser, RoleInfo, RoleNames, UserInfo, check_key,
 };
 
 #[derive(Deserialize)]
@@ -86,7 +86,7 @@ struct TokenJson {
 }
 
 /// `GET /v1/auth`
-pub(super) async fn status(call: &mut Call<'_>) -> Reply {
+pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     let status = describe_status(call.app.api.auth_status(&context).await?);
@@ -94,14 +94,14 @@ pub(super) async fn status(call: &mut Call<'_>) -> Reply {
 }
 
 /// `PUT /v1/auth`
-pub(super) async fn enable(call: &mut Call<'_>) -> Reply {
+pub(super) async fn enable(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
-    call.refuse_conditions()?;
+    call.reject_conditions()?;
     let AuthJson { enabled } = call.read_json(context.deadline).await?;
     let mut status = describe_status(call.app.api.enable_auth(&context, enabled).await?);
     let warnings = if enabled {
-        call.app.config.ports_without_users()
+        call.app.config.unauthenticated_ports()
     } else {
         Vec::new()
     };
@@ -116,7 +116,7 @@ fn describe_status(status: AuthStatus) -> Value {
 }
 
 /// `GET /v1/auth/me`
-pub(super) async fn oneself(call: &mut Call<'_>) -> Reply {
+pub(super) async fn oneself(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     let Some(user) = call.app.api.oneself(&context).await? else {
@@ -138,22 +138,22 @@ pub(super) async fn oneself(call: &mut Call<'_>) -> Reply {
 }
 
 /// `POST /v1/auth/login`
-pub(super) async fn login(call: &mut Call<'_>) -> Reply {
+pub(super) async fn login(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
-    call.refuse_conditions()?;
+    call.reject_conditions()?;
     let LoginJson { user, password } = call.read_login(context.deadline).await?;
     if let Some(claimed) = call.parts.extensions.get::<ClaimedUser>() {
         claimed.set(&user);
     }
-    let made = call.app.api.login(&context, &user, &password, Lasting::HalfADay).await?;
+    let made = call.app.api.login(&context, &user, &password, LoginLifetime::HalfADay).await?;
     let mut response = describe_new(&made);
-    response.extensions_mut().insert(SignedIn(Caller::with_token(&made.text)));
+    response.extensions_mut().insert(Authenticated(Caller::with_token(&made.text)));
     Ok(response)
 }
 
 /// `POST /v1/auth/check`
-pub(super) async fn check(call: &mut Call<'_>) -> Reply {
+pub(super) async fn check(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     // The body is a permission with an optional `user` field.
@@ -164,7 +164,7 @@ pub(super) async fn check(call: &mut Call<'_>) -> Reply {
         Some(_) => return Err(invalid("`user` must be a string".to_owned())),
     };
     let wanted = permission(parse(Value::Object(asked).to_string().as_bytes())?)?;
-    let missing = call.app.api.missing_rights(&context, user, &wanted).await?;
+    let missing = call.app.api.missing_permissions(&context, user, &wanted).await?;
     let missing: Vec<Value> = missing.iter().map(describe_permission).collect();
     Ok(respond::json(
         StatusCode::OK,
@@ -175,7 +175,7 @@ pub(super) async fn check(call: &mut Call<'_>) -> Reply {
 // ---- users
 
 /// `GET /v1/auth/users`
-pub(super) async fn users(call: &mut Call<'_>) -> Reply {
+pub(super) async fn users(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     let users: Vec<Value> = call.app.api.users(&context).await?.iter().map(describe_user).collect();
@@ -183,7 +183,7 @@ pub(super) async fn users(call: &mut Call<'_>) -> Reply {
 }
 
 /// `GET /v1/auth/users/{name}`
-pub(super) async fn user(call: &mut Call<'_>) -> Reply {
+pub(super) async fn user(call: &mut HttpCall<'_>) -> Reply {
     let name = name(call)?;
     let context = call.read_context()?;
     call.params.finish()?;
@@ -192,7 +192,7 @@ pub(super) async fn user(call: &mut Call<'_>) -> Reply {
 }
 
 /// `PUT` and `PATCH /v1/auth/users/{name}`
-pub(super) async fn put_user(call: &mut Call<'_>) -> Reply {
+pub(super) async fn put_user(call: &mut HttpCall<'_>) -> Reply {
     let is_patch = call.parts.method == http::Method::PATCH;
     let name = name(call)?;
     let context = call.context()?;
@@ -236,13 +236,13 @@ pub(super) async fn put_user(call: &mut Call<'_>) -> Reply {
 }
 
 /// Responds with the current state of the user.
-async fn answer_changed(call: &Call<'_>, context: Context<'_>, name: &str, created: bool) -> Reply {
+async fn answer_changed(call: &HttpCall<'_>, context: Context<'_>, name: &str, created: bool) -> Reply {
     let user = call.app.api.user(&applied_here(context), name).await?;
     Ok(tagged(respond::json(created_or_ok(created), &describe_user(&user)), user.revision))
 }
 
 /// `DELETE /v1/auth/users/{name}`
-pub(super) async fn delete_user(call: &mut Call<'_>) -> Reply {
+pub(super) async fn delete_user(call: &mut HttpCall<'_>) -> Reply {
     let (context, delete) = deletion(call)?;
     call.app.api.delete_user(&context, delete).await?;
     Ok(respond::empty(StatusCode::NO_CONTENT))
@@ -255,7 +255,7 @@ fn describe_user(user: &UserInfo) -> Value {
 // ---- roles
 
 /// `GET /v1/auth/roles`
-pub(super) async fn roles(call: &mut Call<'_>) -> Reply {
+pub(super) async fn roles(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     let roles: Vec<Value> = call.app.api.roles(&context).await?.iter().map(describe_role).collect();
@@ -263,7 +263,7 @@ pub(super) async fn roles(call: &mut Call<'_>) -> Reply {
 }
 
 /// `GET /v1/auth/roles/{name}`
-pub(super) async fn role(call: &mut Call<'_>) -> Reply {
+pub(super) async fn role(call: &mut HttpCall<'_>) -> Reply {
     let name = name(call)?;
     let context = call.read_context()?;
     call.params.finish()?;
@@ -272,7 +272,7 @@ pub(super) async fn role(call: &mut Call<'_>) -> Reply {
 }
 
 /// `PUT /v1/auth/roles/{name}`
-pub(super) async fn put_role(call: &mut Call<'_>) -> Reply {
+pub(super) async fn put_role(call: &mut HttpCall<'_>) -> Reply {
     let name = name(call)?;
     let context = call.context()?;
     call.params.finish()?;
@@ -292,7 +292,7 @@ pub(super) async fn put_role(call: &mut Call<'_>) -> Reply {
 }
 
 /// `DELETE /v1/auth/roles/{name}`
-pub(super) async fn delete_role(call: &mut Call<'_>) -> Reply {
+pub(super) async fn delete_role(call: &mut HttpCall<'_>) -> Reply {
     let (context, delete) = deletion(call)?;
     call.app.api.delete_role(&context, delete).await?;
     Ok(respond::empty(StatusCode::NO_CONTENT))
@@ -370,7 +370,7 @@ fn describe_permission(permission: &Permission) -> Value {
 // ---- tokens
 
 /// `GET /v1/auth/tokens`
-pub(super) async fn tokens(call: &mut Call<'_>) -> Reply {
+pub(super) async fn tokens(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     let tokens = call.app.api.tokens(&context).await?;
@@ -386,10 +386,10 @@ pub(super) async fn tokens(call: &mut Call<'_>) -> Reply {
 }
 
 /// `POST /v1/auth/tokens`
-pub(super) async fn create_token(call: &mut Call<'_>) -> Reply {
+pub(super) async fn create_token(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
-    call.refuse_conditions()?;
+    call.reject_conditions()?;
     let TokenJson { user, label, ttl } = call.read_json(context.deadline).await?;
     let ttl_ms = ttl.map(ttl_ms).transpose()?;
     let made = call.app.api.create_token(&context, user, label, ttl_ms).await?;
@@ -406,11 +406,11 @@ fn describe_new(made: &NewToken) -> Response {
 }
 
 /// `DELETE /v1/auth/tokens/{id}`
-pub(super) async fn delete_token(call: &mut Call<'_>) -> Reply {
+pub(super) async fn delete_token(call: &mut HttpCall<'_>) -> Reply {
     let id = decimal(&call.argument).ok_or_else(|| invalid("a token ID must be a decimal number: the digits after `mct_`".to_owned()))?;
     let context = call.context()?;
     call.params.finish()?;
-    call.refuse_conditions()?;
+    call.reject_conditions()?;
     call.read_nothing(context.deadline).await?;
     call.app.api.delete_token(&context, id).await?;
     Ok(respond::empty(StatusCode::NO_CONTENT))
@@ -418,11 +418,11 @@ pub(super) async fn delete_token(call: &mut Call<'_>) -> Reply {
 
 // ---- helpers
 
-fn name(call: &Call<'_>) -> Result<String, ApiError> {
+fn name(call: &HttpCall<'_>) -> Result<String, ApiError> {
     String::from_utf8(call.argument.to_vec()).map_err(|_| invalid("the name is not valid UTF-8".to_owned()))
 }
 
-fn deletion<'a>(call: &mut Call<'a>) -> Result<(Context<'a>, DeleteNamed), ApiError> {
+fn deletion<'a>(call: &mut HttpCall<'a>) -> Result<(Context<'a>, DeleteNamed), ApiError> {
     let name = name(call)?;
     let context = call.context()?;
     call.params.finish()?;

@@ -6,24 +6,24 @@ use axum::body::Body;
 use futures_util::stream;
 use http::{HeaderValue, header};
 
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::error::ApiError;
 use super::respond;
 use crate::serve::WriteTimeout;
 
 /// `GET /v1/snapshot`
-pub(super) async fn snapshot(call: &mut Call<'_>) -> Reply {
+pub(super) async fn snapshot(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     let backup = call.app.api.backup(&context).await?;
     let (revision, estimate) = (backup.revision(), backup.estimated_bytes());
     // An error aborts the body. Restore rejects a snapshot without its trailer.
     let body = Body::from_stream(stream::unfold(backup, |mut backup| async move {
-        let piece = backup.next().await.map_err(|refused| {
-            let code = ApiError::from(refused).problem.code();
+        let chunk = backup.next().await.map_err(|failed| {
+            let code = ApiError::from(failed).problem.code();
             io::Error::other(code)
         });
-        Some((piece.transpose()?, backup))
+        Some((chunk.transpose()?, backup))
     }));
     let mut response = respond::at_revision(respond::stream(respond::RAW, body), revision);
     // The exact length is not known in advance.

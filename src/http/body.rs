@@ -67,11 +67,11 @@ impl RequestBody {
         }
         // Reserve at most 64 KiB, so that a header cannot cause a large allocation.
         let mut bytes = Vec::with_capacity(usize::try_from(declared).unwrap_or(0).min(64 << 10));
-        while let Some(piece) = self.next(limits).await? {
-            if (bytes.len() + piece.len()) as u64 > limits.max_bytes {
+        while let Some(chunk) = self.next(limits).await? {
+            if (bytes.len() + chunk.len()) as u64 > limits.max_bytes {
                 return Err(too_large(limits.max_bytes).into());
             }
-            bytes.extend_from_slice(&piece);
+            bytes.extend_from_slice(&chunk);
         }
         Ok(bytes.into())
     }
@@ -141,7 +141,7 @@ mod tests {
     use futures_util::stream;
 
     use super::*;
-    use crate::api::Refusal;
+    use crate::api::RequestError;
 
     fn limits(max_bytes: u64, idle_ms: u64) -> BodyLimits {
         BodyLimits {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     fn too_large(max: u64) -> Problem {
-        Problem::Refused(Refusal::ValueTooLarge { max })
+        Problem::Refused(RequestError::ValueTooLarge { max })
     }
 
     async fn read(body: Body, limits: BodyLimits) -> Result<Bytes, Problem> {
@@ -166,7 +166,7 @@ mod tests {
     async fn a_declared_length_over_the_limit_is_rejected_unread() {
         assert_eq!(
             read(Body::from(vec![0; 11]), limits(10, 50)).await,
-            Err(Problem::Refused(Refusal::ValueTooLarge { max: 10 }))
+            Err(Problem::Refused(RequestError::ValueTooLarge { max: 10 }))
         );
         assert_eq!(read(Body::from(vec![7; 10]), limits(10, 50)).await.unwrap(), vec![7; 10]);
         assert_eq!(read(Body::empty(), limits(0, 50)).await.unwrap(), "");
@@ -177,7 +177,7 @@ mod tests {
         let endless = stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from_static(b"abcd")));
         assert_eq!(
             read(Body::from_stream(endless), limits(10, 50)).await,
-            Err(Problem::Refused(Refusal::ValueTooLarge { max: 10 }))
+            Err(Problem::Refused(RequestError::ValueTooLarge { max: 10 }))
         );
     }
 

@@ -1,4 +1,4 @@
-//! [`Call`]: the request as handlers see it, with common parsing helpers.
+//! [`HttpCall`]: the request as handlers see it, with common parsing helpers.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use tokio::time::Instant;
 
 use super::App;
 use super::body::{BodyLimits, RequestBody};
+use super::credentials::is_one_word;
 use super::error::{ApiError, Problem};
 use super::json::{self, invalid};
 use super::params::Params;
 use super::route::Route;
-use super::sign_in::is_one_word;
-use crate::api::{AuthRefusal, Caller, CommandError, Conditions, Consistency, Context, IdempotencyKey, Refusal, Refused, Stages};
+use crate::api::{AuthError, Caller, CommandError, Conditions, Consistency, Context, FailedRequest, IdempotencyKey, RequestError, Stages};
 use crate::serve::Remote;
 
 static IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -30,7 +30,7 @@ const MAX_IDEMPOTENCY_KEY: usize = 64;
 pub(super) type Reply = Result<Response, ApiError>;
 
 /// A request with its route and query parsed.
-pub(super) struct Call<'a> {
+pub(super) struct HttpCall<'a> {
     pub(super) app: &'a Arc<App>,
     pub(super) parts: &'a Parts,
     pub(super) body: &'a mut RequestBody,
@@ -44,7 +44,7 @@ pub(super) struct Call<'a> {
     pub(super) caller: Caller,
 }
 
-impl<'a> Call<'a> {
+impl<'a> HttpCall<'a> {
     pub(super) fn headers(&self) -> &HeaderMap {
         &self.parts.headers
     }
@@ -66,7 +66,7 @@ impl<'a> Call<'a> {
     }
 
     /// Authenticates the caller. Runs before the handler, so unauthenticated requests are not parsed further.
-    pub(super) async fn sign_in(&mut self) -> Result<(), ApiError> {
+    pub(super) async fn authenticate_caller(&mut self) -> Result<(), ApiError> {
         if self.app.api.knows_token(&self.caller) {
             return Ok(());
         }
@@ -78,12 +78,12 @@ impl<'a> Call<'a> {
             stages: self.stages,
         };
         context.consistency.serializable = self.params.is("consistency", b"serializable");
-        let signed_in = self.app.api.sign_in(&context).await;
-        let is_wrong = |refused: &Refused| refused.refusal == Refusal::State(CommandError::Auth(AuthRefusal::WrongCredentials));
-        if signed_in.as_ref().is_err_and(is_wrong) && is_one_word(&self.parts.headers) {
+        let authenticated = self.app.api.authenticate_caller(&context).await;
+        let is_wrong = |failed: &FailedRequest| failed.rejection == RequestError::State(CommandError::Auth(AuthError::WrongCredentials));
+        if authenticated.as_ref().is_err_and(is_wrong) && is_one_word(&self.parts.headers) {
             return Err(Problem::NoScheme.into());
         }
-        self.caller = signed_in?;
+        self.caller = authenticated?;
         Ok(())
     }
 
@@ -123,7 +123,8 @@ impl<'a> Call<'a> {
     /// Reads the value of a PUT.
     pub(super) async fn read_value(&mut self, deadline: Instant) -> Result<Bytes, ApiError> {
         let limits = self.body_limits(self.app.config.limits.max_value_bytes, deadline);
-        self.receive(limits, |max| Problem::Refused(Refusal::ValueTooLarge { max })).await
+        self.receive(limits, |max| Problem::Refused(RequestError::ValueTooLarge { max }))
+            .await
     }
 
     /// Reads a body that is not a value.
@@ -152,7 +153,7 @@ impl<'a> Call<'a> {
     }
 
     /// Rejects condition headers on writes that do not support them. An ignored condition would appear to have succeeded.
-    pub(super) fn refuse_conditions(&self) -> Result<(), ApiError> {
+    pub(super) fn reject_conditions(&self) -> Result<(), ApiError> {
         if self.headers().contains_key(IF_MATCH) || self.headers().contains_key(IF_NONE_MATCH) {
             return Err(invalid(
                 "`If-Match` and `If-None-Match` apply to one key only: use the comparisons of `POST /v1/txn`".to_owned(),
@@ -212,9 +213,9 @@ impl<'a> Call<'a> {
     /// Hashes the method, decoded key, conditions, body, and all parameters except `timeout`. Length prefixes keep the fields unambiguous.
     fn fingerprint(&self, conditions: Option<&Conditions>, body: &[u8]) -> Bytes {
         let mut hasher = blake3::Hasher::new();
-        let mut add = |piece: &[u8]| {
-            hasher.update(&(piece.len() as u64).to_le_bytes());
-            hasher.update(piece);
+        let mut add = |chunk: &[u8]| {
+            hasher.update(&(chunk.len() as u64).to_le_bytes());
+            hasher.update(chunk);
         };
         add(self.parts.method.as_str().as_bytes());
         // The short and the full URL of a key identify the same request.

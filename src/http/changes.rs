@@ -4,7 +4,7 @@ use http::StatusCode;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::json::{self, invalid};
 use super::{respond, span, watch};
 use crate::api::{HistoryPage, HistoryQuery, PastChange};
@@ -15,7 +15,7 @@ const MAX_LIMIT: u64 = 1000;
 const MAX_PAGE_BYTES: usize = 8 << 20;
 
 /// `GET /v1/changes`
-pub(super) async fn changes(call: &mut Call<'_>) -> Reply {
+pub(super) async fn changes(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     let (key, range) = (call.params.bytes("key"), span::from_params(&mut call.params)?);
     let limit = call.params.number("limit")?.unwrap_or(DEFAULT_LIMIT);

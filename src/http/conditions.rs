@@ -6,7 +6,7 @@ use http::header::{HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
 
 use super::error::{ApiError, Problem};
 use super::params::decimal;
-use crate::api::{CommandError, Conditions, KeyValue, Refusal};
+use crate::api::{CommandError, Conditions, KeyValue, RequestError};
 
 /// The tags of one condition header.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl ConditionHeaders {
 
     /// Adds the weak tag to an error that it caused.
     pub(super) fn explain(&self, mut error: ApiError) -> ApiError {
-        if let Problem::Refused(Refusal::State(CommandError::PreconditionFailed { current: Some(current) })) = error.problem
+        if let Problem::Refused(RequestError::State(CommandError::PreconditionFailed { current: Some(current) })) = error.problem
             && let Some(tags @ Tags::List(list)) = &self.if_match
             && !tags.matches_strongly(current)
             && let Some(&tag) = list.iter().find(|tag| tag.weak)

@@ -1,12 +1,12 @@
 //! The human-readable `detail` of each error, with the remedy for HTTP clients.
 
 use super::error::Problem;
-use crate::api::{AuthRefusal, CommandError, KeyAccess, KeySpan, Late, MAX_KEY_BYTES, Needed, Refusal, TxnList, Unavailable};
+use crate::api::{AuthError, CommandError, KeyAccess, KeySpan, MAX_KEY_BYTES, Needed, RequestError, TimeoutCause, TxnList, Unavailable};
 
 /// Returns the message for a problem.
 pub(super) fn of(problem: &Problem) -> String {
     match problem {
-        Problem::Refused(refusal) => of_refusal(refusal),
+        Problem::Refused(rejection) => of_rejection(rejection),
         Problem::InvalidRequest(detail)
         | Problem::InvalidKey(detail)
         | Problem::UnknownParameter(detail)
@@ -28,101 +28,101 @@ pub(super) fn of(problem: &Problem) -> String {
     }
 }
 
-fn of_refusal(refusal: &Refusal) -> String {
-    match refusal {
-        Refusal::Invalid(detail)
-        | Refusal::State(CommandError::Conflict { detail, .. })
-        | Refusal::Unavailable(Unavailable::NotReady(detail))
-        | Refusal::NotCapable(detail)
-        | Refusal::QuotaExceeded(detail) => detail.clone(),
-        Refusal::Unavailable(Unavailable::Quarantined(reason)) => format!("this member is quarantined: {reason}"),
-        Refusal::EmptyKey => "the key is empty; to list keys, use `/v1/kv?prefix=` without `/` before the `?`".to_owned(),
-        Refusal::KeyTooLarge { bytes } => format!("the key has {bytes} bytes, at most {MAX_KEY_BYTES} are allowed"),
-        Refusal::ValueTooLarge { max } => format!("the value is larger than {max} bytes (`limits.max_value_bytes`)"),
-        Refusal::State(CommandError::NotFound) => "key not found".to_owned(),
-        Refusal::State(CommandError::PreconditionFailed { current: Some(current) }) => {
+fn of_rejection(rejection: &RequestError) -> String {
+    match rejection {
+        RequestError::Invalid(detail)
+        | RequestError::State(CommandError::Conflict { detail, .. })
+        | RequestError::Unavailable(Unavailable::NotReady(detail))
+        | RequestError::NotCapable(detail)
+        | RequestError::QuotaExceeded(detail) => detail.clone(),
+        RequestError::Unavailable(Unavailable::Quarantined(reason)) => format!("this member is quarantined: {reason}"),
+        RequestError::EmptyKey => "the key is empty; to list keys, use `/v1/kv?prefix=` without `/` before the `?`".to_owned(),
+        RequestError::KeyTooLarge { bytes } => format!("the key has {bytes} bytes, at most {MAX_KEY_BYTES} are allowed"),
+        RequestError::ValueTooLarge { max } => format!("the value is larger than {max} bytes (`limits.max_value_bytes`)"),
+        RequestError::State(CommandError::NotFound) => "key not found".to_owned(),
+        RequestError::State(CommandError::PreconditionFailed { current: Some(current) }) => {
             format!("precondition failed: the key is at revision {current}")
         }
-        Refusal::State(CommandError::PreconditionFailed { current: None }) => "precondition failed: the key does not exist".to_owned(),
-        Refusal::State(CommandError::LeaseNotFound { id }) => {
+        RequestError::State(CommandError::PreconditionFailed { current: None }) => "precondition failed: the key does not exist".to_owned(),
+        RequestError::State(CommandError::LeaseNotFound { id }) => {
             format!("lease {id} not found (a lease created by `?ttl=` cannot be used for other keys)")
         }
-        Refusal::State(CommandError::LeaseExists { id }) => format!("lease {id} already exists"),
-        Refusal::State(CommandError::Auth(refusal)) => of_users(refusal),
-        Refusal::State(CommandError::MemberNotFound { id }) => format!("member {id} not found"),
-        Refusal::State(CommandError::RangeTooLarge { keys, max }) => {
+        RequestError::State(CommandError::LeaseExists { id }) => format!("lease {id} already exists"),
+        RequestError::State(CommandError::Auth(rejection)) => of_users(rejection),
+        RequestError::State(CommandError::MemberNotFound { id }) => format!("member {id} not found"),
+        RequestError::State(CommandError::RangeTooLarge { keys, max }) => {
             format!("the range contains {keys} keys, but one request can delete at most {max} (`limits.max_range_delete`)")
         }
-        Refusal::TooManyOperations { list, length, max } => {
+        RequestError::TooManyOperations { list, length, max } => {
             format!("`{}` has {length} elements, at most {max} are allowed", name(*list))
         }
-        Refusal::TxnTooDeep { max } => format!("transactions can be nested at most {max} levels deep"),
-        Refusal::PutTwice { list, key } => format!("`{}` puts the key `{}` twice", name(*list), shown(key)),
-        Refusal::PutAndDeleted { list, key } => format!("`{}` puts and deletes the key `{}`", name(*list), shown(key)),
-        Refusal::State(CommandError::AnswerTooLarge { max }) => {
+        RequestError::TxnTooDeep { max } => format!("transactions can be nested at most {max} levels deep"),
+        RequestError::PutTwice { list, key } => format!("`{}` puts the key `{}` twice", name(*list), shown(key)),
+        RequestError::PutAndDeleted { list, key } => format!("`{}` puts and deletes the key `{}`", name(*list), shown(key)),
+        RequestError::State(CommandError::ResponseTooLarge { max }) => {
             format!("the response would exceed {max} bytes: use a lower `limit` or `keys_only`, or list the keys with GET /v1/kv")
         }
-        Refusal::State(CommandError::TooManyKeys { max }) => {
+        RequestError::State(CommandError::TooManyKeys { max }) => {
             format!("the ranges of this transaction contain more than {max} keys: use narrower ranges, or GET /v1/kv")
         }
-        Refusal::State(CommandError::FutureRevision { current }) => {
+        RequestError::State(CommandError::FutureRevision { current }) => {
             format!("the requested revision is in the future: the current revision is {current}")
         }
-        Refusal::State(CommandError::Compacted { compacted_revision }) => format!(
+        RequestError::State(CommandError::Compacted { compacted_revision }) => format!(
             "history before revision {compacted_revision} is compacted. Read at {compacted_revision} or later. To resume a watch, \
              read the keys again and watch from {} or later",
             compacted_revision.saturating_add(1)
         ),
-        Refusal::State(CommandError::IdempotencyKeyReused) => {
+        RequestError::State(CommandError::IdempotencyKeyReused) => {
             "this `Idempotency-Key` was already used for a different request: use a new key for each request".to_owned()
         }
-        Refusal::State(CommandError::IdempotencyTableFull) => {
+        RequestError::State(CommandError::IdempotencyTableFull) => {
             "too many idempotency keys are stored (`idempotency.max_entries`): retry later".to_owned()
         }
-        Refusal::QueueFull => "the proposal queue is full (`raft.proposal_queue`): retry later".to_owned(),
-        Refusal::TooManySignIns => "too many password checks are pending: retry later, or authenticate with a token".to_owned(),
-        Refusal::TooManyLeases { max } => format!(
+        RequestError::QueueFull => "the proposal queue is full (`raft.proposal_queue`): retry later".to_owned(),
+        RequestError::TooManyLogins => "too many password checks are pending: retry later, or authenticate with a token".to_owned(),
+        RequestError::TooManyLeases { max } => format!(
             "this user has reached its limit of {max} leases (`limits.max_leases_per_user`, lower for users without permissions): \
              revoke unused leases"
         ),
-        Refusal::TooManyWatchers { max } => {
+        RequestError::TooManyWatchers { max } => {
             format!("this member has reached its limit of {max} watches and long polls (`limits.max_watchers`)")
         }
-        Refusal::Unavailable(Unavailable::NoLeader) => {
+        RequestError::Unavailable(Unavailable::NoLeader) => {
             "no leader accepted the request before the timeout. If `GET /status` shows a `leader`, increase `?timeout=`. Otherwise \
          check that a majority of the members is running. Reads with `?consistency=serializable` need no leader"
                 .to_owned()
         }
-        Refusal::Unavailable(Unavailable::ShuttingDown) => "this member is shutting down".to_owned(),
-        Refusal::Unavailable(Unavailable::Timeout(late)) => of_late(*late).to_owned(),
-        Refusal::State(CommandError::AlreadyApplied | CommandError::Void) | Refusal::Internal => {
+        RequestError::Unavailable(Unavailable::ShuttingDown) => "this member is shutting down".to_owned(),
+        RequestError::Unavailable(Unavailable::Timeout(late)) => of_late(*late).to_owned(),
+        RequestError::State(CommandError::AlreadyApplied | CommandError::Void) | RequestError::Internal => {
             "internal error: see the server log for the cause".to_owned()
         }
     }
 }
 
-fn of_users(refusal: &AuthRefusal) -> String {
-    match refusal {
-        AuthRefusal::NoCredentials => {
+fn of_users(rejection: &AuthError) -> String {
+    match rejection {
+        AuthError::NoCredentials => {
             "authentication is required: use `curl -u NAME` with a password or token, or send `Authorization: Bearer TOKEN` \
          (`METCD_TOKEN` for `metcd`)"
                 .to_owned()
         }
-        AuthRefusal::WrongCredentials => {
+        AuthError::WrongCredentials => {
             "the token or password is not valid: it is incorrect, expired or revoked, or belongs to another user".to_owned()
         }
-        AuthRefusal::Denied(needed) => format!("permission denied: the request requires {}", of_needed(needed)),
-        AuthRefusal::NoSuchUser(name) => format!("user `{}` not found", shown(name.as_bytes())),
-        AuthRefusal::NoSuchRole(name) => format!("role `{}` not found", shown(name.as_bytes())),
-        AuthRefusal::NoSuchToken(id) => format!("token {id} not found"),
-        AuthRefusal::Changed { current: Some(current) } => format!("precondition failed: the last change was at auth revision {current}"),
-        AuthRefusal::Changed { current: None } => "precondition failed: the user or role does not exist".to_owned(),
-        AuthRefusal::LastAdmin => {
+        AuthError::Denied(needed) => format!("permission denied: the request requires {}", of_needed(needed)),
+        AuthError::NoSuchUser(name) => format!("user `{}` not found", shown(name.as_bytes())),
+        AuthError::NoSuchRole(name) => format!("role `{}` not found", shown(name.as_bytes())),
+        AuthError::NoSuchToken(id) => format!("token {id} not found"),
+        AuthError::Changed { current: Some(current) } => format!("precondition failed: the last change was at auth revision {current}"),
+        AuthError::Changed { current: None } => "precondition failed: the user or role does not exist".to_owned(),
+        AuthError::LastAdmin => {
             "at least one user must have the role `root` and a password or a token without expiry: create one first (`POST \
              /v1/auth/tokens`)"
                 .to_owned()
         }
-        AuthRefusal::Invalid(detail) => (*detail).to_owned(),
+        AuthError::Invalid(detail) => (*detail).to_owned(),
     }
 }
 
@@ -168,14 +168,14 @@ fn shown(key: &[u8]) -> String {
     String::from_utf8_lossy(key).chars().take(64).collect()
 }
 
-fn of_late(late: Late) -> &'static str {
+fn of_late(late: TimeoutCause) -> &'static str {
     match late {
-        Late::Command => "the request timed out after it was proposed and may still be applied",
-        Late::Result => "the request was applied, but its result is no longer available",
-        Late::Leader => "the request timed out and may still be applied",
-        Late::Here => "the change is committed, but this member did not apply it before the timeout",
-        Late::Read => "a quorum did not confirm the read before the timeout",
-        Late::Behind => {
+        TimeoutCause::Command => "the request timed out after it was proposed and may still be applied",
+        TimeoutCause::Result => "the request was applied, but its result is no longer available",
+        TimeoutCause::Leader => "the request timed out and may still be applied",
+        TimeoutCause::Here => "the change is committed, but this member did not apply it before the timeout",
+        TimeoutCause::Read => "a quorum did not confirm the read before the timeout",
+        TimeoutCause::Behind => {
             "this member did not reach `min_revision` or the revision of the previous page before the timeout: check that the \
              revision exists (`revision` in `GET /status`)"
         }

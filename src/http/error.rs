@@ -11,13 +11,13 @@ use http::{HeaderValue, StatusCode, header};
 
 use super::conditions::Tag;
 use super::{detail, respond};
-use crate::api::{AuthRefusal, CommandError, ConflictCode, Outcome, Refusal, Refused, Unavailable};
+use crate::api::{AuthError, CommandError, ConflictCode, FailedRequest, Outcome, RequestError, Unavailable};
 
 /// An error from the member or from the HTTP layer.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Problem {
     /// A protocol-independent error.
-    Refused(Refusal),
+    Refused(RequestError),
     /// 400: malformed request. The detail names the field.
     InvalidRequest(String),
     /// 400: the key is missing or has an invalid escape.
@@ -51,7 +51,7 @@ pub(super) enum Problem {
 impl Problem {
     fn status_and_code(&self) -> (StatusCode, &'static str) {
         match self {
-            Problem::Refused(refusal) => of_refusal(refusal),
+            Problem::Refused(rejection) => of_rejection(rejection),
             Problem::InvalidRequest(_) => (StatusCode::BAD_REQUEST, "invalid_request"),
             Problem::InvalidKey(_) => (StatusCode::BAD_REQUEST, "invalid_key"),
             Problem::UnknownParameter(_) => (StatusCode::BAD_REQUEST, "unknown_parameter"),
@@ -70,57 +70,57 @@ impl Problem {
     }
 }
 
-fn of_refusal(refusal: &Refusal) -> (StatusCode, &'static str) {
-    match refusal {
-        Refusal::Invalid(_)
-        | Refusal::State(CommandError::RangeTooLarge { .. })
-        | Refusal::TooManyOperations { .. }
-        | Refusal::TxnTooDeep { .. }
-        | Refusal::PutTwice { .. }
-        | Refusal::PutAndDeleted { .. }
-        | Refusal::State(CommandError::AnswerTooLarge { .. } | CommandError::TooManyKeys { .. }) => {
+fn of_rejection(rejection: &RequestError) -> (StatusCode, &'static str) {
+    match rejection {
+        RequestError::Invalid(_)
+        | RequestError::State(CommandError::RangeTooLarge { .. })
+        | RequestError::TooManyOperations { .. }
+        | RequestError::TxnTooDeep { .. }
+        | RequestError::PutTwice { .. }
+        | RequestError::PutAndDeleted { .. }
+        | RequestError::State(CommandError::ResponseTooLarge { .. } | CommandError::TooManyKeys { .. }) => {
             (StatusCode::BAD_REQUEST, "invalid_request")
         }
-        Refusal::EmptyKey => (StatusCode::BAD_REQUEST, "invalid_key"),
-        Refusal::KeyTooLarge { .. } => (StatusCode::BAD_REQUEST, "key_too_large"),
-        Refusal::State(CommandError::FutureRevision { .. }) => (StatusCode::BAD_REQUEST, "future_revision"),
-        Refusal::State(CommandError::NotFound) => (StatusCode::NOT_FOUND, "not_found"),
-        Refusal::State(CommandError::LeaseNotFound { .. }) => (StatusCode::NOT_FOUND, "lease_not_found"),
-        Refusal::State(CommandError::LeaseExists { .. }) => (StatusCode::CONFLICT, "lease_exists"),
-        Refusal::State(CommandError::MemberNotFound { .. }) => (StatusCode::NOT_FOUND, "member_not_found"),
-        Refusal::State(CommandError::Auth(refusal)) => of_users(refusal),
-        Refusal::State(CommandError::Conflict { code, .. }) => (StatusCode::CONFLICT, conflict_code(*code)),
-        Refusal::State(CommandError::Compacted { .. }) => (StatusCode::GONE, "compacted"),
-        Refusal::State(CommandError::PreconditionFailed { .. }) => (StatusCode::PRECONDITION_FAILED, "precondition_failed"),
-        Refusal::ValueTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "value_too_large"),
-        Refusal::State(CommandError::IdempotencyKeyReused) => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
-        Refusal::QueueFull
-        | Refusal::TooManySignIns
-        | Refusal::State(CommandError::IdempotencyTableFull)
-        | Refusal::TooManyLeases { .. } => (StatusCode::TOO_MANY_REQUESTS, "overloaded"),
-        Refusal::TooManyWatchers { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many_watchers"),
-        Refusal::State(CommandError::AlreadyApplied | CommandError::Void) | Refusal::Internal => {
+        RequestError::EmptyKey => (StatusCode::BAD_REQUEST, "invalid_key"),
+        RequestError::KeyTooLarge { .. } => (StatusCode::BAD_REQUEST, "key_too_large"),
+        RequestError::State(CommandError::FutureRevision { .. }) => (StatusCode::BAD_REQUEST, "future_revision"),
+        RequestError::State(CommandError::NotFound) => (StatusCode::NOT_FOUND, "not_found"),
+        RequestError::State(CommandError::LeaseNotFound { .. }) => (StatusCode::NOT_FOUND, "lease_not_found"),
+        RequestError::State(CommandError::LeaseExists { .. }) => (StatusCode::CONFLICT, "lease_exists"),
+        RequestError::State(CommandError::MemberNotFound { .. }) => (StatusCode::NOT_FOUND, "member_not_found"),
+        RequestError::State(CommandError::Auth(rejection)) => of_users(rejection),
+        RequestError::State(CommandError::Conflict { code, .. }) => (StatusCode::CONFLICT, conflict_code(*code)),
+        RequestError::State(CommandError::Compacted { .. }) => (StatusCode::GONE, "compacted"),
+        RequestError::State(CommandError::PreconditionFailed { .. }) => (StatusCode::PRECONDITION_FAILED, "precondition_failed"),
+        RequestError::ValueTooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "value_too_large"),
+        RequestError::State(CommandError::IdempotencyKeyReused) => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
+        RequestError::QueueFull
+        | RequestError::TooManyLogins
+        | RequestError::State(CommandError::IdempotencyTableFull)
+        | RequestError::TooManyLeases { .. } => (StatusCode::TOO_MANY_REQUESTS, "overloaded"),
+        RequestError::TooManyWatchers { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many_watchers"),
+        RequestError::State(CommandError::AlreadyApplied | CommandError::Void) | RequestError::Internal => {
             (StatusCode::INTERNAL_SERVER_ERROR, "internal")
         }
-        Refusal::Unavailable(Unavailable::NoLeader) => (StatusCode::SERVICE_UNAVAILABLE, "no_leader"),
-        Refusal::Unavailable(Unavailable::ShuttingDown) => (StatusCode::SERVICE_UNAVAILABLE, "shutting_down"),
-        Refusal::Unavailable(Unavailable::NotReady(_)) | Refusal::NotCapable(_) => (StatusCode::SERVICE_UNAVAILABLE, "not_ready"),
-        Refusal::Unavailable(Unavailable::Quarantined(_)) => (StatusCode::SERVICE_UNAVAILABLE, "quarantined"),
-        Refusal::Unavailable(Unavailable::Timeout(_)) => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
-        Refusal::QuotaExceeded(_) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
+        RequestError::Unavailable(Unavailable::NoLeader) => (StatusCode::SERVICE_UNAVAILABLE, "no_leader"),
+        RequestError::Unavailable(Unavailable::ShuttingDown) => (StatusCode::SERVICE_UNAVAILABLE, "shutting_down"),
+        RequestError::Unavailable(Unavailable::NotReady(_)) | RequestError::NotCapable(_) => (StatusCode::SERVICE_UNAVAILABLE, "not_ready"),
+        RequestError::Unavailable(Unavailable::Quarantined(_)) => (StatusCode::SERVICE_UNAVAILABLE, "quarantined"),
+        RequestError::Unavailable(Unavailable::Timeout(_)) => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
+        RequestError::QuotaExceeded(_) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
     }
 }
 
-fn of_users(refusal: &AuthRefusal) -> (StatusCode, &'static str) {
-    match refusal {
-        AuthRefusal::NoCredentials | AuthRefusal::WrongCredentials => (StatusCode::UNAUTHORIZED, "unauthenticated"),
-        AuthRefusal::Denied(_) => (StatusCode::FORBIDDEN, "permission_denied"),
-        AuthRefusal::NoSuchUser(_) => (StatusCode::NOT_FOUND, "user_not_found"),
-        AuthRefusal::NoSuchRole(_) => (StatusCode::NOT_FOUND, "role_not_found"),
-        AuthRefusal::NoSuchToken(_) => (StatusCode::NOT_FOUND, "token_not_found"),
-        AuthRefusal::Changed { .. } => (StatusCode::PRECONDITION_FAILED, "precondition_failed"),
-        AuthRefusal::LastAdmin => (StatusCode::CONFLICT, "last_admin"),
-        AuthRefusal::Invalid(_) => (StatusCode::BAD_REQUEST, "invalid_request"),
+fn of_users(rejection: &AuthError) -> (StatusCode, &'static str) {
+    match rejection {
+        AuthError::NoCredentials | AuthError::WrongCredentials => (StatusCode::UNAUTHORIZED, "unauthenticated"),
+        AuthError::Denied(_) => (StatusCode::FORBIDDEN, "permission_denied"),
+        AuthError::NoSuchUser(_) => (StatusCode::NOT_FOUND, "user_not_found"),
+        AuthError::NoSuchRole(_) => (StatusCode::NOT_FOUND, "role_not_found"),
+        AuthError::NoSuchToken(_) => (StatusCode::NOT_FOUND, "token_not_found"),
+        AuthError::Changed { .. } => (StatusCode::PRECONDITION_FAILED, "precondition_failed"),
+        AuthError::LastAdmin => (StatusCode::CONFLICT, "last_admin"),
+        AuthError::Invalid(_) => (StatusCode::BAD_REQUEST, "invalid_request"),
     }
 }
 
@@ -153,8 +153,8 @@ impl Problem {
     /// Returns the `outcome` of a failed write: `unknown` if it may still be applied.
     fn outcome(&self) -> &'static str {
         // The HTTP layer rejects requests before they have any effect.
-        let Problem::Refused(refusal) = self else { return "not_applied" };
-        match refusal.outcome() {
+        let Problem::Refused(rejection) = self else { return "not_applied" };
+        match rejection.outcome() {
             Outcome::NotApplied => "not_applied",
             // A failed read after a write does not reveal the outcome of the write.
             Outcome::Unknown | Outcome::NotAMutation => "unknown",
@@ -171,8 +171,8 @@ impl Problem {
         if let Problem::WeakTag { current, .. } = self {
             return Some(*current);
         }
-        let Problem::Refused(Refusal::State(
-            CommandError::PreconditionFailed { current } | CommandError::Auth(AuthRefusal::Changed { current }),
+        let Problem::Refused(RequestError::State(
+            CommandError::PreconditionFailed { current } | CommandError::Auth(AuthError::Changed { current }),
         )) = self
         else {
             return None;
@@ -193,16 +193,16 @@ pub(super) struct ApiError {
     pub(super) replayed: bool,
 }
 
-impl From<Refusal> for ApiError {
-    fn from(refusal: Refusal) -> ApiError {
-        Problem::Refused(refusal).into()
+impl From<RequestError> for ApiError {
+    fn from(rejection: RequestError) -> ApiError {
+        Problem::Refused(rejection).into()
     }
 }
 
-impl From<Refused> for ApiError {
-    fn from(refused: Refused) -> ApiError {
+impl From<FailedRequest> for ApiError {
+    fn from(refused: FailedRequest) -> ApiError {
         ApiError {
-            problem: Problem::Refused(refused.refusal),
+            problem: Problem::Refused(refused.rejection),
             revision: refused.revision,
             health: false,
             replayed: refused.replayed,
@@ -223,16 +223,16 @@ impl From<Problem> for ApiError {
 
 impl ApiError {
     /// Creates an error that occurred at a revision.
-    pub(super) fn at(refusal: Refusal, revision: u64) -> ApiError {
+    pub(super) fn at(rejection: RequestError, revision: u64) -> ApiError {
         ApiError {
             revision: Some(revision),
-            ..refusal.into()
+            ..rejection.into()
         }
     }
 
     /// Prefixes the message with a location in the JSON body.
     pub(super) fn within(mut self, part: &str) -> ApiError {
-        if self.problem == Problem::Refused(Refusal::EmptyKey) {
+        if self.problem == Problem::Refused(RequestError::EmptyKey) {
             self.problem = Problem::InvalidKey(self.problem.detail());
         }
         if let Problem::InvalidRequest(detail) | Problem::InvalidKey(detail) = &mut self.problem {
@@ -276,7 +276,7 @@ impl ApiError {
         if mutation {
             let _ = write!(body, r#","outcome":"{}""#, self.problem.outcome());
         }
-        if let Problem::Refused(Refusal::State(CommandError::Compacted { compacted_revision })) = self.problem {
+        if let Problem::Refused(RequestError::State(CommandError::Compacted { compacted_revision })) = self.problem {
             let _ = write!(body, r#","compacted_revision":{compacted_revision}"#);
         }
         if self.health {
@@ -294,7 +294,7 @@ impl ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::Late;
+    use crate::api::TimeoutCause;
 
     fn body(error: ApiError, mutation: bool) -> serde_json::Value {
         serde_json::from_str(&error.body(mutation)).unwrap()
@@ -311,27 +311,30 @@ mod tests {
 
     #[test]
     fn the_outcome_is_unknown_only_where_the_change_may_still_happen() {
-        for (refusal, outcome) in [
-            (Refusal::Unavailable(Unavailable::Timeout(Late::Command)), "unknown"),
-            (Refusal::Unavailable(Unavailable::Timeout(Late::Here)), "unknown"),
-            (Refusal::Internal, "unknown"),
-            (Refusal::Unavailable(Unavailable::NoLeader), "not_applied"),
-            (Refusal::QueueFull, "not_applied"),
-            (Refusal::State(CommandError::PreconditionFailed { current: None }), "not_applied"),
+        for (rejection, outcome) in [
+            (RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Command)), "unknown"),
+            (RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Here)), "unknown"),
+            (RequestError::Internal, "unknown"),
+            (RequestError::Unavailable(Unavailable::NoLeader), "not_applied"),
+            (RequestError::QueueFull, "not_applied"),
+            (
+                RequestError::State(CommandError::PreconditionFailed { current: None }),
+                "not_applied",
+            ),
         ] {
-            assert_eq!(body(refusal.clone().into(), true)["outcome"], outcome, "{refusal:?}");
-            assert!(body(refusal.into(), false).get("outcome").is_none());
+            assert_eq!(body(rejection.clone().into(), true)["outcome"], outcome, "{rejection:?}");
+            assert!(body(rejection.into(), false).get("outcome").is_none());
         }
         assert_eq!(body(Problem::RequestTimeout.into(), true)["outcome"], "not_applied");
     }
 
     #[test]
     fn headers_follow_the_problem() {
-        let failed = ApiError::at(Refusal::State(CommandError::PreconditionFailed { current: Some(7) }), 9).into_response(true);
+        let failed = ApiError::at(RequestError::State(CommandError::PreconditionFailed { current: Some(7) }), 9).into_response(true);
         assert_eq!(failed.status(), 412);
         assert_eq!(failed.headers()["etag"], "\"7\"");
         assert_eq!(failed.headers()["metcd-revision"], "9");
-        let full = ApiError::from(Refusal::QueueFull).into_response(true);
+        let full = ApiError::from(RequestError::QueueFull).into_response(true);
         assert_eq!(
             (full.status().as_u16(), &full.headers()["retry-after"]),
             (429, &HeaderValue::from_static("1"))
@@ -342,7 +345,7 @@ mod tests {
     #[test]
     fn compacted_names_the_revision() {
         assert_eq!(
-            body(Refusal::State(CommandError::Compacted { compacted_revision: 5 }).into(), false)["compacted_revision"],
+            body(RequestError::State(CommandError::Compacted { compacted_revision: 5 }).into(), false)["compacted_revision"],
             5
         );
     }

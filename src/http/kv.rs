@@ -7,18 +7,18 @@ use http::{HeaderValue, StatusCode, header};
 use tokio::time::Instant;
 
 use super::accept::{Form, negotiate};
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::conditions::{ConditionHeaders, Tags};
 use super::error::ApiError;
 use super::json::{self, invalid};
 use super::respond;
-use crate::api::{self, Applied, CommandError, Delete, KeyValue, MAX_TTL, Put, Refusal, Seen};
+use crate::api::{self, CommandError, Delete, GetResult, KeyValue, MAX_TTL, Put, RequestError, WriteResult};
 
 /// Upper limit of `?wait=`.
 const MAX_WAIT: Duration = Duration::from_secs(600);
 
 /// `PUT /{key}`
-pub(super) async fn put(call: &mut Call<'_>) -> Reply {
+pub(super) async fn put(call: &mut HttpCall<'_>) -> Reply {
     api::check_key(&call.argument)?;
     let context = call.context()?;
     let ttl = call.params.duration("ttl", false, MAX_TTL)?;
@@ -62,7 +62,7 @@ pub(super) async fn put(call: &mut Call<'_>) -> Reply {
 }
 
 /// `DELETE /{key}`
-pub(super) async fn delete(call: &mut Call<'_>) -> Reply {
+pub(super) async fn delete(call: &mut HttpCall<'_>) -> Reply {
     api::check_key(&call.argument)?;
     let context = call.context()?;
     let want_prev = call.params.flag("prev")?;
@@ -86,7 +86,7 @@ pub(super) async fn delete(call: &mut Call<'_>) -> Reply {
 }
 
 /// `{"revision":…,"prev":<KV object or null>}`
-fn with_prev<T>(applied: &Applied<T>, prev: Option<&KeyValue>) -> Response {
+fn with_prev<T>(applied: &WriteResult<T>, prev: Option<&KeyValue>) -> Response {
     let mut body = Vec::with_capacity(256);
     json::write_number(&mut body, "{\"revision\":", applied.revision);
     body.extend_from_slice(b",\"prev\":");
@@ -99,7 +99,7 @@ fn with_prev<T>(applied: &Applied<T>, prev: Option<&KeyValue>) -> Response {
 }
 
 /// `GET /{key}` and `HEAD /{key}`
-pub(super) async fn get(call: &mut Call<'_>) -> Reply {
+pub(super) async fn get(call: &mut HttpCall<'_>) -> Reply {
     api::check_key(&call.argument)?;
     let mut context = call.read_context()?;
     let revision = call.params.revision("revision")?;
@@ -149,12 +149,12 @@ fn still_names(tags: &Tags, kv: Option<&KeyValue>) -> bool {
     kv.is_some_and(|kv| tags.names(kv.mod_revision))
 }
 
-fn answer(Seen { revision: at, kv }: Seen, conditions: &ConditionHeaders, form: Form) -> Reply {
+fn answer(GetResult { revision: at, kv }: GetResult, conditions: &ConditionHeaders, form: Form) -> Reply {
     let Some(kv) = kv else {
-        return Err(ApiError::at(Refusal::State(CommandError::NotFound), at));
+        return Err(ApiError::at(RequestError::State(CommandError::NotFound), at));
     };
     if !conditions.if_match_holds(Some(&kv)) {
-        let failed = Refusal::State(CommandError::PreconditionFailed {
+        let failed = RequestError::State(CommandError::PreconditionFailed {
             current: Some(kv.mod_revision),
         });
         return Err(conditions.explain(ApiError::at(failed, at)));
@@ -212,8 +212,8 @@ mod tests {
         })
     }
 
-    fn seen(kv: Option<KeyValue>) -> Seen {
-        Seen { revision: 9, kv }
+    fn seen(kv: Option<KeyValue>) -> GetResult {
+        GetResult { revision: 9, kv }
     }
 
     fn names(revision: u64) -> Option<Tags> {
@@ -255,11 +255,11 @@ mod tests {
         };
         assert_eq!(
             answer(seen(kv()), &other, Form::Raw).unwrap_err(),
-            ApiError::at(Refusal::State(CommandError::PreconditionFailed { current: Some(7) }), 9)
+            ApiError::at(RequestError::State(CommandError::PreconditionFailed { current: Some(7) }), 9)
         );
         assert_eq!(
             answer(seen(None), &other, Form::Raw).unwrap_err(),
-            ApiError::at(Refusal::State(CommandError::NotFound), 9)
+            ApiError::at(RequestError::State(CommandError::NotFound), 9)
         );
     }
 

@@ -4,7 +4,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::error::ApiError;
 use super::json::{invalid, parse, seconds};
 use super::params::decimal;
@@ -42,10 +42,10 @@ impl GrantJson {
 }
 
 /// `POST /v1/leases`
-pub(super) async fn grant(call: &mut Call<'_>) -> Reply {
+pub(super) async fn grant(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
-    call.refuse_conditions()?;
+    call.reject_conditions()?;
     let body = call.read_body(context.deadline).await?;
     let idempotency = call.idempotency(None, &body)?;
     let asked: GrantJson = parse(&body)?;
@@ -70,7 +70,7 @@ pub(super) fn ttl_ms(ttl_seconds: f64) -> Result<u64, ApiError> {
 }
 
 /// `GET /v1/leases`
-pub(super) async fn list(call: &mut Call<'_>) -> Reply {
+pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     let Leases { revision, leases } = call.app.api.leases(&context).await?;
@@ -91,7 +91,7 @@ fn describe(lease: &LeaseInfo) -> Value {
 }
 
 /// `GET /v1/leases/{id}`
-pub(super) async fn show(call: &mut Call<'_>) -> Reply {
+pub(super) async fn show(call: &mut HttpCall<'_>) -> Reply {
     let id = lease_id(call)?;
     let context = call.read_context()?;
     call.params.finish()?;
@@ -115,7 +115,7 @@ pub(super) async fn show(call: &mut Call<'_>) -> Reply {
 }
 
 /// `POST /v1/leases/{id}/keepalive`
-pub(super) async fn keep_alive(call: &mut Call<'_>) -> Reply {
+pub(super) async fn keep_alive(call: &mut HttpCall<'_>) -> Reply {
     let id = lease_id(call)?;
     let context = call.context()?;
     let left = call.params.duration("remaining", false, MAX_TTL)?;
@@ -130,18 +130,18 @@ pub(super) async fn keep_alive(call: &mut Call<'_>) -> Reply {
 }
 
 /// `DELETE /v1/leases/{id}`
-pub(super) async fn revoke(call: &mut Call<'_>) -> Reply {
+pub(super) async fn revoke(call: &mut HttpCall<'_>) -> Reply {
     let id = lease_id(call)?;
     let context = call.context()?;
     call.params.finish()?;
-    call.refuse_conditions()?;
+    call.reject_conditions()?;
     let idempotency = call.idempotency(None, b"")?;
     let applied = call.app.api.revoke_lease(&context, id, idempotency).await?;
     let body = json!({"revision": applied.revision, "deleted": applied.result});
     Ok(respond::applied(&applied, respond::json(StatusCode::OK, &body)))
 }
 
-fn lease_id(call: &Call<'_>) -> Result<u64, ApiError> {
+fn lease_id(call: &HttpCall<'_>) -> Result<u64, ApiError> {
     decimal(&call.argument)
         .filter(|&id| id > 0)
         .ok_or_else(|| invalid("a lease ID must be a positive decimal number".to_owned()))

@@ -10,7 +10,7 @@ use futures_util::stream;
 use http::{HeaderName, HeaderValue, StatusCode, header};
 
 use super::accept::{Form, negotiate};
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::error::ApiError;
 use super::folders;
 use super::json::{self, invalid};
@@ -31,7 +31,7 @@ pub(super) const MAX_LIMIT: u64 = 10_000;
 const MAX_PAGE_BYTES: usize = 16 << 20;
 
 /// `GET /v1/kv`
-pub(super) async fn list(call: &mut Call<'_>) -> Reply {
+pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     let mut context = call.read_context()?;
     let span = span::from_params(&mut call.params)?.unwrap_or_else(|| KeySpan::prefix(b""));
     let mut query = RangeQuery {
@@ -208,7 +208,7 @@ impl Lines {
         let page = self.range.next().await;
         Some(match page {
             Ok(page) => Ok(self.encode(&page)),
-            Err(refused) => Err(io::Error::other(ApiError::from(refused).problem.code())),
+            Err(failed) => Err(io::Error::other(ApiError::from(failed).problem.code())),
         })
     }
 
@@ -237,11 +237,11 @@ impl Lines {
 }
 
 /// `DELETE /v1/kv`
-pub(super) async fn delete_range(call: &mut Call<'_>) -> Reply {
+pub(super) async fn delete_range(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     let span = span::from_params(&mut call.params)?;
     let (start, end) = (call.params.bytes("start"), call.params.bytes("end"));
-    span::refuse_bare_start(start.as_deref(), end.as_deref())?;
+    span::reject_bare_start(start.as_deref(), end.as_deref())?;
     if call.params.is_bare("prefix") {
         return Err(invalid("`prefix` has no value; to delete all keys, use `prefix=`".to_owned()));
     }
@@ -251,7 +251,7 @@ pub(super) async fn delete_range(call: &mut Call<'_>) -> Reply {
             "`prefix`, `start` or `end` is required; `prefix=` deletes all keys".to_owned(),
         ));
     };
-    call.refuse_conditions()?;
+    call.reject_conditions()?;
     let idempotency = call.idempotency(None, b"")?;
     let delete = DeleteRange {
         span,
@@ -263,7 +263,7 @@ pub(super) async fn delete_range(call: &mut Call<'_>) -> Reply {
 }
 
 /// `GET /v1/hash`
-pub(super) async fn hash(call: &mut Call<'_>) -> Reply {
+pub(super) async fn hash(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     let revision = call.params.revision("revision")?;
     call.params.finish()?;

@@ -5,7 +5,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::error::ApiError;
 use super::json::{Object, invalid};
 use super::params::decimal;
@@ -55,7 +55,7 @@ pub(super) struct TransferJson {
 }
 
 /// `GET /members`
-pub(super) async fn list(call: &mut Call<'_>) -> Reply {
+pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     let found = call.app.api.members(&context).await?;
@@ -102,7 +102,7 @@ fn changed(status: StatusCode, changed: &Changed) -> Response {
 }
 
 /// `POST /members`
-pub(super) async fn add(call: &mut Call<'_>) -> Reply {
+pub(super) async fn add(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
     let member = new_member(call.read_json(context.deadline).await?)?;
@@ -115,7 +115,7 @@ pub(super) async fn add(call: &mut Call<'_>) -> Reply {
 }
 
 /// `POST /members/replace`
-pub(super) async fn replace(call: &mut Call<'_>) -> Reply {
+pub(super) async fn replace(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
     let replace: ReplaceJson = call.read_json(context.deadline).await?;
@@ -139,7 +139,7 @@ pub(super) async fn replace(call: &mut Call<'_>) -> Reply {
 }
 
 /// `POST /members/{id}/promote`
-pub(super) async fn promote(call: &mut Call<'_>) -> Reply {
+pub(super) async fn promote(call: &mut HttpCall<'_>) -> Reply {
     let id = member_id(call)?;
     let context = call.context()?;
     call.params.finish()?;
@@ -148,7 +148,7 @@ pub(super) async fn promote(call: &mut Call<'_>) -> Reply {
 }
 
 /// `PATCH /members/{id}`
-pub(super) async fn update(call: &mut Call<'_>) -> Reply {
+pub(super) async fn update(call: &mut HttpCall<'_>) -> Reply {
     let id = member_id(call)?;
     let context = call.context()?;
     call.params.finish()?;
@@ -171,7 +171,7 @@ pub(super) async fn update(call: &mut Call<'_>) -> Reply {
 }
 
 /// `DELETE /members/{id}`
-pub(super) async fn remove(call: &mut Call<'_>) -> Reply {
+pub(super) async fn remove(call: &mut HttpCall<'_>) -> Reply {
     let id = member_id(call)?;
     let context = call.context()?;
     let force = call.params.flag("force")?;
@@ -181,14 +181,14 @@ pub(super) async fn remove(call: &mut Call<'_>) -> Reply {
 }
 
 /// `GET /leader`
-pub(super) async fn leader(call: &mut Call<'_>) -> Reply {
+pub(super) async fn leader(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     Ok(describe_leader(&call.app.api.leader(&context).await?))
 }
 
 /// `POST /leader`
-pub(super) async fn transfer(call: &mut Call<'_>) -> Reply {
+pub(super) async fn transfer(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
     let TransferJson { id: to } = call.read_json(context.deadline).await?;
@@ -200,7 +200,7 @@ fn describe_leader(leader: &Leader) -> Response {
     respond::json(StatusCode::OK, &body)
 }
 
-fn member_id(call: &Call<'_>) -> Result<u64, ApiError> {
+fn member_id(call: &HttpCall<'_>) -> Result<u64, ApiError> {
     decimal(&call.argument).filter(|&id| id > 0).ok_or_else(|| {
         invalid("a member ID must be a positive decimal number; for keys that start with `members/`, use `/v1/kv/members/…`".to_owned())
     })

@@ -17,7 +17,7 @@ use prometheus_client::registry::Registry;
 
 use super::App;
 use super::route::Route;
-use crate::api::{Figures, Histogram, HistogramView, PeerMetrics, PeerProgress, Role, Status, StreamMetrics};
+use crate::api::{Histogram, HistogramView, MemberMetrics, PeerMetrics, PeerProgress, Role, Status, StreamMetrics};
 
 const ROUTES: usize = Route::ALL.len();
 /// The statuses that have a counter. All other statuses are counted as 0.
@@ -53,9 +53,9 @@ impl Metrics {
 }
 
 /// Encodes all metrics in the OpenMetrics format.
-pub(super) fn scrape(app: &Arc<App>, status: Status, figures: Figures) -> Result<String, fmt::Error> {
+pub(super) fn scrape(app: &Arc<App>, status: Status, metrics: MemberMetrics) -> Result<String, fmt::Error> {
     let mut named_otherwise = Registry::default();
-    named_otherwise.register_collector(app.etcd.figures(status.clone(), figures.clone()));
+    named_otherwise.register_collector(app.etcd.metrics(status.clone(), metrics.clone()));
     // `etcdctl check datascale` requires the standard name.
     let memory = ConstGauge::new(i64::try_from(resident_bytes()).unwrap_or(i64::MAX));
     named_otherwise.register("process_resident_memory_bytes", "Resident memory of the process in bytes", memory);
@@ -63,7 +63,7 @@ pub(super) fn scrape(app: &Arc<App>, status: Status, figures: Figures) -> Result
     registry.register_collector(Box::new(Scrape {
         app: app.clone(),
         status,
-        figures,
+        metrics,
     }));
     let mut page = String::with_capacity(16 << 10);
     text::encode_registry(&mut page, &named_otherwise)?;
@@ -90,7 +90,7 @@ pub(super) fn plain(page: &str) -> String {
 struct Scrape {
     app: Arc<App>,
     status: Status,
-    figures: Figures,
+    metrics: MemberMetrics,
 }
 
 impl fmt::Debug for Scrape {
@@ -101,13 +101,13 @@ impl fmt::Debug for Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let Scrape { app, status, figures } = self;
+        let Scrape { app, status, metrics } = self;
         encode_build(app, &mut encoder)?;
         encode_requests(&app.metrics, &mut encoder)?;
         encode_durations(&app.metrics, &mut encoder)?;
-        encode_node(figures, &mut encoder)?;
+        encode_node(metrics, &mut encoder)?;
         encode_peers(status, &mut encoder)?;
-        encode_queues(&figures.peers, &mut encoder)?;
+        encode_queues(&metrics.peers, &mut encoder)?;
         if let Some(seconds) = app.connections.view().certificate_seconds {
             let help = "Seconds until the certificate of the client listener expires, negative after expiry";
             ConstGauge::new(seconds).encode(encoder.encode_descriptor("tls_expiry_seconds", help, None, MetricType::Gauge)?)?;
@@ -173,22 +173,22 @@ fn encode_histogram(mut encoder: MetricEncoder<'_>, view: &HistogramView) -> Res
 }
 
 /// Encodes the latency histograms of the log, apply and snapshots.
-fn encode_node(figures: &Figures, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+fn encode_node(metrics: &MemberMetrics, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     for (name, help, histogram) in [
         (
             "wal_append_duration_seconds",
             "Latency of appends to the write-ahead log, including the sync",
-            &figures.wal_appends,
+            &metrics.wal_appends,
         ),
         (
             "wal_sync_duration_seconds",
             "Latency of syncs of the write-ahead log (includes the write for raft-engine and RocksDB)",
-            &figures.wal_syncs,
+            &metrics.wal_syncs,
         ),
         (
             "apply_duration_seconds",
             "Time to apply a batch of committed entries to the store",
-            &figures.applies,
+            &metrics.applies,
         ),
     ] {
         encode_histogram(encoder.encode_descriptor(name, help, None, MetricType::Histogram)?, histogram)?;
@@ -196,9 +196,9 @@ fn encode_node(figures: &Figures, encoder: &mut DescriptorEncoder<'_>) -> Result
     let help = "Time to write, send or install a snapshot";
     let mut family = encoder.encode_descriptor("snapshot_duration_seconds", help, None, MetricType::Histogram)?;
     for (kind, histogram) in [
-        ("write", &figures.snapshots_written),
-        ("send", &figures.snapshots_sent),
-        ("install", &figures.snapshots_installed),
+        ("write", &metrics.snapshots_written),
+        ("send", &metrics.snapshots_sent),
+        ("install", &metrics.snapshots_installed),
     ] {
         encode_histogram(family.encode_family(&[("kind", kind)])?, histogram)?;
     }
@@ -207,10 +207,10 @@ fn encode_node(figures: &Figures, encoder: &mut DescriptorEncoder<'_>) -> Result
 
 /// Encodes the replication progress of each peer, which only the leader knows.
 fn encode_peers(status: &Status, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-    type Figure<'a> = (&'static str, &'static str, &'a dyn Fn(&PeerProgress) -> u64);
+    type Metric<'a> = (&'static str, &'static str, &'a dyn Fn(&PeerProgress) -> u64);
     let status = &status.node;
     let progress = status.peers.iter().filter(|peer| peer.id != status.id);
-    let of_peers: [Figure<'_>; 3] = [
+    let of_peers: [Metric<'_>; 3] = [
         (
             "peer_match_index",
             "Highest log index replicated to a peer (leader only)",
@@ -238,8 +238,8 @@ fn encode_peers(status: &Status, encoder: &mut DescriptorEncoder<'_>) -> Result<
 
 fn encode_queues(queues: &[PeerMetrics], encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     /// Name, help, whether it is a counter, and its value.
-    type Figure = (&'static str, &'static str, bool, fn(&StreamMetrics) -> u64);
-    let figures: [Figure; 4] = [
+    type Metric = (&'static str, &'static str, bool, fn(&StreamMetrics) -> u64);
+    let metrics: [Metric; 4] = [
         ("peer_queue_messages", "Number of messages queued for a peer", false, |stream| {
             stream.queued as u64
         }),
@@ -254,7 +254,7 @@ fn encode_queues(queues: &[PeerMetrics], encoder: &mut DescriptorEncoder<'_>) ->
             stream.failures
         }),
     ];
-    for (name, help, is_counter, value) in figures {
+    for (name, help, is_counter, value) in metrics {
         let kind = if is_counter { MetricType::Counter } else { MetricType::Gauge };
         let mut family = encoder.encode_descriptor(name, help, None, kind)?;
         for queue in queues {
@@ -292,7 +292,7 @@ impl Scrape {
             (
                 "peer_plain_connections",
                 "Number of open plaintext peer connections while tls.peer is set",
-                self.figures.plain_peer_connections as u64,
+                self.metrics.plain_peer_connections as u64,
             ),
             ("watchers", "Number of open watches and long polls", self.status.watchers as u64),
             ("process_resident_bytes", "Resident memory of the process", resident_bytes()),
@@ -330,18 +330,18 @@ impl Scrape {
     }
 
     fn store_gauges(&self) -> Vec<Row> {
-        let (status, figures) = (&self.status, &self.figures);
+        let (status, metrics) = (&self.status, &self.metrics);
         vec![
             ("store_bytes", "Logical bytes of keys, values and history", status.store_bytes),
             (
                 "store_limit_bytes",
                 "Store quota (limits.max_store_bytes) at which writes fail with 507, 0 if unlimited",
-                figures.max_store_bytes,
+                metrics.max_store_bytes,
             ),
             (
                 "disk_full",
                 "1 if writes fail with 507 because free disk space is below limits.min_free_disk",
-                u64::from(figures.is_refusing_writes),
+                u64::from(metrics.is_refusing_writes),
             ),
             ("store_revision", "Current revision", status.revision),
             (
@@ -353,7 +353,7 @@ impl Scrape {
             (
                 "idempotency_entries",
                 "Number of stored idempotency keys",
-                figures.idempotency_keys as u64,
+                metrics.idempotency_keys as u64,
             ),
             (
                 "idempotency_limit_entries",
@@ -364,7 +364,7 @@ impl Scrape {
     }
 
     fn counters(&self) -> Vec<Row> {
-        let (app, figures) = (&self.app, &self.figures);
+        let (app, metrics) = (&self.app, &self.metrics);
         let connections = app.connections.view();
         vec![
             (
@@ -380,18 +380,18 @@ impl Scrape {
             (
                 "raft_leader_changes",
                 "Number of leader changes seen, including the loss of the leader",
-                figures.leader_changes,
+                metrics.leader_changes,
             ),
             ("wal_syncs", "Number of syncs of the write-ahead log", self.status.node.wal_syncs),
             (
                 "wal_entries",
                 "Number of entries appended to the write-ahead log",
-                figures.wal_entries,
+                metrics.wal_entries,
             ),
             (
                 "wal_entry_bytes",
                 "Bytes of entries appended to the write-ahead log",
-                figures.wal_entry_bytes,
+                metrics.wal_entry_bytes,
             ),
             (
                 "log_lines_dropped",

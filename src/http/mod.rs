@@ -1,7 +1,7 @@
 //! The HTTP API.
 //!
 //! A request passes [`route::resolve`] (path to route) → `Guard` (host and origin checks) → one handler → `finish` (common headers). A
-//! handler parses its [`call::Call`], calls the [`Api`], and returns a response or an [`error::ApiError`], which determines the status
+//! handler parses its [`call::HttpCall`], calls the [`Api`], and returns a response or an [`error::ApiError`], which determines the status
 //! code.
 //!
 //! Invariants:
@@ -22,6 +22,7 @@ mod call;
 mod changes;
 mod compress;
 mod conditions;
+mod credentials;
 mod detail;
 mod error;
 mod folders;
@@ -40,7 +41,6 @@ mod percent;
 mod probes;
 mod respond;
 mod route;
-mod sign_in;
 mod slow;
 mod span;
 mod starting;
@@ -69,7 +69,7 @@ use tracing::Instrument as _;
 pub use starting::Starting;
 
 use self::body::RequestBody;
-use self::call::{Call, Reply};
+use self::call::{HttpCall, Reply};
 use self::guard::Guard;
 use self::metrics::Metrics;
 use self::params::Params;
@@ -169,24 +169,24 @@ where
 
 /// Serves a gRPC call. The HTTP status is always 200, because gRPC has a separate status.
 async fn serve_grpc(app: &App, request: Request<Body>) -> Response {
-    let has_users = app.api.has_users();
-    app.connections.set_authentication(has_users);
-    let is_about_users = is_about_users(request.uri().path());
-    if !app.config.log.access_log && !has_users && !is_about_users {
+    let is_auth_enabled = app.api.is_auth_enabled();
+    app.connections.set_authentication(is_auth_enabled);
+    let is_auth_request = is_auth_request(request.uri().path());
+    if !app.config.log.access_log && !is_auth_enabled && !is_auth_request {
         return app.etcd.grpc(request).await;
     }
     let (arrived, received) = (Instant::now(), request.body().size_hint().lower());
     let (mut parts, body) = request.into_parts();
-    if is_about_users && etcd::Kind::of(parts.uri.path()) == etcd::Kind::SignIn {
+    if is_auth_request && etcd::Kind::of(parts.uri.path()) == etcd::Kind::SignIn {
         parts.extensions.insert(ClaimedUser::default());
     }
-    protect_connection(app, has_users, &parts, || etcd::caller_of(&parts.headers));
+    protect_connection(app, is_auth_enabled, &parts, || etcd::caller_of(&parts.headers));
     let response = app.etcd.grpc(Request::from_parts(parts.clone(), body)).await;
-    if is_about_users {
-        app.connections.tell_addresses();
+    if is_auth_request {
+        app.connections.expose_addresses();
     }
     let mut is_logged = app.config.log.access_log;
-    if has_users || app.api.has_users() {
+    if is_auth_enabled || app.api.is_auth_enabled() {
         is_logged &= audit::note_grpc(app, &parts, &response);
     }
     if is_logged {
@@ -196,22 +196,22 @@ async fn serve_grpc(app: &App, request: Request<Body>) -> Response {
 }
 
 /// Returns whether the request can create users or enable authentication. Client addresses are needed from then on.
-fn is_about_users(path: &str) -> bool {
+fn is_auth_request(path: &str) -> bool {
     ["/v1/auth", "/v3/auth/", "/v3beta/auth/", "/etcdserverpb.Auth/"]
         .iter()
         .any(|known| path.starts_with(known))
 }
 
 /// Protects the connection of an authenticated caller from eviction at the connection limit.
-fn protect_connection(app: &App, has_users: bool, parts: &Parts, caller: impl FnOnce() -> Caller) {
-    app.connections.set_authentication(has_users);
-    if has_users && let Some(remote) = parts.extensions.get::<Remote>() {
+fn protect_connection(app: &App, is_auth_enabled: bool, parts: &Parts, caller: impl FnOnce() -> Caller) {
+    app.connections.set_authentication(is_auth_enabled);
+    if is_auth_enabled && let Some(remote) = parts.extensions.get::<Remote>() {
         remote.slot.protect(|| app.api.name_of(&caller()));
     }
 }
 
 async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
-    let had_users = app.api.has_users();
+    let was_auth_enabled = app.api.is_auth_enabled();
     let (mut parts, body) = request.into_parts();
     let arrived = parts.extensions.get().map_or_else(Instant::now, |&Arrived(at)| at);
     let mut trace = TraceContext::of(&parts.headers);
@@ -231,12 +231,12 @@ async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
     });
     // An oversized or undecodable path counts as an invalid key.
     let route = target.as_ref().map_or(Route::ShortKey, |target| target.route);
-    protect_connection(app, had_users, &parts, || app.caller_at(route, &parts));
-    if sign_in::is_login(route, &parts) {
+    protect_connection(app, was_auth_enabled, &parts, || app.caller_at(route, &parts));
+    if credentials::is_login(route, &parts) {
         parts.extensions.insert(ClaimedUser::default());
     }
-    let (cors, reply) = match (app.check_origin(route, &parts, had_users).await, target) {
-        (Err(refused), _) => (None, Err(refused)),
+    let (cors, reply) = match (app.check_origin(route, &parts, was_auth_enabled).await, target) {
+        (Err(failed), _) => (None, Err(failed)),
         (Ok(cors), Err(invalid)) => (cors, Err(invalid)),
         (Ok(cors), Ok(target)) => {
             let reply = dispatch(app, &parts, &mut body, target, &stages, arrived);
@@ -260,13 +260,13 @@ async fn serve(app: &Arc<App>, request: Request<Body>) -> Response {
     let response = finish(app, route, &parts, &trace, response);
     let took = arrived.elapsed();
     app.metrics.observe(route, response.status(), took);
-    if is_about_users(parts.uri.path()) {
-        app.connections.tell_addresses();
+    if is_auth_request(parts.uri.path()) {
+        app.connections.expose_addresses();
     }
     let mut is_logged = app.config.log.access_log;
-    if had_users || app.api.has_users() {
+    if was_auth_enabled || app.api.is_auth_enabled() {
         // A password is known only after it was verified.
-        protect_connection(app, app.api.has_users(), &parts, || app.caller_at(route, &parts));
+        protect_connection(app, app.api.is_auth_enabled(), &parts, || app.caller_at(route, &parts));
         is_logged &= audit::note(app, route, &parts, &response, &trace);
     }
     if is_logged {
@@ -300,17 +300,21 @@ async fn dispatch(app: &Arc<App>, parts: &Parts, body: &mut RequestBody, target:
     if target.route == Route::Etcd {
         let response = app.etcd.json(parts, body.take()).await;
         let is_served = response.status().is_success() && etcd::Kind::of(parts.uri.path()) == etcd::Kind::Ordinary;
-        if is_served && app.api.has_users() && app.caller_at(target.route, parts) == Caller::Anybody && app.api.knows(&Caller::Anybody) {
+        if is_served
+            && app.api.is_auth_enabled()
+            && app.caller_at(target.route, parts) == Caller::Anonymous
+            && app.api.knows(&Caller::Anonymous)
+        {
             app.anonymous.fetch_add(1, Ordering::Relaxed);
         }
         return Ok(response);
     }
     if !target.route.allows(&parts.method) {
-        return Err(route::refuse_method(&target, &parts.method, parts.uri.path()));
+        return Err(route::reject_method(&target, &parts.method, parts.uri.path()));
     }
     let params = Params::parse(parts.uri.query())?;
     let route = target.route;
-    let mut call = Call {
+    let mut call = HttpCall {
         app,
         parts,
         body,
@@ -325,9 +329,9 @@ async fn dispatch(app: &Arc<App>, parts: &Parts, body: &mut RequestBody, target:
     if !app.api.is_auth_state_current() {
         Box::pin(call.wait_for_auth_state()).await?;
     }
-    if app.api.has_users() && !route.is_open(&parts.method) {
-        call.sign_in().await?;
-        if call.caller == Caller::Anybody {
+    if app.api.is_auth_enabled() && !route.is_open(&parts.method) {
+        call.authenticate_caller().await?;
+        if call.caller == Caller::Anonymous {
             app.anonymous.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -349,7 +353,7 @@ async fn dispatch(app: &Arc<App>, parts: &Parts, body: &mut RequestBody, target:
         (Route::Hash, _) => list::hash(call).await,
         (Route::Auth, "PUT") => auth::enable(call).await,
         (Route::Auth, _) => auth::status(call).await,
-        (Route::Oneself, _) => auth::oneself(call).await,
+        (Route::Identity, _) => auth::oneself(call).await,
         (Route::Login, _) => auth::login(call).await,
         (Route::Check, _) => auth::check(call).await,
         (Route::Users, _) => auth::users(call).await,
@@ -397,7 +401,7 @@ fn finish(app: &App, route: Route, parts: &Parts, trace: &TraceContext, mut resp
     if status == StatusCode::UNAUTHORIZED {
         // The revision would reveal the write rate to unauthenticated clients.
         headers.remove(&respond::METCD_REVISION);
-        sign_in::add_challenge(headers, &parts.headers);
+        credentials::add_challenge(headers, &parts.headers);
     } else if route.is_data() && !headers.contains_key(&respond::METCD_REVISION) && app.knows_caller(parts) {
         headers.insert(&respond::METCD_REVISION, HeaderValue::from(app.api.revision()));
     }

@@ -4,13 +4,13 @@ use http::{HeaderValue, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
 
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::error::{ApiError, Problem};
 use super::json::invalid;
 use super::member::cluster_id;
 use super::metrics as scrape_metrics;
 use super::respond;
-use crate::api::{Refusal, Role};
+use crate::api::{RequestError, Role};
 use crate::config::{StoreBackend, Ui};
 use crate::telemetry::LogHandle;
 
@@ -20,7 +20,7 @@ const PROMETHEUS: HeaderValue = HeaderValue::from_static("text/plain; version=0.
 const OPENMETRICS: HeaderValue = HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
 
 /// `GET /`
-pub(super) fn welcome(call: &mut Call<'_>) -> Reply {
+pub(super) fn welcome(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     call.params.finish()?;
     let (id, url) = (call.app.api.id(), &call.app.config.advertise.client_url);
@@ -42,7 +42,7 @@ pub(super) fn welcome(call: &mut Call<'_>) -> Reply {
 }
 
 /// `GET /status`
-pub(super) fn status(call: &mut Call<'_>) -> Reply {
+pub(super) fn status(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     call.params.finish()?;
     let status = call.app.api.status(&call.caller)?;
@@ -101,7 +101,7 @@ fn backend(backend: StoreBackend) -> &'static str {
 }
 
 /// `GET /version`
-pub(super) fn version(call: &mut Call<'_>) -> Reply {
+pub(super) fn version(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     call.params.finish()?;
     let etcd = crate::etcd::VERSION;
@@ -110,27 +110,27 @@ pub(super) fn version(call: &mut Call<'_>) -> Reply {
 }
 
 /// `GET /metrics`
-pub(super) fn metrics(call: &mut Call<'_>) -> Reply {
+pub(super) fn metrics(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     call.params.finish()?;
     let (api, caller) = (&call.app.api, &call.caller);
-    match scrape_metrics::scrape(call.app, api.status(caller)?, api.figures(caller)?) {
+    match scrape_metrics::scrape(call.app, api.status(caller)?, api.metrics(caller)?) {
         Ok(page) if wants_openmetrics(call) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
         Ok(page) => Ok(respond::with_body(StatusCode::OK, PROMETHEUS, scrape_metrics::plain(&page))),
         Err(cause) => {
             tracing::error!(%cause, "failed to encode metrics");
-            Err(Refusal::Internal.into())
+            Err(RequestError::Internal.into())
         }
     }
 }
 
-fn wants_openmetrics(call: &Call<'_>) -> bool {
+fn wants_openmetrics(call: &HttpCall<'_>) -> bool {
     let accepted = call.headers().get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
     accepted.is_some_and(|accepted| accepted.contains("application/openmetrics-text"))
 }
 
 /// `GET /openapi.json`
-pub(super) fn openapi(call: &mut Call<'_>) -> Reply {
+pub(super) fn openapi(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     call.params.finish()?;
     Ok(respond::with_body(StatusCode::OK, respond::JSON, OPENAPI))
@@ -149,10 +149,10 @@ pub(super) struct CompactJson {
 const MAX_LEAP: u64 = 1 << 50;
 
 /// `POST /v1/compact`
-pub(super) async fn compact(call: &mut Call<'_>) -> Reply {
+pub(super) async fn compact(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
-    call.refuse_conditions()?;
+    call.reject_conditions()?;
     let body = call.read_body(context.deadline).await?;
     let idempotency = call.idempotency(None, &body)?;
     let CompactJson { revision, leap } = super::json::parse(&body)?;
@@ -171,7 +171,7 @@ pub(super) async fn compact(call: &mut Call<'_>) -> Reply {
 }
 
 /// `GET /debug/log`
-pub(super) fn log_filter(call: &mut Call<'_>) -> Reply {
+pub(super) fn log_filter(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     call.params.finish()?;
     Ok(respond::with_body(
@@ -182,7 +182,7 @@ pub(super) fn log_filter(call: &mut Call<'_>) -> Reply {
 }
 
 /// `PUT /debug/log`
-pub(super) async fn set_log_filter(call: &mut Call<'_>) -> Reply {
+pub(super) async fn set_log_filter(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
     let body = call.read_body(context.deadline).await?;
@@ -202,7 +202,7 @@ pub(super) async fn set_log_filter(call: &mut Call<'_>) -> Reply {
     Ok(respond::with_body(StatusCode::OK, respond::TEXT, format!("{}\n", log.filter())))
 }
 
-fn log_control<'a>(call: &Call<'a>) -> Result<&'a LogHandle, ApiError> {
+fn log_control<'a>(call: &HttpCall<'a>) -> Result<&'a LogHandle, ApiError> {
     call.app.api.authorize_log_filter(&call.caller)?;
     call.app.log.as_deref().ok_or_else(|| Problem::UnknownRoute(None).into())
 }

@@ -63,9 +63,9 @@ impl PageToken {
 fn digest(body: &[u8], span: &KeySpan, descending: bool) -> [u8; DIGEST_BYTES] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(&[u8::from(descending), u8::from(span.end.is_some())]);
-    for piece in [&span.start[..], span.end.as_deref().unwrap_or_default(), body] {
-        hasher.update(&(piece.len() as u64).to_le_bytes());
-        hasher.update(piece);
+    for chunk in [&span.start[..], span.end.as_deref().unwrap_or_default(), body] {
+        hasher.update(&(chunk.len() as u64).to_le_bytes());
+        hasher.update(chunk);
     }
     let mut digest = [0; DIGEST_BYTES];
     hasher.finalize_xof().fill(&mut digest);

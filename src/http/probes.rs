@@ -7,12 +7,12 @@ use axum::response::Response;
 use http::StatusCode;
 use serde_json::json;
 
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::error::{ApiError, Problem};
 use super::params::Params;
 use super::respond;
 use super::route::Route;
-use crate::api::{Api, Caller, NodeStatus, Refusal, Role, Unavailable};
+use crate::api::{Api, Caller, NodeStatus, RequestError, Role, Unavailable};
 
 /// A readiness check of etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,17 +35,17 @@ impl Check {
         }
     }
 
-    async fn run(self, api: &Api, status: &NodeStatus) -> Result<(), Refusal> {
+    async fn run(self, api: &Api, status: &NodeStatus) -> Result<(), RequestError> {
         match self {
             Check::DataCorruption => status
                 .quarantined
                 .clone()
-                .map_or(Ok(()), |reason| Err(Refusal::Unavailable(Unavailable::Quarantined(reason)))),
+                .map_or(Ok(()), |reason| Err(RequestError::Unavailable(Unavailable::Quarantined(reason)))),
             Check::SerializableRead => api.ready_for_local_reads(),
             Check::LinearizableRead => api.ready(status).await,
-            Check::NonLearner if status.role == Role::Learner => {
-                Err(Refusal::Unavailable(Unavailable::NotReady("this member is a learner".to_owned())))
-            }
+            Check::NonLearner if status.role == Role::Learner => Err(RequestError::Unavailable(Unavailable::NotReady(
+                "this member is a learner".to_owned(),
+            ))),
             Check::NonLearner => Ok(()),
         }
     }
@@ -85,14 +85,14 @@ pub(super) fn during_startup(route: Route, query: Option<&str>) -> Option<Respon
 }
 
 /// `GET /livez` and `GET /livez/{check}`
-pub(super) fn livez(call: &mut Call<'_>) -> Reply {
+pub(super) fn livez(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     Options::parse(&mut call.params)?;
     Ok(ok())
 }
 
 /// `GET /readyz` and `GET /readyz/{check}`
-pub(super) async fn readyz(call: &mut Call<'_>) -> Reply {
+pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     let options = Options::parse(&mut call.params)?;
     let api = &call.app.api;
@@ -111,11 +111,11 @@ pub(super) async fn readyz(call: &mut Call<'_>) -> Reply {
         }
         match check.run(api, &status).await {
             Ok(()) => {}
-            Err(Refusal::Unavailable(Unavailable::NotReady(reason))) if options.verbose => {
+            Err(RequestError::Unavailable(Unavailable::NotReady(reason))) if options.verbose => {
                 let detail = format!("{reason} (leader: {leader}, applied: {applied}, committed: {committed})");
-                return Err(Refusal::Unavailable(Unavailable::NotReady(detail)).into());
+                return Err(RequestError::Unavailable(Unavailable::NotReady(detail)).into());
             }
-            Err(refusal) => return Err(refusal.into()),
+            Err(rejection) => return Err(rejection.into()),
         }
     }
     if single.is_some() {
@@ -130,7 +130,7 @@ pub(super) async fn readyz(call: &mut Call<'_>) -> Reply {
         "excluded"
     };
     let writes = api
-        .write_refusal()
+        .quota_error()
         .map_or_else(|| "ok".to_owned(), |reason| format!("refused ({reason})"));
     let cluster = status
         .cluster_conflict
@@ -143,12 +143,12 @@ pub(super) async fn readyz(call: &mut Call<'_>) -> Reply {
 }
 
 /// `GET /health`
-pub(super) async fn health(call: &mut Call<'_>) -> Reply {
+pub(super) async fn health(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     let options = Options::parse(&mut call.params)?;
     let api = &call.app.api;
     let checked = if !options.serializable {
-        api.healthy(context.deadline).await.map_err(|refused| refused.refusal)
+        api.healthy(context.deadline).await.map_err(|failed| failed.rejection)
     } else if !options.excluded.iter().any(|alarm| alarm == b"CORRUPT")
         // The status is unavailable until startup has loaded the users.
         && let Ok(status) = api.status(&Caller::Local)
@@ -157,23 +157,23 @@ pub(super) async fn health(call: &mut Call<'_>) -> Reply {
     } else {
         Ok(())
     };
-    let refusal = match checked {
-        Ok(()) => return Ok(healthy(api.write_refusal())),
+    let rejection = match checked {
+        Ok(()) => return Ok(healthy(api.quota_error())),
         // 504 would suggest a gateway problem to a probe.
-        Err(timeout @ Refusal::Unavailable(Unavailable::Timeout(_))) => {
-            Refusal::Unavailable(Unavailable::NotReady(Problem::Refused(timeout).detail()))
+        Err(timeout @ RequestError::Unavailable(Unavailable::Timeout(_))) => {
+            RequestError::Unavailable(Unavailable::NotReady(Problem::Refused(timeout).detail()))
         }
-        Err(refusal) => refusal,
+        Err(rejection) => rejection,
     };
     Err(ApiError {
         health: true,
-        ..refusal.into()
+        ..rejection.into()
     })
 }
 
 /// A member that is out of space still serves reads, so it is healthy even without `?exclude=NOSPACE`.
-fn healthy(write_refusal: Option<String>) -> Response {
-    let body = match write_refusal {
+fn healthy(quota_error: Option<String>) -> Response {
+    let body = match quota_error {
         Some(reason) => json!({"health": true, "writes_refused": reason}),
         None => json!({"health": true}),
     };

@@ -5,7 +5,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 
-use crate::api::Applied;
+use crate::api::WriteResult;
 
 /// The ID of the responding member.
 pub(super) static METCD_MEMBER: HeaderName = HeaderName::from_static("metcd-member");
@@ -72,7 +72,7 @@ pub(super) fn json(status: StatusCode, value: &serde_json::Value) -> Response {
 }
 
 /// Adds the headers of a successful write.
-pub(super) fn applied<T>(applied: &Applied<T>, response: Response) -> Response {
+pub(super) fn applied<T>(applied: &WriteResult<T>, response: Response) -> Response {
     let mut response = at_revision(response, applied.revision);
     if applied.replayed {
         response

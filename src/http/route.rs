@@ -41,7 +41,7 @@ pub(super) enum Route {
     /// `/v1/auth`
     Auth,
     /// `/v1/auth/me`
-    Oneself,
+    Identity,
     /// `/v1/auth/login`
     Login,
     /// `/v1/auth/check`
@@ -116,7 +116,7 @@ impl Route {
         Route::Hash,
         Route::Snapshot,
         Route::Auth,
-        Route::Oneself,
+        Route::Identity,
         Route::Login,
         Route::Check,
         Route::Users,
@@ -163,7 +163,7 @@ impl Route {
             Route::Hash => "/v1/hash",
             Route::Snapshot => "/v1/snapshot",
             Route::Auth => "/v1/auth",
-            Route::Oneself => "/v1/auth/me",
+            Route::Identity => "/v1/auth/me",
             Route::Login => "/v1/auth/login",
             Route::Check => "/v1/auth/check",
             Route::Users => "/v1/auth/users",
@@ -219,7 +219,7 @@ impl Route {
             | Route::Changes
             | Route::Hash
             | Route::Snapshot
-            | Route::Oneself
+            | Route::Identity
             | Route::Users
             | Route::Roles
             | Route::Root
@@ -347,7 +347,7 @@ fn resolve_v1(path: Bytes) -> Target {
         b"v1/hash" => Route::Hash,
         b"v1/snapshot" => Route::Snapshot,
         b"v1/auth" => Route::Auth,
-        b"v1/auth/me" => Route::Oneself,
+        b"v1/auth/me" => Route::Identity,
         b"v1/auth/login" => Route::Login,
         b"v1/auth/check" => Route::Check,
         b"v1/auth/users" => Route::Users,
@@ -429,7 +429,7 @@ fn by_id(rest: &Bytes, suffix: &[u8], plain: Route, suffixed: Route) -> Option<T
 }
 
 /// Returns the error for an unsupported method, with the `Allow` list and the correct URL if one exists.
-pub(super) fn refuse_method(target: &Target, method: &http::Method, raw_path: &str) -> ApiError {
+pub(super) fn reject_method(target: &Target, method: &http::Method, raw_path: &str) -> ApiError {
     let allow = target.route.allow();
     let writes = method == http::Method::PUT || method == http::Method::DELETE;
     let route = target.route;
@@ -563,7 +563,7 @@ mod tests {
             ("/ui/a", "/v1/kv/ui/a"),
         ];
         for (path, works) in cases {
-            let error = refuse_method(&resolve(path).unwrap(), &Method::PUT, path);
+            let error = reject_method(&resolve(path).unwrap(), &Method::PUT, path);
             assert_eq!(error.problem.code(), "reserved_key", "{path}");
             assert!(error.problem.detail().contains(&format!("`{works}`")), "{}", error.problem.detail());
         }
@@ -571,13 +571,13 @@ mod tests {
 
     #[test]
     fn other_methods_are_not_allowed_and_unknown_routes_unknown() {
-        let refusal = |path, method| refuse_method(&resolve(path).unwrap(), &method, path).problem.code();
-        assert_eq!(refusal("/hello", Method::PATCH), "method_not_allowed");
-        assert_eq!(refusal("/v1/kv/x", Method::POST), "method_not_allowed");
-        assert_eq!(refusal("/health", Method::POST), "method_not_allowed");
-        assert_eq!(refusal("/v2/x", Method::GET), "unknown_route");
-        assert_eq!(refusal("/", Method::PUT), "invalid_key");
-        assert_eq!(refusal("/", Method::POST), "method_not_allowed");
+        let rejection = |path, method| reject_method(&resolve(path).unwrap(), &method, path).problem.code();
+        assert_eq!(rejection("/hello", Method::PATCH), "method_not_allowed");
+        assert_eq!(rejection("/v1/kv/x", Method::POST), "method_not_allowed");
+        assert_eq!(rejection("/health", Method::POST), "method_not_allowed");
+        assert_eq!(rejection("/v2/x", Method::GET), "unknown_route");
+        assert_eq!(rejection("/", Method::PUT), "invalid_key");
+        assert_eq!(rejection("/", Method::POST), "method_not_allowed");
     }
 
     #[test]

@@ -28,7 +28,7 @@ use super::params::Params;
 use super::respond;
 use super::route::{self, Route};
 use super::{Arrived, Service, probes, watch};
-use crate::api::{Refusal, Unavailable};
+use crate::api::{RequestError, Unavailable};
 use crate::config::Config;
 use crate::etcd;
 
@@ -128,7 +128,7 @@ impl Early {
     fn answer(inner: Arc<Inner>, parts: Parts) -> Response {
         let early = Early::Waiting(inner, Box::new(parts));
         let first = stream::once(ready(Ok(Early::comment())));
-        let body = first.chain(stream::unfold(early, Early::next_piece));
+        let body = first.chain(stream::unfold(early, Early::next_chunk));
         watch::respond_with(Form::EventStream, Body::from_stream(body))
     }
 
@@ -136,30 +136,30 @@ impl Early {
         watch::comment("this member is starting")
     }
 
-    async fn next_piece(self) -> Option<(Result<Bytes, axum::Error>, Early)> {
+    async fn next_chunk(self) -> Option<(Result<Bytes, axum::Error>, Early)> {
         let (inner, parts) = match self {
             Early::Waiting(inner, parts) => (inner, parts),
-            Early::Started(mut pieces) => {
-                let piece = pieces.next().await?;
-                return Some((piece, Early::Started(pieces)));
+            Early::Started(mut chunks) => {
+                let chunk = chunks.next().await?;
+                return Some((chunk, Early::Started(chunks)));
             }
             Early::Ended => return None,
         };
-        let refused = match timeout(COMMENT_EVERY, inner.api.wait()).await {
+        let failed = match timeout(COMMENT_EVERY, inner.api.wait()).await {
             Err(_elapsed) => return Some((Ok(Early::comment()), Early::Waiting(inner, parts))),
             Ok(None) => not_started().into_response(false),
             Ok(Some(api)) => {
                 let Ok(response) = api.clone().call(Request::from_parts(*parts, Body::empty())).await;
                 if response.status() == StatusCode::OK {
-                    let mut pieces = response.into_body().into_data_stream();
-                    let piece = pieces.next().await?;
-                    return Some((piece, Early::Started(pieces)));
+                    let mut chunks = response.into_body().into_data_stream();
+                    let chunk = chunks.next().await?;
+                    return Some((chunk, Early::Started(chunks)));
                 }
                 response
             }
         };
         // A problem body has all fields of an `error` message.
-        let problem = to_bytes(refused.into_body(), MAX_PROBLEM_BYTES).await.unwrap_or_default();
+        let problem = to_bytes(failed.into_body(), MAX_PROBLEM_BYTES).await.unwrap_or_default();
         let message = [b"event: error\ndata: ", &problem[..], b"\n\n"].concat();
         Some((Ok(message.into()), Early::Ended))
     }
@@ -175,12 +175,12 @@ fn is_event_source(parts: &Parts) -> bool {
 
 fn not_ready() -> ApiError {
     let reason = "this member is starting (joining the cluster, opening its log or loading its store)".to_owned();
-    Refusal::Unavailable(Unavailable::NotReady(reason)).into()
+    RequestError::Unavailable(Unavailable::NotReady(reason)).into()
 }
 
 fn not_started() -> ApiError {
     let reason = "this member stopped during startup: see its log for the cause".to_owned();
-    Refusal::Unavailable(Unavailable::NotReady(reason)).into()
+    RequestError::Unavailable(Unavailable::NotReady(reason)).into()
 }
 
 impl<B> tower::Service<Request<B>> for Starting
@@ -315,15 +315,15 @@ mod tests {
             ),
             (StatusCode::OK, &"text/event-stream".parse().unwrap(), &"no-store".parse().unwrap())
         );
-        let mut pieces = answer.into_body().into_data_stream();
-        let piece = pieces.next().await.expect("a chunk").expect("whole");
-        assert_eq!(piece, ": this member is starting\n\n");
+        let mut chunks = answer.into_body().into_data_stream();
+        let chunk = chunks.next().await.expect("a chunk").expect("whole");
+        assert_eq!(chunk, ": this member is starting\n\n");
         starting.give_up();
-        let piece = pieces.next().await.expect("a chunk").expect("whole");
-        let problem = piece.strip_prefix(b"event: error\ndata: ").expect("an error");
+        let chunk = chunks.next().await.expect("a chunk").expect("whole");
+        let problem = chunk.strip_prefix(b"event: error\ndata: ").expect("an error");
         let problem: serde_json::Value = serde_json::from_slice(problem).expect("JSON");
         assert_eq!(problem["code"], "not_ready");
-        assert!(pieces.next().await.is_none());
+        assert!(chunks.next().await.is_none());
     }
 
     #[tokio::test]

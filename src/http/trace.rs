@@ -151,16 +151,16 @@ mod tests {
     #[test]
     fn the_callers_trace_continues_with_a_new_span() {
         let context = context(&[GIVEN]);
-        let answer = context.header();
-        let answer = answer.to_str().unwrap();
+        let response = context.header();
+        let response = response.to_str().unwrap();
         assert_eq!(context.parent, Some(0x00f0_67aa_0ba9_02b7));
         assert!(
-            answer.starts_with("00-4bf92f3577b34da6a3ce929d0e0e4736-") && answer.ends_with("-01"),
-            "{answer}"
+            response.starts_with("00-4bf92f3577b34da6a3ce929d0e0e4736-") && response.ends_with("-01"),
+            "{response}"
         );
-        assert!(!answer.contains("00f067aa0ba902b7"), "{answer}");
+        assert!(!response.contains("00f067aa0ba902b7"), "{response}");
         assert_eq!(
-            parse(answer.as_bytes()).unwrap().1,
+            parse(response.as_bytes()).unwrap().1,
             context.span,
             "the response has a valid traceparent"
         );

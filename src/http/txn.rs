@@ -6,7 +6,7 @@ use http::StatusCode;
 use serde::Deserialize;
 
 use self::answer::Shape;
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::error::ApiError;
 use super::json::{self, Object, bytes_of, invalid};
 use super::list::{DEFAULT_LIMIT, MAX_LIMIT};
@@ -149,10 +149,10 @@ enum SortJson {
 }
 
 /// `POST /v1/txn`
-pub(super) async fn txn(call: &mut Call<'_>) -> Reply {
+pub(super) async fn txn(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
-    call.refuse_conditions()?;
+    call.reject_conditions()?;
     let body = call.read_body(context.deadline).await?;
     let idempotency = call.idempotency(None, &body)?;
     let txn = into_command(json::parse(&body)?)?;
@@ -169,7 +169,7 @@ pub(super) fn into_command(txn: TxnJson) -> Result<Txn, ApiError> {
         compare: each("compare", txn.compare, compare)?,
         then: each("then", txn.then, operation)?,
         or_else: each("else", txn.or_else, operation)?,
-        max_answer_bytes: 0,
+        max_response_bytes: 0,
         max_keys: 0,
     })
 }
@@ -309,7 +309,7 @@ fn delete(delete: DeleteJson) -> Result<DeleteRange, ApiError> {
         start: optional("start", delete.start, delete.start_base64)?,
         end: optional("end", delete.end, delete.end_base64)?,
     };
-    span::refuse_bare_start(bounds.start.as_deref(), bounds.end.as_deref())?;
+    span::reject_bare_start(bounds.start.as_deref(), bounds.end.as_deref())?;
     let (span, _single) = key_or_range(optional("key", delete.key, delete.key_base64)?, bounds)?;
     Ok(DeleteRange {
         span,

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use http::{HeaderName, HeaderValue, StatusCode, header};
 
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::error::Problem;
 use super::respond;
 use crate::config::Ui;
@@ -70,7 +70,7 @@ impl File {
 }
 
 /// `GET /ui` and `GET /ui/{file}`
-pub(super) fn page(call: &mut Call<'_>) -> Reply {
+pub(super) fn page(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     call.params.finish()?;
     let ui = call.app.config.http.ui;
@@ -97,7 +97,7 @@ pub(super) fn page(call: &mut Call<'_>) -> Reply {
 }
 
 /// Browsers must revalidate cached files, because an upgrade can change them.
-fn answer(call: &Call<'_>, content_type: &'static str, bytes: Cow<'static, [u8]>) -> axum::response::Response {
+fn answer(call: &HttpCall<'_>, content_type: &'static str, bytes: Cow<'static, [u8]>) -> axum::response::Response {
     let tag = format!("\"{:016x}\"", xxhash_rust::xxh3::xxh3_64(&bytes));
     let is_known = call
         .headers()

@@ -28,13 +28,13 @@ use tokio::time::Instant;
 
 pub(super) use self::patient::comment;
 use super::accept::{Form, negotiate};
-use super::call::{Call, Reply};
+use super::call::{HttpCall, Reply};
 use super::error::{ApiError, Problem};
 use super::json::{self, invalid};
 use super::params::decimal;
 use super::respond;
 use super::span;
-use crate::api::{Change, Changes, CommandError, Encoded, Event, EventKind, KeyValue, Refusal, Watch, WatchFilter};
+use crate::api::{Changes, CommandError, Encoded, Event, EventKind, KeyValue, RequestError, RevisionEvents, Watch, WatchFilter};
 use crate::serve::{Background, WriteTimeout};
 
 static LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
@@ -50,7 +50,7 @@ const PIECE_BYTES: usize = 64 << 10;
 const MUCH_BYTES: usize = 16 << 10;
 
 /// `GET /v1/watch`
-pub(super) async fn watch(call: &mut Call<'_>) -> Reply {
+pub(super) async fn watch(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     let from_revision = call.params.revision("from_revision")?;
     let (filter, keys_only) = filter(call)?;
@@ -60,20 +60,20 @@ pub(super) async fn watch(call: &mut Call<'_>) -> Reply {
     let watch = call.app.api.watch(&context, filter, resumed)?;
     if form == Form::Ndjson {
         watch.ready(context.deadline, context.stages).await?;
-    } else if let Err(refused) = watch
+    } else if let Err(failed) = watch
         .ready(context.deadline.min(Instant::now() + HEAD_WITHIN), context.stages)
         .await
     {
         // Neither waiting nor reconnecting fixes an authentication or permission error.
-        if let Refusal::State(CommandError::Auth(_)) = refused.refusal {
-            return Err(refused.into());
+        if let RequestError::State(CommandError::Auth(_)) = failed.rejection {
+            return Err(failed.into());
         }
-        return Ok(respond_with(form, patient::body(watch, refused.refusal, format)));
+        return Ok(respond_with(form, patient::body(watch, failed.rejection, format)));
     }
     let feed = Feed::new(watch.open()?, format);
     let after = feed.watch.after();
     let body = Body::from_stream(stream::unfold(feed, |mut feed| async move {
-        let piece = feed.next_piece().await?;
+        let piece = feed.next_chunk().await?;
         Some((piece, feed))
     }));
     Ok(respond::at_revision(respond_with(form, body), after))
@@ -95,7 +95,7 @@ pub(super) fn respond_with(form: Form, body: Body) -> Response {
 }
 
 /// Returns the filter and `keys_only`. Must read the last parameters, so that a mistyped `key` is reported as unknown instead of missing.
-fn filter(call: &mut Call<'_>) -> Result<(WatchFilter, bool), ApiError> {
+fn filter(call: &mut HttpCall<'_>) -> Result<(WatchFilter, bool), ApiError> {
     let (key, range) = (call.params.bytes("key"), span::from_params(&mut call.params)?);
     let (puts, deletes) = match call.params.bytes("only").as_deref() {
         None => (true, true),
@@ -169,7 +169,7 @@ impl Feed {
         }
     }
 
-    async fn next_piece(&mut self) -> Option<Result<Bytes, io::Error>> {
+    async fn next_chunk(&mut self) -> Option<Result<Bytes, io::Error>> {
         match self.state {
             FeedState::Ended => None,
             FeedState::Begin => {
@@ -191,13 +191,13 @@ impl Feed {
                     self.progress_at = Instant::now() + PROGRESS_EVERY;
                     return Ok(self.format.mark("progress", self.watch.position()));
                 }
-                Err(refused) => return self.end(refused.refusal),
+                Err(failed) => return self.end(failed.rejection),
             }
         } else if self.next_event == 0
-            && let Err(refused) = self.watch.confirm()
+            && let Err(failed) = self.watch.confirm()
         {
             // Checked only between messages, to keep the framing valid.
-            return self.end(refused.refusal);
+            return self.end(failed.rejection);
         }
         self.progress_at = Instant::now() + PROGRESS_EVERY;
         let piece = self.piece();
@@ -206,10 +206,10 @@ impl Feed {
     }
 
     /// Closes the stream with an `error` message. An internal error aborts the body instead.
-    fn end(&mut self, refusal: Refusal) -> Result<Bytes, io::Error> {
+    fn end(&mut self, rejection: RequestError) -> Result<Bytes, io::Error> {
         self.state = FeedState::Ended;
-        let is_internal = refusal == Refusal::Internal;
-        let problem = Problem::Refused(refusal);
+        let is_internal = rejection == RequestError::Internal;
+        let problem = Problem::Refused(rejection);
         if is_internal {
             return Err(io::Error::other(problem.code()));
         }
@@ -237,7 +237,7 @@ impl Feed {
         piece
     }
 
-    fn piece_of(&mut self, change: &Change) -> Bytes {
+    fn piece_of(&mut self, change: &RevisionEvents) -> Bytes {
         let mut out = Vec::with_capacity(PIECE_BYTES);
         if self.next_event == 0 {
             self.format.begin_change(&mut out, change.revision);
@@ -287,7 +287,7 @@ impl Format {
             problem.code(),
             serde_json::Value::from(problem.detail())
         );
-        if let Problem::Refused(Refusal::State(CommandError::Compacted { compacted_revision })) = problem {
+        if let Problem::Refused(RequestError::State(CommandError::Compacted { compacted_revision })) = problem {
             fields.push_str(&format!(",\"compacted_revision\":{compacted_revision}"));
         }
         if self.is_ndjson() {
@@ -316,7 +316,7 @@ impl Format {
     }
 
     /// Concatenates messages into one chunk, because copying is cheaper than sending several chunks.
-    fn messages(&self, changes: &[Change]) -> Bytes {
+    fn messages(&self, changes: &[RevisionEvents]) -> Bytes {
         match changes {
             [change] => self.message(change),
             changes => changes
@@ -329,7 +329,7 @@ impl Format {
     }
 
     /// Encodes one change. The first watcher caches the result.
-    fn message(&self, change: &Change) -> Bytes {
+    fn message(&self, change: &RevisionEvents) -> Bytes {
         let encode = || {
             let mut out = Vec::with_capacity(256);
             self.begin_change(&mut out, change.revision);
@@ -431,7 +431,9 @@ mod tests {
             keys_only: false,
         };
         assert_eq!(ndjson.mark("progress", 42), "{\"type\":\"progress\",\"revision\":42}\n");
-        let error = ndjson.error(&Problem::Refused(Refusal::State(CommandError::Compacted { compacted_revision: 9 })));
+        let error = ndjson.error(&Problem::Refused(RequestError::State(CommandError::Compacted {
+            compacted_revision: 9,
+        })));
         let error: serde_json::Value = serde_json::from_slice(&error).unwrap();
         assert_eq!(
             (&error["type"], &error["code"], &error["compacted_revision"]),

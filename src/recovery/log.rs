@@ -3,7 +3,7 @@
 use raft::eraftpb::{Entry, HardState};
 
 use crate::consensus::LogImage;
-use crate::state::Applied;
+use crate::state::LogPosition;
 use crate::wal::{LogStart, Recovered, Wal, WalError};
 
 /// Size of one read from the log.
@@ -15,7 +15,7 @@ const READ_BYTES: u64 = 8 << 20;
 /// passed to `apply` in log order to limit memory use.
 pub fn reconcile<E: From<WalError>>(
     wal: &mut dyn Wal,
-    applied: &Applied,
+    applied: &LogPosition,
     snapshot_index: Option<u64>,
     held_bytes: u64,
     apply: &mut dyn FnMut(Vec<Entry>) -> Result<(), E>,
@@ -49,7 +49,7 @@ pub fn reconcile<E: From<WalError>>(
 }
 
 /// Determines the bounds of the log without loading its entries. First step of [`reconcile`].
-pub(super) fn settle(wal: &mut dyn Wal, applied: &Applied, snapshot_index: Option<u64>) -> Result<Recovered, WalError> {
+pub(super) fn settle(wal: &mut dyn Wal, applied: &LogPosition, snapshot_index: Option<u64>) -> Result<Recovered, WalError> {
     let Recovered {
         mut hard_state,
         mut start,
@@ -79,7 +79,7 @@ pub(super) fn settle(wal: &mut dyn Wal, applied: &Applied, snapshot_index: Optio
 }
 
 /// Returns whether the log has the applied term at the applied index.
-fn agrees(wal: &dyn Wal, start: LogStart, last_index: u64, applied: &Applied) -> Result<bool, WalError> {
+fn agrees(wal: &dyn Wal, start: LogStart, last_index: u64, applied: &LogPosition) -> Result<bool, WalError> {
     let index = applied.index;
     if index == start.index {
         return Ok(applied.term == start.term);
@@ -121,15 +121,15 @@ mod tests {
     }
 
     /// Reconciles without a memory limit.
-    fn hold(wal: &mut dyn Wal, applied: &Applied, snapshot_index: Option<u64>) -> Result<LogImage, WalError> {
+    fn hold(wal: &mut dyn Wal, applied: &LogPosition, snapshot_index: Option<u64>) -> Result<LogImage, WalError> {
         reconcile(wal, applied, snapshot_index, u64::MAX, &mut |_| Ok(()))
     }
 
-    fn at(index: u64, term: u64) -> Applied {
-        Applied {
+    fn at(index: u64, term: u64) -> LogPosition {
+        LogPosition {
             index,
             term,
-            ..Applied::default()
+            ..LogPosition::default()
         }
     }
 
@@ -200,10 +200,10 @@ mod tests {
             max_unapplied_bytes: 64 << 20,
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let refused = Consensus::start(options, image, at(3, 3), 0, &logger).err();
+        let failed = Consensus::start(options, image, at(3, 3), 0, &logger).err();
         assert!(
-            matches!(refused, Some(StartError::StateBehind { applied: 3, start: 4 })),
-            "{refused:?}"
+            matches!(failed, Some(StartError::StateBehind { applied: 3, start: 4 })),
+            "{failed:?}"
         );
     }
 

@@ -18,7 +18,7 @@ use std::path::PathBuf;
 pub use log::reconcile;
 pub use new_cluster::{REVISION_JUMP, Restored, force_new_cluster, restore};
 pub use replay::replay;
-pub use start::{Found, check_formats, open};
+pub use start::{RecoveredMember, check_formats, open};
 
 use crate::datadir::{DataDirError, WAY_OUT};
 use crate::snapshot::SnapshotError;

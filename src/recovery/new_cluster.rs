@@ -38,7 +38,7 @@ pub struct Restored {
     /// The new revision.
     pub revision: u64,
     /// Whether authentication is enabled in the restored state.
-    pub has_users: bool,
+    pub is_auth_enabled: bool,
     /// The path of the previous content after a recovery.
     pub kept: Option<PathBuf>,
 }
@@ -60,7 +60,7 @@ pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Resto
     if drops_tokens {
         state.forget_tokens();
     }
-    if !state.reader().has_users() {
+    if !state.reader().is_auth_enabled() {
         origin::mark_restored_open(data_dir.path())?;
     }
     let more = Kept {
@@ -178,7 +178,7 @@ fn begin(mut state: State, more: Option<Kept>, mut data_dir: DataDir, cluster_id
         cluster_id,
         id,
         revision,
-        has_users: state.reader().has_users(),
+        is_auth_enabled: state.reader().is_auth_enabled(),
         kept: None,
     })
 }

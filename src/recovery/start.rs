@@ -31,7 +31,7 @@ const HELD_BYTES: u64 = 16 << 20;
 const FOUNDED_INDEX: u64 = 1;
 
 /// The recovered data of a member.
-pub struct Found {
+pub struct RecoveredMember {
     /// The store.
     pub store: Arc<dyn KvStore>,
     /// The state machine.
@@ -68,7 +68,7 @@ pub fn check_formats(config: &Config, data_dir: &DataDir) -> Result<(), Recovery
 ///
 /// # Errors
 /// Data is corrupted, missing or belongs to another member.
-pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<Found, RecoveryError> {
+pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<RecoveredMember, RecoveryError> {
     let snapshot_dir = data_dir.snapshot_dir();
     create_dir_durably(&snapshot_dir)?;
     let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;
@@ -87,7 +87,7 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
             state.reload()?;
         }
         if state.applied().index == 0 {
-            found_cluster(config, data_dir, cluster_id, &mut state)?;
+            bootstrap_cluster(config, data_dir, cluster_id, &mut state)?;
         }
     }
     if let Some(id) = data_dir.identity().node_id {
@@ -109,7 +109,7 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
         Some((index, _)) => *index,
         None => 0,
     };
-    Ok(Found {
+    Ok(RecoveredMember {
         store,
         state,
         wal,
@@ -122,10 +122,10 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
 /// Reads the log. A second thread applies the entries that exceed [`HELD_BYTES`].
 fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>) -> Result<LogImage, RecoveryError> {
     let applied = state.applied();
-    let (read, pieces) = mpsc::sync_channel::<Vec<Entry>>(1);
+    let (read, chunks) = mpsc::sync_channel::<Vec<Entry>>(1);
     thread::scope(|scope| {
         let applying = scope.spawn(move || {
-            for entries in pieces {
+            for entries in chunks {
                 replay(state, &entries, &mut |state| {
                     state.take_account_changes().iter().for_each(AccountChange::log);
                 })?;
@@ -197,7 +197,7 @@ fn open_state(store: &Arc<dyn KvStore>, snapshot_dir: &Path) -> Result<State, Re
 
 /// Writes the first snapshot, which is identical on all initial members: index 1, term 1, all members voters. No log contains index 1, so a
 /// joining member always receives a snapshot.
-fn found_cluster(config: &Config, data_dir: &DataDir, cluster_id: u64, state: &mut State) -> Result<(), RecoveryError> {
+fn bootstrap_cluster(config: &Config, data_dir: &DataDir, cluster_id: u64, state: &mut State) -> Result<(), RecoveryError> {
     let voter = |id: u64, peer_url: &str| MemberRecord {
         id,
         peer_url: peer_url.to_owned(),

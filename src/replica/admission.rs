@@ -64,7 +64,7 @@ pub struct Peer {
 
 /// Rejection of a sender. The response has status `412` and contains the code.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
+pub struct PeerRejection {
     /// `cluster_mismatch`, `wrong_receiver`, `unknown_member`, `member_removed`, `member_leaving`, `member_reincarnated` or `member_outdated`.
     pub code: &'static str,
     /// Human-readable message.
@@ -175,7 +175,7 @@ impl Admissions {
     }
 
     /// Checks whether the sender is admitted. `view` is called after the state is read, because an older view could lack a leaving member.
-    pub fn admit(&mut self, reader: &StateReader, sender: &SenderIdentity<'_>, view: impl FnOnce() -> View) -> Result<(), Refusal> {
+    pub fn admit(&mut self, reader: &StateReader, sender: &SenderIdentity<'_>, view: impl FnOnce() -> View) -> Result<(), PeerRejection> {
         let member = sender.member;
         match reader.admission(member) {
             // Until its first snapshot provides the member table, a joining member admits any sender with its cluster ID.
@@ -192,7 +192,7 @@ impl Admissions {
         }
     }
 
-    fn admit_removed(&mut self, sender: &SenderIdentity<'_>, view: &View) -> Result<(), Refusal> {
+    fn admit_removed(&mut self, sender: &SenderIdentity<'_>, view: &View) -> Result<(), PeerRejection> {
         let member = sender.member;
         if view.leaving.contains(&member) && self.is_seen(sender) {
             return Ok(());
@@ -212,7 +212,7 @@ impl Admissions {
 
     /// Binds a member without a recorded incarnation to the first sender that uses its ID. A manually added member must also advertise the
     /// peer URL that it was added with.
-    fn admit_unbound(&mut self, reader: &StateReader, sender: &SenderIdentity<'_>) -> Result<(), Refusal> {
+    fn admit_unbound(&mut self, reader: &StateReader, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection> {
         let member = sender.member;
         if let Some(record) = reader.members().into_iter().find(|record| record.id == member)
             && record.bound_by_url
@@ -339,8 +339,8 @@ fn address_in(members: &[MemberRecord], id: u64) -> Option<String> {
     members.iter().find(|member| member.id == id).map(|member| member.peer_url.clone())
 }
 
-fn refuse(code: &'static str, detail: String) -> Result<(), Refusal> {
-    Err(Refusal { code, detail })
+fn refuse(code: &'static str, detail: String) -> Result<(), PeerRejection> {
+    Err(PeerRejection { code, detail })
 }
 
 fn reincarnated(member: u64) -> String {
@@ -438,8 +438,8 @@ mod tests {
         }
     }
 
-    fn code(result: Result<(), Refusal>) -> &'static str {
-        result.map_or_else(|refusal| refusal.code, |()| "admitted")
+    fn code(result: Result<(), PeerRejection>) -> &'static str {
+        result.map_or_else(|rejection| rejection.code, |()| "admitted")
     }
 
     #[test]
@@ -534,8 +534,8 @@ mod tests {
             },
         ];
         for table in tables {
-            let answer = admissions.introduce(&reader, (4, 104), table.clone());
-            assert!(matches!(answer, Introduction::Refused(_)), "{table:?}");
+            let response = admissions.introduce(&reader, (4, 104), table.clone());
+            assert!(matches!(response, Introduction::Refused(_)), "{table:?}");
         }
         assert_eq!(code(admissions.admit(&reader, &sender(4, None), follower)), UNKNOWN);
         assert_eq!(

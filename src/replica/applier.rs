@@ -2,10 +2,10 @@
 
 use raft::eraftpb::{ConfChangeV2, ConfState, Entry};
 
-use super::Applied;
+use super::ApplyProgress;
 use crate::state::auth::AccountChange;
 use crate::state::lease::LeaseChange;
-use crate::state::outcome::Outcome;
+use crate::state::outcome::CommandResult;
 use crate::state::{ConfDecision, ProposalId, State, StateError};
 
 /// The state machine for one boot of a member.
@@ -19,11 +19,11 @@ pub struct Applier {
 
 /// Results of applying entries.
 #[derive(Debug, Default)]
-pub struct Outcomes {
+pub struct ApplyResults {
     /// Lease changes. They must reach the replica before a grant is acknowledged, because a renewal can follow immediately.
     pub leases: Vec<LeaseChange>,
     /// Results of local proposals by sequence number. Writes are acknowledged only from these results (rule 1).
-    pub answers: Vec<(u64, Outcome)>,
+    pub answers: Vec<(u64, CommandResult)>,
     /// Changes of users, roles and tokens. Every member logs them, regardless of the proposer.
     pub accounts: Vec<AccountChange>,
 }
@@ -45,7 +45,7 @@ impl Applier {
     ///
     /// # Errors
     /// A local failure, which is fatal for this member.
-    pub fn apply(&mut self, run: &[Entry], pulse: &dyn Fn()) -> Result<Outcomes, StateError> {
+    pub fn apply(&mut self, run: &[Entry], pulse: &dyn Fn()) -> Result<ApplyResults, StateError> {
         let results = self.state.apply_watched(run, pulse)?;
         Ok(self.sort_out(results))
     }
@@ -75,8 +75,8 @@ impl Applier {
     }
 
     /// Returns the apply progress since the last report.
-    pub fn report(&mut self) -> Applied {
-        Applied {
+    pub fn report(&mut self) -> ApplyProgress {
+        ApplyProgress {
             index: self.state.applied().index,
             cluster_time_ms: self.state.reader().cluster_time_ms(),
             settled: std::mem::take(&mut self.settled),
@@ -84,15 +84,15 @@ impl Applier {
         }
     }
 
-    fn sort_out(&mut self, results: Vec<(ProposalId, Outcome)>) -> Outcomes {
+    fn sort_out(&mut self, results: Vec<(ProposalId, CommandResult)>) -> ApplyResults {
         let is_own = |id: &ProposalId| id.member == self.id && id.boot == self.boot;
-        let answers: Vec<(u64, Outcome)> = results
+        let answers: Vec<(u64, CommandResult)> = results
             .into_iter()
             .filter(|(id, _)| is_own(id))
             .map(|(id, outcome)| (id.seq, outcome))
             .collect();
         self.settled.extend(answers.iter().map(|&(seq, _)| seq));
-        Outcomes {
+        ApplyResults {
             leases: self.state.take_lease_changes(),
             answers,
             accounts: self.state.take_account_changes(),

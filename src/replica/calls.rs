@@ -10,7 +10,7 @@ use super::{Job, LeaderError, LeaderReply, LeaderRequest, Replica};
 const RETRY_MS: u64 = 50;
 
 /// A leader request from a client of this member.
-pub(super) struct Call {
+pub(super) struct LeaderCall {
     request: LeaderRequest,
     deadline_ms: u64,
     retry_at_ms: u64,
@@ -28,7 +28,7 @@ impl<F> Replica<F> {
         if is_relayed {
             return self.execute(ticket, request, deadline_ms);
         }
-        let call = Call {
+        let call = LeaderCall {
             request,
             deadline_ms,
             retry_at_ms: self.now_ms,
@@ -81,7 +81,7 @@ impl<F> Replica<F> {
     }
 
     pub(super) fn handle_relayed(&mut self, ticket: u64, attempt: u32, result: Result<LeaderReply, LeaderError>) {
-        let is_current = |call: &Call| call.attempt == attempt && call.asked.is_some();
+        let is_current = |call: &LeaderCall| call.attempt == attempt && call.asked.is_some();
         if self.calls.get(&ticket).is_some_and(is_current) {
             self.finish(ticket, result);
         }

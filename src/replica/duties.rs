@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::task::Poll;
 
-use super::change::Change;
+use super::change::PendingConfChange;
 use super::reconcile::{Reconciler, Step, sound_successor, successor_when_unreachable};
 use super::{Fatal, Job, Replica};
 use crate::consensus::proposals::{Gate, Proposal};
@@ -32,7 +32,7 @@ pub(super) struct Duties {
     checked_ms: u64,
     heartbeat: usize,
     /// The pending automatic membership change and its deadline.
-    changing: Option<(Change, u64)>,
+    changing: Option<(PendingConfChange, u64)>,
     /// Time of the last check of the local member record. The first check runs as soon as a leader is known.
     published_ms: Option<u64>,
     /// Hash report that is proposed until it is applied.
@@ -192,8 +192,8 @@ impl<F> Replica<F> {
         let (incarnation, feature_level) = (self.options.incarnation, self.options.feature_level);
         let update = MemberUpdate {
             id: self.options.id,
-            name: advertised.news(|told| &told.name, &record.name, &own.name),
-            client_url: advertised.news(|told| &told.client_url, &record.client_url, &own.client_url),
+            name: advertised.news(|reported| &reported.name, &record.name, &own.name),
+            client_url: advertised.news(|reported| &reported.client_url, &record.client_url, &own.client_url),
             peer_url: peer_url.flatten(),
             incarnation: (record.incarnation == 0).then_some(incarnation),
             feature_level: (record.feature_level != feature_level).then_some(feature_level),

@@ -4,8 +4,8 @@ use raft::eraftpb::{Entry, Message};
 
 use super::{AuthBarrier, LeaderError, LeaderReply, LeaderRequest};
 use crate::consensus::Persist;
-use crate::consensus::log::FetchWish;
-use crate::datadir::advertised::Told;
+use crate::consensus::log::FetchRequest;
+use crate::datadir::advertised::AdvertisedInfo;
 use crate::state::SnapshotView;
 use crate::wal::LogStart;
 
@@ -60,7 +60,7 @@ pub enum Job<F> {
         result: Result<LeaderReply, LeaderError>,
     },
     /// Records on disk the name and URLs that this member has advertised.
-    NoteAdvertised(Told),
+    NoteAdvertised(AdvertisedInfo),
     /// Stops this member.
     Stop(Fatal),
 }
@@ -72,7 +72,7 @@ pub enum LogJob {
     /// Removes old entries.
     Compact(LogStart),
     /// Reads entries from the log.
-    Fetch(FetchWish),
+    Fetch(FetchRequest),
 }
 
 /// Work for the state machine.

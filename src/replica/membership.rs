@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::task::{Poll, ready};
 
-use super::change::{Change, conflict};
+use super::change::{PendingConfChange, conflict};
 use super::reconcile::{Unfit, check_fitness, sound_successor};
 use super::transfer::{ANSWERS_WITHIN_MS, Transfer};
 use super::{LeaderError, LeaderReply, LeaderRequest, NewMember, Replica};
@@ -66,14 +66,14 @@ enum Work {
 struct Addition {
     member: NewMember,
     replaces: u64,
-    change: Option<(u64, Change)>,
+    change: Option<(u64, PendingConfChange)>,
 }
 
 #[derive(Debug)]
 struct Promotion {
     id: u64,
     since_ms: u64,
-    change: Option<Change>,
+    change: Option<PendingConfChange>,
 }
 
 #[derive(Debug)]
@@ -87,7 +87,7 @@ struct Removal {
 /// The current step of a removal.
 #[derive(Debug)]
 enum RemovalStep {
-    Removed(Change),
+    Removed(PendingConfChange),
     /// The leader is being removed. It transfers leadership, and its successor executes the request.
     Transferring(Transfer),
 }

@@ -35,10 +35,10 @@ pub use job::{ApplyJob, CheckpointJob, Fatal, Job, LogJob, Verdict};
 pub use request::{LeaderError, LeaderReply, LeaderRequest, NewMember};
 pub use steady::SteadyClock;
 
-use crate::consensus::log::FetchWish;
+use crate::consensus::log::FetchRequest;
 use crate::consensus::proposals::Proposal;
-use crate::consensus::{Consensus, Effects, Input, PeerProgress, View, is_answer};
-use crate::datadir::advertised::{Advertised, Told};
+use crate::consensus::{Consensus, Effects, Input, PeerProgress, View, is_response};
+use crate::datadir::advertised::{Advertised, AdvertisedInfo};
 use crate::state::command::HashReport;
 use crate::state::lease::LeaseChange;
 use crate::state::level;
@@ -77,7 +77,7 @@ pub struct Options {
     /// `idempotency.retain`, in milliseconds.
     pub retain_idempotency_ms: u64,
     /// Configured name and URLs of this member.
-    pub own: Told,
+    pub own: AdvertisedInfo,
     /// Previously advertised name and URLs.
     pub advertised: Advertised,
 }
@@ -94,9 +94,9 @@ pub enum Event<F> {
     /// Leases that the state machine granted or removed. Delivered before the client gets its response.
     Leases(Vec<LeaseChange>),
     /// Progress of the state machine.
-    Applied(Applied),
+    Applied(ApplyProgress),
     /// Entries read back from the log.
-    Fetched(FetchWish, Vec<Entry>),
+    Fetched(FetchRequest, Vec<Entry>),
     /// A requested view of the state.
     View {
         /// The view.
@@ -125,7 +125,7 @@ pub enum Event<F> {
     /// A peer could not be reached.
     Unreachable(u64),
     /// A peer reports that this member was removed.
-    ToldRemoved,
+    RemovalNotice,
     /// The delay for sending the commit index has passed. See [`Replica::is_commit_unannounced`].
     Announce,
     /// A request that the leader must execute.
@@ -152,7 +152,7 @@ pub enum Event<F> {
 
 /// Progress of the state machine, reported in [`Event::Applied`].
 #[derive(Debug, Clone, Default)]
-pub struct Applied {
+pub struct ApplyProgress {
     /// Applied index.
     pub index: u64,
     /// Cluster time of the state.
@@ -198,7 +198,7 @@ pub struct Replica<F> {
     snapshots: snapshots::Snapshots<F>,
     leases: leases::Leases,
     duties: duties::Duties,
-    calls: BTreeMap<u64, calls::Call>,
+    calls: BTreeMap<u64, calls::LeaderCall>,
     tasks: membership::Tasks,
     jobs: Vec<Job<F>>,
 }
@@ -264,7 +264,7 @@ impl<F> Replica<F> {
     pub fn step(&mut self, event: Event<F>) {
         match event {
             Event::Message(message) => {
-                if is_answer(&message) {
+                if is_response(&message) {
                     self.answered_ms.insert(message.from, self.now_ms);
                 }
                 self.core.step(Input::Message(message));
@@ -273,7 +273,7 @@ impl<F> Replica<F> {
             Event::Persisted(number) => self.core.step(Input::Persisted(number)),
             Event::Leases(changes) => self.note_lease_changes(changes),
             Event::Applied(applied) => self.handle_applied(applied),
-            Event::Fetched(wish, entries) => self.core.step(Input::Fetched(wish, entries)),
+            Event::Fetched(fetch_request, entries) => self.core.step(Input::Fetched(fetch_request, entries)),
             Event::View {
                 view,
                 for_checkpoint: true,
@@ -287,7 +287,7 @@ impl<F> Replica<F> {
             Event::Installed(start) => self.handle_installed_snapshot(start),
             Event::Durable(checkpoint) => self.handle_checkpoint(checkpoint),
             Event::Unreachable(peer) => self.core.step(Input::Unreachable(peer)),
-            Event::ToldRemoved => self.core.step(Input::ToldRemoved),
+            Event::RemovalNotice => self.core.step(Input::RemovalNotice),
             Event::Announce => self.core.step(Input::Announce),
             Event::Request {
                 ticket,
@@ -347,7 +347,8 @@ impl<F> Replica<F> {
                 self.jobs.push(Job::ConfirmRead { token, index });
             }
         }
-        self.jobs.extend(fetch.into_iter().map(|wish| Job::Log(LogJob::Fetch(wish))));
+        self.jobs
+            .extend(fetch.into_iter().map(|fetch_request| Job::Log(LogJob::Fetch(fetch_request))));
         if snapshot_wanted {
             self.request_view();
         }
@@ -405,8 +406,8 @@ impl<F> Replica<F> {
         peers
     }
 
-    fn handle_applied(&mut self, applied: Applied) {
-        let Applied {
+    fn handle_applied(&mut self, applied: ApplyProgress) {
+        let ApplyProgress {
             index,
             cluster_time_ms,
             settled,

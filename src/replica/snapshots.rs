@@ -309,8 +309,8 @@ mod tests {
 
     use super::*;
     use crate::consensus::{self, Consensus, LogImage};
-    use crate::datadir::advertised::{Advertised, Told};
-    use crate::replica::{Applied, Event, Options};
+    use crate::datadir::advertised::{Advertised, AdvertisedInfo};
+    use crate::replica::{ApplyProgress, Event, Options};
     use crate::state::{self, State};
     use crate::store::MemoryStore;
     use crate::wal::Recovered;
@@ -334,7 +334,7 @@ mod tests {
             },
             ..LogImage::default()
         };
-        let applied = state::Applied {
+        let applied = state::LogPosition {
             index: 1,
             term: 1,
             conf_state: conf_state(),
@@ -367,7 +367,7 @@ mod tests {
             retain_history_ms: 1_000,
             retain_revisions: 1_000,
             retain_idempotency_ms: 1_000,
-            own: Told {
+            own: AdvertisedInfo {
                 name: "one".into(),
                 client_url: "http://127.0.0.1:2".into(),
                 peer_url: None,
@@ -436,9 +436,9 @@ mod tests {
         replica.step(Event::SnapshotReceived { message, file: "received" });
         assert!(for_the_state(&mut replica).is_empty());
 
-        replica.step(Event::Applied(Applied {
+        replica.step(Event::Applied(ApplyProgress {
             index: 2,
-            ..Applied::default()
+            ..ApplyProgress::default()
         }));
         assert_eq!(for_the_state(&mut replica), ["snapshot 5"]);
     }

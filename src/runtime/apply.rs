@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use raft::eraftpb::Entry;
 use tokio::sync::oneshot;
 
-use super::stages::{Applied, ApplyTimes};
-use super::{Event, Shared};
+use super::stages::{ApplyTimes, ProposalResult};
+use super::{Event, NodeShared};
 use crate::disk;
-use crate::replica::applier::{Applier, Outcomes};
+use crate::replica::applier::{Applier, ApplyResults};
 use crate::replica::{self, ApplyJob, Fatal};
 use crate::snapshot::{self, files as snapshot_files};
 use crate::state::auth::AccountChange;
@@ -57,7 +57,7 @@ enum ApplyError {
 pub(super) fn spawn(
     applier: Applier,
     work: Receiver<ApplyWork>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     snapshot_dir: PathBuf,
 ) -> std::io::Result<JoinHandle<()>> {
     let thread = ApplyThread {
@@ -72,7 +72,7 @@ pub(super) fn spawn(
 
 struct ApplyThread {
     applier: Applier,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     snapshot_dir: PathBuf,
     /// Whether to run garbage collection when idle.
     garbage: bool,
@@ -140,7 +140,7 @@ impl ApplyThread {
                     break;
                 }
                 Err(TryRecvError::Empty) => {
-                    self.shared.figures.apply_turns.begin();
+                    self.shared.metrics.apply_turns.begin();
                     let begun = Instant::now();
                     self.garbage = self.applier.state.collect_garbage(self.garbage_step)?;
                     self.garbage_step = next_garbage_step(self.garbage_step, begun.elapsed());
@@ -152,7 +152,7 @@ impl ApplyThread {
             }
         }
         if queue.is_empty() {
-            self.shared.figures.apply_turns.end();
+            self.shared.metrics.apply_turns.end();
             match work.recv() {
                 Ok(work) => queue.push_back(work),
                 Err(_) => return Ok(false),
@@ -185,7 +185,7 @@ impl ApplyThread {
             }
             ApplyWork::Job(ApplyJob::Install { file, start }, _) => {
                 let begun = Instant::now();
-                self.shared.figures.apply_turns.end();
+                self.shared.metrics.apply_turns.end();
                 self.shared.set_installing(true);
                 let file = snapshot_files::adopt(&file, &self.snapshot_dir, start.index)?;
                 self.applier.state.begin_replacement();
@@ -193,7 +193,7 @@ impl ApplyThread {
                 snapshot::fill(&file, self.shared.store.as_ref())?;
                 self.applier.state.reload()?;
                 self.shared.set_installing(false);
-                self.shared.figures.snapshots_installed.observe(begun.elapsed());
+                self.shared.metrics.snapshots_installed.observe(begun.elapsed());
                 self.report_applied();
                 self.send(replica::Event::Installed(start));
             }
@@ -222,19 +222,19 @@ impl ApplyThread {
         let committed = committed.unwrap_or(begun);
         let mut rest = &entries[..];
         while let Some(first) = rest.first() {
-            self.shared.figures.apply_turns.begin();
+            self.shared.metrics.apply_turns.begin();
             let run = run_length(rest);
             if run == 0 {
                 self.apply_conf(first)?;
                 rest = &rest[1..];
                 continue;
             }
-            let outcomes = self.applier.apply(&rest[..run], &|| self.shared.figures.apply_turns.begin())?;
+            let outcomes = self.applier.apply(&rest[..run], &|| self.shared.metrics.apply_turns.begin())?;
             let applied = Instant::now();
             self.answer(outcomes, ApplyTimes { committed, begun, applied });
             rest = &rest[run..];
         }
-        self.shared.figures.applies.observe(begun.elapsed());
+        self.shared.metrics.applies.observe(begun.elapsed());
         self.garbage = true;
         self.report_applied();
         Ok(())
@@ -246,8 +246,8 @@ impl ApplyThread {
     }
 
     /// Returns the results to the waiting callers. No other code acknowledges a write (rule 1).
-    fn answer(&mut self, outcomes: Outcomes, times: ApplyTimes) {
-        let Outcomes { leases, answers, accounts } = outcomes;
+    fn answer(&mut self, outcomes: ApplyResults, times: ApplyTimes) {
+        let ApplyResults { leases, answers, accounts } = outcomes;
         accounts.iter().for_each(AccountChange::log);
         if !leases.is_empty() {
             self.send(replica::Event::Leases(leases));
@@ -256,7 +256,7 @@ impl ApplyThread {
         for (seq, outcome) in answers {
             if let Some(reply) = replies.remove(&seq) {
                 // The caller may have timed out.
-                let _ = reply.send(Applied { outcome, times });
+                let _ = reply.send(ProposalResult { outcome, times });
             }
         }
     }

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Shared, Unavailable};
+use super::{NodeShared, Unavailable};
 use crate::replica::AuthBarrier;
 
 /// The time for which a request that needs no quorum waits for a leader.
@@ -34,7 +34,7 @@ impl AuthGate {
     }
 }
 
-impl Shared {
+impl NodeShared {
     /// Returns whether a request can skip [`wait_for_auth_state`](Self::wait_for_auth_state).
     pub(crate) fn is_auth_state_current(&self) -> bool {
         let gate = &self.auth_gate;

@@ -7,7 +7,7 @@ use std::sync::mpsc::Receiver;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::{Event, Shared};
+use super::{Event, NodeShared};
 use crate::replica::{self, Checkpoint, CheckpointJob, Fatal};
 use crate::snapshot::{self, files as snapshot_files};
 use crate::state::SnapshotView;
@@ -22,7 +22,7 @@ pub(super) enum CheckpointWork {
     Close,
 }
 
-pub(super) fn spawn(work: Receiver<CheckpointWork>, shared: Arc<Shared>, dir: PathBuf) -> std::io::Result<JoinHandle<()>> {
+pub(super) fn spawn(work: Receiver<CheckpointWork>, shared: Arc<NodeShared>, dir: PathBuf) -> std::io::Result<JoinHandle<()>> {
     std::thread::Builder::new().name("checkpoints".into()).spawn(move || {
         while let Ok(CheckpointWork::Job(job)) = work.recv() {
             match job {
@@ -34,7 +34,7 @@ pub(super) fn spawn(work: Receiver<CheckpointWork>, shared: Arc<Shared>, dir: Pa
     })
 }
 
-fn make(view: SnapshotView, shared: &Shared, dir: &Path) {
+fn make(view: SnapshotView, shared: &NodeShared, dir: &Path) {
     let index = view.applied.index;
     let begun = Instant::now();
     let result = if shared.store.survives_crashes() {
@@ -47,7 +47,7 @@ fn make(view: SnapshotView, shared: &Shared, dir: &Path) {
     };
     let made = match result {
         Ok(bytes) => {
-            shared.figures.snapshots_written.observe(begun.elapsed());
+            shared.metrics.snapshots_written.observe(begun.elapsed());
             // Also needed after a store sync: an installed snapshot is now durable in the store, so its file is obsolete.
             log_failure(dir, snapshot_files::remove_older(dir, index));
             Some(Checkpoint { index, bytes })
@@ -72,8 +72,8 @@ fn log_failure(path: &Path, result: std::io::Result<()>) {
 /// Returns a function that pauses a snapshot for two thirds of the time while clients write.
 ///
 /// There are no pauses if the log grows faster than the snapshot, because only a complete snapshot allows a log compaction.
-fn pacer(shared: &Shared) -> impl FnMut(u64) {
-    let log_bytes = || shared.figures.wal.entry_bytes.load(Ordering::Relaxed);
+fn pacer(shared: &NodeShared) -> impl FnMut(u64) {
+    let log_bytes = || shared.metrics.wal.entry_bytes.load(Ordering::Relaxed);
     let (log_at_start, mut resumed) = (log_bytes(), Instant::now());
     move |snapshot_bytes| {
         let appended = log_bytes() - log_at_start;

@@ -10,7 +10,7 @@ pub enum Unavailable {
     NoLeader,
     /// The deadline passed at this stage (`504 timeout`).
     #[error("the request timed out")]
-    Timeout(Late),
+    Timeout(TimeoutCause),
     /// The member is stopping (`503 shutting_down`).
     #[error("the member is shutting down")]
     ShuttingDown,
@@ -24,7 +24,7 @@ pub enum Unavailable {
 
 /// The stage at which a request timed out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Late {
+pub enum TimeoutCause {
     /// A proposed command has no result yet.
     Command,
     /// A command was applied, and its result is no longer known.

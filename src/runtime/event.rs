@@ -9,14 +9,14 @@ use raft::eraftpb::{ConfChangeV2, ConfState, Message};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::stages::Applied;
+use super::stages::ProposalResult;
 use crate::consensus::proposals::Proposal;
 use crate::replica::admission::Peer;
 use crate::replica::{self, LeaderError, LeaderReply, LeaderRequest};
 use crate::state::SnapshotView;
 
 /// Channel for the result of a proposal.
-pub struct Reply(pub(crate) oneshot::Sender<Applied>);
+pub struct Reply(pub(crate) oneshot::Sender<ProposalResult>);
 
 /// An input of the replica task other than a timer.
 pub enum Event {

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use raft::eraftpb::Entry;
 
-use super::{Event, Shared};
+use super::{Event, NodeShared};
 use crate::consensus::Persist;
-use crate::consensus::log::FetchWish;
+use crate::consensus::log::FetchRequest;
 use crate::replica::{self, Fatal, LogJob};
 use crate::wal::{Wal, WalBatch, WalError};
 
@@ -28,8 +28,8 @@ pub(super) enum LogWork {
     Close,
 }
 
-pub(super) fn spawn(wal: Box<dyn Wal>, work: Receiver<LogWork>, shared: Arc<Shared>) -> std::io::Result<JoinHandle<()>> {
-    shared.figures.wal.set_stats(wal.stats());
+pub(super) fn spawn(wal: Box<dyn Wal>, work: Receiver<LogWork>, shared: Arc<NodeShared>) -> std::io::Result<JoinHandle<()>> {
+    shared.metrics.wal.set_stats(wal.stats());
     let thread = WalThread {
         wal,
         shared,
@@ -43,12 +43,12 @@ pub(super) fn spawn(wal: Box<dyn Wal>, work: Receiver<LogWork>, shared: Arc<Shar
 
 struct WalThread {
     wal: Box<dyn Wal>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     batch: WalBatch,
     bytes: usize,
     number: Option<u64>,
     /// Pending fetch requests.
-    fetches: VecDeque<FetchWish>,
+    fetches: VecDeque<FetchRequest>,
 }
 
 impl WalThread {
@@ -73,7 +73,7 @@ impl WalThread {
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             };
             while let Some(job) = next.take() {
-                self.shared.figures.wal.turns.begin();
+                self.shared.metrics.wal.turns.begin();
                 match job {
                     LogWork::Job(LogJob::Persist(unit)) if unit.snapshot.is_none() => self.gather(unit),
                     LogWork::Job(LogJob::Persist(unit)) => {
@@ -83,9 +83,9 @@ impl WalThread {
                     LogWork::Job(LogJob::Compact(to)) => {
                         self.flush()?;
                         self.wal.compact(to)?;
-                        self.shared.figures.wal.set_stats(self.wal.stats());
+                        self.shared.metrics.wal.set_stats(self.wal.stats());
                     }
-                    LogWork::Job(LogJob::Fetch(wish)) => self.fetches.push_back(wish),
+                    LogWork::Job(LogJob::Fetch(fetch_request)) => self.fetches.push_back(fetch_request),
                     LogWork::Close => {
                         self.flush()?;
                         return self.wal.close();
@@ -96,11 +96,11 @@ impl WalThread {
                 }
             }
             self.flush()?;
-            if let Some(wish) = self.fetches.pop_front() {
-                self.shared.figures.wal.turns.begin();
-                self.fetch(wish)?;
+            if let Some(fetch_request) = self.fetches.pop_front() {
+                self.shared.metrics.wal.turns.begin();
+                self.fetch(fetch_request)?;
             }
-            self.shared.figures.wal.turns.end();
+            self.shared.metrics.wal.turns.end();
         }
     }
 
@@ -120,7 +120,7 @@ impl WalThread {
             let begun = Instant::now();
             self.wal.append(&batch)?;
             let stats = self.wal.stats();
-            self.shared.figures.wal.record(begun.elapsed(), batch.entries.len(), bytes, stats);
+            self.shared.metrics.wal.record(begun.elapsed(), batch.entries.len(), bytes, stats);
         }
         self.shared.send(persisted(number));
         Ok(())
@@ -140,14 +140,14 @@ impl WalThread {
         Ok(())
     }
 
-    fn fetch(&self, wish: FetchWish) -> Result<(), WalError> {
-        let entries = match self.wal.entries(wish.low, wish.high, wish.max_bytes) {
+    fn fetch(&self, fetch_request: FetchRequest) -> Result<(), WalError> {
+        let entries = match self.wal.entries(fetch_request.low, fetch_request.high, fetch_request.max_bytes) {
             Ok(entries) => entries,
             // The entries were compacted after the request. Raft retries and falls back to a snapshot.
             Err(WalError::Compacted { .. }) => Vec::new(),
             Err(error) => return Err(error),
         };
-        self.shared.send(Event::Replica(replica::Event::Fetched(wish, entries)));
+        self.shared.send(Event::Replica(replica::Event::Fetched(fetch_request, entries)));
         Ok(())
     }
 }

@@ -53,13 +53,13 @@ use shared::Published;
 use watchdog::Watchdog;
 
 pub(crate) use cluster_check::{CheckReport, CheckState};
-pub use error::{Late, ProposeError, Unavailable};
+pub use error::{ProposeError, TimeoutCause, Unavailable};
 pub use event::{Event, Queued, Reply};
 pub use histogram::{Histogram, HistogramView};
 pub use lifecycle::Phase;
 pub use log_metrics::{WalMetrics, WalShare};
 pub use read_gate::ReadGate;
-pub use shared::{Figures, Shared, SharedParts};
+pub use shared::{NodeMetrics, NodeShared, SharedParts};
 pub use stages::{ApplyTimes, StageTimes, Stages};
 
 use crate::consensus::Persist;
@@ -151,7 +151,7 @@ struct Runtime {
     replica: Replica<PathBuf>,
     /// Buffer for the jobs of one round, reused to avoid allocations.
     jobs: Vec<Job<PathBuf>>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     transport: Transport,
     options: Options,
     events: UnboundedReceiver<Event>,
@@ -185,7 +185,7 @@ pub fn start(
     replica: Replica<PathBuf>,
     wal: Box<dyn Wal>,
     state: State,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     transport: Transport,
     options: Options,
     (events, runtime): (UnboundedReceiver<Event>, &Handle),
@@ -328,7 +328,7 @@ impl Runtime {
                 if let replica::Event::SnapshotSent { to, ok } = event
                     && let Some(since) = self.sending_since.remove(&to).filter(|_| ok)
                 {
-                    self.shared.figures.snapshots_sent.observe(since.elapsed());
+                    self.shared.metrics.snapshots_sent.observe(since.elapsed());
                 }
                 self.replica.step(event);
             }
@@ -454,10 +454,10 @@ impl Runtime {
                 let (transport, leader) = (self.transport.clone(), self.replica.consensus().leadership().1);
                 self.side.spawn(ask_whether_member(transport, leader));
             }
-            Job::NoteAdvertised(told) => {
+            Job::NoteAdvertised(reported) => {
                 let data_dir = self.options.data_dir.clone();
                 self.side.spawn_blocking(move || {
-                    if let Err(error) = told.write(&data_dir) {
+                    if let Err(error) = reported.write(&data_dir) {
                         tracing::warn!(%error, "cannot record the advertised name and URLs, the next start may advertise them again or miss a change");
                     }
                 });
@@ -509,10 +509,10 @@ impl Runtime {
     /// Stops the member if the log or the store hangs. A leader with a hung disk would keep sending heartbeats without completing requests,
     /// because it applies only locally durable entries. The writers of sled 0.34.7 can also deadlock on a healthy disk.
     fn check_threads(&mut self) {
-        let (shared, figures) = (&self.shared, &self.shared.figures);
+        let (shared, metrics) = (&self.shared, &self.shared.metrics);
         let threads = [
-            ("log", &mut self.log_watch, &figures.wal.turns, figures.wal_engine),
-            ("store", &mut self.apply_watch, &figures.apply_turns, shared.store.backend()),
+            ("log", &mut self.log_watch, &metrics.wal.turns, metrics.wal_engine),
+            ("store", &mut self.apply_watch, &metrics.apply_turns, shared.store.backend()),
         ];
         for (what, watch, turns, engine) in threads {
             let waited = watch.waited(turns.current(), self.ticks, self.options.tick);

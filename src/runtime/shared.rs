@@ -17,8 +17,8 @@ use super::cluster_check::ClusterCheck;
 use super::lifecycle::{Lifecycle, Phase};
 use super::progress::ProgressCounter;
 use super::reach::Unreached;
-use super::stages::Applied;
-use super::{Event, Histogram, Late, ProposeError, ReadGate, Unavailable, WalMetrics};
+use super::stages::ProposalResult;
+use super::{Event, Histogram, ProposeError, ReadGate, TimeoutCause, Unavailable, WalMetrics};
 use crate::consensus::proposals::{Gate, Proposal};
 use crate::consensus::{PeerProgress, View};
 use crate::datadir;
@@ -32,7 +32,7 @@ use crate::store::KvStore;
 const UNATTENDED_TICKS: u64 = 200;
 
 /// State shared by the threads of a member.
-pub struct Shared {
+pub struct NodeShared {
     /// ID of this member.
     pub id: u64,
     /// Boot ID of this member.
@@ -60,19 +60,19 @@ pub struct Shared {
     readiness: Readiness,
     pub(crate) quota: StorageQuota,
     /// Metrics of the threads.
-    pub figures: Figures,
+    pub metrics: NodeMetrics,
 }
 
 /// Callers that wait for the result of a proposal.
 pub(crate) struct Waiting {
     /// Reply channels by sequence number.
-    pub(crate) replies: Mutex<HashMap<u64, oneshot::Sender<Applied>>>,
+    pub(crate) replies: Mutex<HashMap<u64, oneshot::Sender<ProposalResult>>>,
     pub(crate) count: Arc<AtomicUsize>,
     /// `raft.proposal_queue`
     pub(crate) max: usize,
 }
 
-/// See [`Shared::serving`].
+/// See [`NodeShared::serving`].
 struct Readiness {
     /// Requests are served only from this applied index, after the entries committed before the last stop are replayed (rule 19).
     serve_from_index: u64,
@@ -84,11 +84,11 @@ pub(crate) struct StorageQuota {
     /// `limits.max_store_bytes`; 0 is no limit.
     pub(crate) max_store_bytes: u64,
     /// Error message while disk space is low.
-    refusal: RwLock<Option<String>>,
+    rejection: RwLock<Option<String>>,
 }
 
 /// Metrics and progress counters of the worker threads.
-pub struct Figures {
+pub struct NodeMetrics {
     /// `wal.engine`
     pub wal_engine: &'static str,
     /// Metrics of the log thread.
@@ -116,7 +116,7 @@ pub(crate) struct Published {
     pub(crate) proposals_pending: usize,
 }
 
-/// Arguments of [`Shared::new`].
+/// Arguments of [`NodeShared::new`].
 pub struct SharedParts {
     /// ID of this member.
     pub id: u64,
@@ -144,16 +144,16 @@ pub struct SharedParts {
     pub admissions: Admissions,
 }
 
-impl Shared {
+impl NodeShared {
     /// Creates the shared state.
-    pub fn new(parts: SharedParts) -> Shared {
+    pub fn new(parts: SharedParts) -> NodeShared {
         let leadership = (parts.view.term, parts.view.leader.unwrap_or(0));
         let published = Published {
             view: parts.view,
             peers: Vec::new(),
             proposals_pending: 0,
         };
-        Shared {
+        NodeShared {
             id: parts.id,
             boot: parts.boot,
             tick: parts.tick,
@@ -180,9 +180,9 @@ impl Shared {
             },
             quota: StorageQuota {
                 max_store_bytes: parts.max_store_bytes,
-                refusal: RwLock::new(None),
+                rejection: RwLock::new(None),
             },
-            figures: Figures {
+            metrics: NodeMetrics {
                 wal_engine: parts.wal_engine,
                 wal: WalMetrics::default(),
                 apply_turns: ProgressCounter::default(),
@@ -217,7 +217,7 @@ impl Shared {
 
 // ---- lifecycle
 
-impl Shared {
+impl NodeShared {
     /// Subscribes to lifecycle changes.
     pub fn phases(&self) -> watch::Receiver<Phase> {
         self.life.follow()
@@ -249,7 +249,7 @@ impl Shared {
 
 // ---- published status
 
-impl Shared {
+impl NodeShared {
     pub(crate) fn publish(&self, published: Published) {
         *self.published.write() = Arc::new(published);
     }
@@ -278,7 +278,7 @@ impl Shared {
         self.leadership.send_if_modified(|now| {
             let changed = *now != leadership;
             if now.1 != leadership.1 {
-                self.figures.leader_changes.fetch_add(1, Ordering::Relaxed);
+                self.metrics.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
             *now = leadership;
             changed
@@ -306,38 +306,38 @@ impl Shared {
 
 impl StorageQuota {
     /// Sets or clears the error for writes on a nearly full disk (507).
-    pub(crate) fn set_refusal(&self, reason: Option<String>) {
-        *self.refusal.write() = reason;
+    pub(crate) fn set_disk_error(&self, reason: Option<String>) {
+        *self.rejection.write() = reason;
     }
 
-    pub(crate) fn refusal(&self) -> Option<String> {
-        self.refusal.read().clone()
+    pub(crate) fn rejection(&self) -> Option<String> {
+        self.rejection.read().clone()
     }
 
     pub(crate) fn is_refused(&self) -> bool {
-        self.refusal.read().is_some()
+        self.rejection.read().is_some()
     }
 
     /// Returns the reason why a store of size `bytes` must not grow, if any.
-    pub(crate) fn refusal_of(&self, bytes: u64) -> Option<String> {
+    pub(crate) fn error_for(&self, bytes: u64) -> Option<String> {
         if self.max_store_bytes > 0 && bytes >= self.max_store_bytes {
             return Some(format!(
                 "the store holds {bytes} bytes and limits.max_store_bytes is {}: delete keys or compact history to write again",
                 self.max_store_bytes
             ));
         }
-        self.refusal()
+        self.rejection()
     }
 
     /// Fails if a store of size `bytes` must not grow.
     pub(crate) fn check(&self, bytes: u64) -> Result<(), ProposeError> {
-        self.refusal_of(bytes).map_or(Ok(()), |reason| Err(ProposeError::Quota(reason)))
+        self.error_for(bytes).map_or(Ok(()), |reason| Err(ProposeError::Quota(reason)))
     }
 }
 
 // ---- serving
 
-impl Shared {
+impl NodeShared {
     /// Index of the last applied entry.
     pub fn applied_index(&self) -> u64 {
         self.reader.applied_index()
@@ -385,14 +385,14 @@ impl Shared {
             Err(_) => match self.serving() {
                 Err(reason) => Err(reason),
                 Ok(()) if self.leader().is_none() => Err(Unavailable::NoLeader),
-                Ok(()) => Err(Unavailable::Timeout(Late::Read)),
+                Ok(()) => Err(Unavailable::Timeout(TimeoutCause::Read)),
             },
         }
     }
 
     async fn barrier(&self) -> Result<(), Unavailable> {
-        if let Err(refused @ (Unavailable::Quarantined(_) | Unavailable::ShuttingDown)) = self.serving() {
-            return Err(refused);
+        if let Err(failed @ (Unavailable::Quarantined(_) | Unavailable::ShuttingDown)) = self.serving() {
+            return Err(failed);
         }
         let (round, first) = self.reads.join();
         let mut confirmed = pin!(round.confirmed.notified());

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::state::outcome::Outcome;
+use crate::state::outcome::CommandResult;
 
 /// A command's result, sent from the apply thread to the caller.
 #[derive(Debug)]
-pub(crate) struct Applied {
-    pub(crate) outcome: Outcome,
+pub(crate) struct ProposalResult {
+    pub(crate) outcome: CommandResult,
     pub(crate) times: ApplyTimes,
 }
 

@@ -14,9 +14,9 @@ use tokio::sync::mpsc::unbounded_channel;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{Event, Late, Options, Phase, ProposeError, Shared, SharedParts, Stages, Threads, Unavailable, start};
+use super::{Event, NodeShared, Options, Phase, ProposeError, SharedParts, Stages, Threads, TimeoutCause, Unavailable, start};
 use crate::consensus::{self, Consensus};
-use crate::datadir::advertised::{Advertised, Told};
+use crate::datadir::advertised::{Advertised, AdvertisedInfo};
 use crate::node::Node;
 use crate::recovery;
 use crate::replica::admission::Admissions;
@@ -189,7 +189,7 @@ fn replica_options(tick: Duration) -> replica::Options {
         retain_history_ms: 3_600_000,
         retain_revisions: 1_000_000,
         retain_idempotency_ms: 600_000,
-        own: Told {
+        own: AdvertisedInfo {
             name: "one".into(),
             client_url: "http://127.0.0.1:2".into(),
             peer_url: None,
@@ -227,7 +227,7 @@ fn start_among(initial_members: &[u64], hang_timeout: Duration) -> Member {
     #[expect(clippy::disallowed_methods, reason = "as in the server, each producer is bounded")]
     let (events_tx, events_rx) = unbounded_channel();
     let tick = Duration::from_millis(10);
-    let shared = Arc::new(Shared::new(SharedParts {
+    let shared = Arc::new(NodeShared::new(SharedParts {
         id: 1,
         boot: 1,
         reader: state.reader(),
@@ -475,7 +475,7 @@ async fn ends_at(fault: FaultAt, named: &str) {
     member.disk.fail(fault, 0, std::io::ErrorKind::Other);
     assert_eq!(
         member.put().await,
-        Err(Unavailable::Timeout(Late::Command).into()),
+        Err(Unavailable::Timeout(TimeoutCause::Command).into()),
         "the outcome of a proposed command is unknown"
     );
     member.has_failed_with(named);
@@ -518,7 +518,7 @@ async fn ends_when_hung(gate: impl Fn(&Member) -> Arc<Mutex<()>>, named: &str) {
     let held = hold(gate(&member));
     assert_eq!(
         member.put().await,
-        Err(Unavailable::Timeout(Late::Command).into()),
+        Err(Unavailable::Timeout(TimeoutCause::Command).into()),
         "the outcome of a proposed command is unknown"
     );
     member.has_failed_with(named);

@@ -207,8 +207,8 @@ impl<B: HttpBody<Data = Bytes>> HttpBody for ResponseBody<B> {
         } else {
             stream::report_poll(true);
         }
-        let piece = this.rest.split_to(this.rest.len().min(HTTP2_CHUNK));
-        Poll::Ready(Some(Ok(Frame::data(piece))))
+        let chunk = this.rest.split_to(this.rest.len().min(HTTP2_CHUNK));
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn is_end_stream(&self) -> bool {

@@ -37,7 +37,7 @@ use super::{
 };
 
 /// State shared by the connections of a listener.
-pub(super) struct Shared {
+pub(super) struct ListenerShared {
     pub(super) http: auto::Builder<Streams>,
     pub(super) limits: ServeLimits,
     pub(super) stats: Arc<ServeStats>,
@@ -77,18 +77,18 @@ pub(super) fn background_turns() -> usize {
 }
 
 /// A connection permit, released on drop.
-pub(super) struct Place(Option<OwnedSemaphorePermit>, Arc<ServeStats>);
+pub(super) struct ConnectionPermit(Option<OwnedSemaphorePermit>, Arc<ServeStats>);
 
-impl Place {
+impl ConnectionPermit {
     /// Returns `None` at the connection limit.
-    pub(super) fn take(shared: &Shared) -> Option<Place> {
+    pub(super) fn take(shared: &ListenerShared) -> Option<ConnectionPermit> {
         let permit = shared.places.clone().try_acquire_owned().ok()?;
         shared.stats.note_opened();
-        Some(Place(Some(permit), shared.stats.clone()))
+        Some(ConnectionPermit(Some(permit), shared.stats.clone()))
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         // Release the permit first, so that it is available when the metric decreases.
         self.0 = None;
@@ -97,7 +97,7 @@ impl Drop for Place {
 }
 
 /// Performs the TLS handshake if TLS is configured. Returns `None` if the connection was rejected or closed.
-async fn secure(socket: TcpStream, remote: SocketAddr, shared: &Shared) -> Option<Socket> {
+async fn secure(socket: TcpStream, remote: SocketAddr, shared: &ListenerShared) -> Option<Socket> {
     let Some(tls) = &shared.tls else {
         return Some(Either::Left(socket));
     };
@@ -111,7 +111,7 @@ async fn secure(socket: TcpStream, remote: SocketAddr, shared: &Shared) -> Optio
     };
     match accepted {
         Ok(Ok(Accepted::Served(socket))) => return Some(socket),
-        Ok(Ok(Accepted::Plain(socket))) => problem::refuse_plain(socket, remote, &shared.limits.member, tls).await,
+        Ok(Ok(Accepted::Plain(socket))) => problem::reject_plain(socket, remote, &shared.limits.member, tls).await,
         Ok(Err(error)) if tls.is_for_members() && tls.may_warn() => {
             tracing::warn!(%remote, %error, "TLS handshake failed on the peer port: all members need the same tls.peer.secret_file");
         }
@@ -122,7 +122,13 @@ async fn secure(socket: TcpStream, remote: SocketAddr, shared: &Shared) -> Optio
 }
 
 /// Serves one connection.
-pub(super) async fn run_connection<S: HttpService>(socket: TcpStream, client: Remote, service: S, _place: Place, shared: Arc<Shared>) {
+pub(super) async fn run_connection<S: HttpService>(
+    socket: TcpStream,
+    client: Remote,
+    service: S,
+    _place: ConnectionPermit,
+    shared: Arc<ListenerShared>,
+) {
     let remote = client.addr;
     let endings = shared.tls.as_ref().map(|tls| tls.endings());
     let Some(socket) = secure(socket, remote, &shared).await else {
@@ -253,7 +259,7 @@ impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
         let body_timeout = if is_grpc(&request) { NO_TIMEOUT } else { self.body_timeout };
         let mut request = request.map(|body| RequestBody::new(body, body_timeout, self.activity.clone()));
         // Some credentials are valid only from a loopback address.
-        if self.exposes_remote || self.stats.tells_addresses() || request.headers().contains_key(AUTHORIZATION) {
+        if self.exposes_remote || self.stats.exposes_addresses() || request.headers().contains_key(AUTHORIZATION) {
             request.extensions_mut().insert(self.remote.clone());
         }
         if let Some(secure) = self.secure {

@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{
-    connection::Shared,
+    connection::ListenerShared,
     date,
     tls::{Acceptor, TLS_HANDSHAKE},
 };
@@ -94,7 +94,7 @@ pub(super) fn automatic_status(head: &[u8]) -> Option<u16> {
 }
 
 /// Spawns a task that sends `429` to a connection over the limit and closes it.
-pub(super) fn reject(mut stream: TcpStream, shared: &Arc<Shared>) {
+pub(super) fn reject(mut stream: TcpStream, shared: &Arc<ListenerShared>) {
     shared.stats.note_turned_away();
     let Ok(place) = shared.lingering.clone().try_acquire_owned() else {
         return send_and_close(&stream, shared);
@@ -113,7 +113,7 @@ pub(super) fn reject(mut stream: TcpStream, shared: &Arc<Shared>) {
 }
 
 /// Rejects a plaintext request on a TLS port. At least one byte of the request has arrived.
-pub(super) async fn refuse_plain(mut stream: TcpStream, remote: SocketAddr, member: &AtomicU64, tls: &Acceptor) {
+pub(super) async fn reject_plain(mut stream: TcpStream, remote: SocketAddr, member: &AtomicU64, tls: &Acceptor) {
     let mut head = [0; 4096];
     let length = stream.peek(&mut head).await.unwrap_or(0);
     let head = &head[..length];
@@ -179,13 +179,13 @@ async fn send_and_linger(stream: &mut TcpStream, answer: &[u8]) {
 }
 
 /// Rejects a connection without lingering, because descriptors are almost exhausted.
-pub(super) fn reject_immediately(stream: &TcpStream, shared: &Shared) {
+pub(super) fn reject_immediately(stream: &TcpStream, shared: &ListenerShared) {
     shared.stats.note_turned_away();
     send_and_close(stream, shared);
 }
 
 /// A client that has already sent its request gets the response. Other clients may get a reset.
-fn send_and_close(stream: &TcpStream, shared: &Shared) {
+fn send_and_close(stream: &TcpStream, shared: &ListenerShared) {
     let socket = SockRef::from(stream);
     if shared.tls.is_none() {
         // The client may have disconnected.

@@ -41,10 +41,10 @@ impl RequestLine {
 mod tests {
     use super::*;
 
-    fn taken(pieces: &[&str]) -> String {
+    fn taken(chunks: &[&str]) -> String {
         let mut line = RequestLine::default();
-        let taken = pieces.iter().flat_map(|piece| {
-            let mut bytes = piece.as_bytes().to_vec();
+        let taken = chunks.iter().flat_map(|chunk| {
+            let mut bytes = chunk.as_bytes().to_vec();
             line.take(&mut bytes);
             bytes
         });

@@ -17,7 +17,7 @@ pub struct ServeStats {
     /// Certificate expiry as Unix time, or 0 without TLS.
     certificate_end: AtomicI64,
     certificate_errors: AtomicU64,
-    tells_addresses: AtomicBool,
+    exposes_addresses: AtomicBool,
     has_authentication: AtomicBool,
 }
 
@@ -61,9 +61,9 @@ impl ServeStats {
     }
 
     /// Enables `expose_remote_addr` at run time.
-    pub fn tell_addresses(&self) {
-        if !self.tells_addresses() {
-            self.tells_addresses.store(true, Relaxed);
+    pub fn expose_addresses(&self) {
+        if !self.exposes_addresses() {
+            self.exposes_addresses.store(true, Relaxed);
         }
     }
 
@@ -78,8 +78,8 @@ impl ServeStats {
         self.has_authentication.load(Relaxed)
     }
 
-    pub(super) fn tells_addresses(&self) -> bool {
-        self.tells_addresses.load(Relaxed)
+    pub(super) fn exposes_addresses(&self) -> bool {
+        self.exposes_addresses.load(Relaxed)
     }
 
     pub(super) fn note_opened(&self) {

@@ -314,8 +314,8 @@ async fn unread_response_is_aborted() {
 async fn response_can_override_the_write_timeout() {
     let patient = |timeout| {
         move || async move {
-            let pieces = (0..64).map(|_| Ok::<_, std::convert::Infallible>(Bytes::from(vec![b'x'; 256 << 10])));
-            let mut response = axum::response::Response::new(Body::from_stream(futures_util::stream::iter(pieces)));
+            let chunks = (0..64).map(|_| Ok::<_, std::convert::Infallible>(Bytes::from(vec![b'x'; 256 << 10])));
+            let mut response = axum::response::Response::new(Body::from_stream(futures_util::stream::iter(chunks)));
             response.extensions_mut().insert(WriteTimeout(timeout));
             response
         }
@@ -422,8 +422,8 @@ fn gated() -> (Router, Arc<Notify>, Arc<Notify>) {
 /// Adds `/background`, which returns a large [`Background`] response.
 fn with_background() -> Router {
     let answer = || async {
-        let pieces = (0..64).map(|_| Ok::<_, std::convert::Infallible>(Bytes::from(vec![b'x'; 256 << 10])));
-        let mut response = axum::response::Response::new(Body::from_stream(futures_util::stream::iter(pieces)));
+        let chunks = (0..64).map(|_| Ok::<_, std::convert::Infallible>(Bytes::from(vec![b'x'; 256 << 10])));
+        let mut response = axum::response::Response::new(Body::from_stream(futures_util::stream::iter(chunks)));
         response.extensions_mut().insert(Background);
         response
     };
@@ -462,8 +462,8 @@ async fn fragment_in_target_is_rejected() {
         // Reuse the connection and send the request in chunks.
         stream.write_all(b"GET / HTTP/1.1\r\nhost: a\r\nx: #\r\n\r\n").await.expect("sent");
         assert!(read_response(&mut stream).await.ends_with("hello"));
-        for piece in ["GET ", &target[..1], &target[1..], " HTTP/1.1\r\nhost: a\r\n\r\n"] {
-            stream.write_all(piece.as_bytes()).await.expect("sent");
+        for chunk in ["GET ", &target[..1], &target[1..], " HTTP/1.1\r\nhost: a\r\n\r\n"] {
+            stream.write_all(chunk.as_bytes()).await.expect("sent");
             stream.flush().await.expect("flushed");
             tokio::task::yield_now().await;
         }

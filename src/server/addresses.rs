@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::runtime::{Phase, Shared};
+use crate::runtime::{NodeShared, Phase};
 use crate::state::command::{Body, MemberRecord, MemberUpdate};
 use crate::transport::Transport;
 
@@ -26,7 +26,7 @@ const CONFIRMATIONS: u32 = 3;
 const UNREACHED_FOR: Duration = Duration::from_secs(2);
 
 /// Runs on every member until it stops.
-pub async fn keep_addresses(shared: Arc<Shared>, transport: Transport) {
+pub async fn keep_addresses(shared: Arc<NodeShared>, transport: Transport) {
     let mut phases = shared.phases();
     let mut moved = BTreeMap::new();
     let mut unreached = Unreached::default();
@@ -43,7 +43,7 @@ pub async fn keep_addresses(shared: Arc<Shared>, transport: Transport) {
 }
 
 /// Returns the number of consecutive checks in which each member responded only at its advertised URL.
-async fn poll(shared: &Shared, transport: &Transport, before: &BTreeMap<(u64, String), u32>) -> BTreeMap<(u64, String), u32> {
+async fn poll(shared: &NodeShared, transport: &Transport, before: &BTreeMap<(u64, String), u32>) -> BTreeMap<(u64, String), u32> {
     let mut moved = BTreeMap::new();
     let Some(leader) = shared.view().leader else { return moved };
     let members = shared.reader.members();
@@ -74,7 +74,7 @@ async fn poll(shared: &Shared, transport: &Transport, before: &BTreeMap<(u64, St
 }
 
 /// Peer URLs must be unique. If two members swap addresses, one temporarily gets a trailing slash to avoid a deadlock.
-fn register(shared: &Shared, members: &[MemberRecord], member: &MemberRecord, named: &str) {
+fn register(shared: &NodeShared, members: &[MemberRecord], member: &MemberRecord, named: &str) {
     let peer_url = if is_taken(members, member.id, named) {
         format!("{named}/")
     } else {
@@ -101,7 +101,7 @@ fn is_same(a: &str, b: &str) -> bool {
 struct Unreached(BTreeSet<u64>);
 
 impl Unreached {
-    fn poll(&mut self, shared: &Shared) {
+    fn poll(&mut self, shared: &NodeShared) {
         let by = BTreeSet::from_iter(shared.unreached.lasting(UNREACHED_FOR));
         if !by.is_subset(&self.0) {
             let members = shared.reader.members();

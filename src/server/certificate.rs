@@ -22,9 +22,9 @@ pub(super) fn read(config: &TlsClientConfig) -> Result<Option<(CertFiles, Conten
         return Ok(None);
     };
     let files = CertFiles { cert, key };
-    let refused = |error| ServerError::Config(format!("tls.client: {error}"));
-    let contents = files.read().map_err(refused)?;
-    let usable = files.load(&contents).map_err(refused)?;
+    let failed = |error| ServerError::Config(format!("tls.client: {error}"));
+    let contents = files.read().map_err(failed)?;
+    let usable = files.load(&contents).map_err(failed)?;
     Ok(Some((files, contents, usable)))
 }
 

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::{Descriptors, ServerError, bind, certificate, serve_limits};
 use crate::config::Config;
 use crate::http;
-use crate::runtime::{Phase, Shared};
+use crate::runtime::{NodeShared, Phase};
 use crate::serve::{self, ServeLimits, ServeStats};
 
 /// Time for sending the last responses after a failed start.
@@ -22,7 +22,7 @@ pub(super) struct Clients {
     api: http::Starting,
     member: Arc<AtomicU64>,
     stats: Arc<ServeStats>,
-    running: oneshot::Sender<Arc<Shared>>,
+    running: oneshot::Sender<Arc<NodeShared>>,
     server: JoinHandle<()>,
 }
 
@@ -70,8 +70,8 @@ impl Clients {
     }
 
     /// Routes requests to the member. The returned task ends when the last connection closes during shutdown.
-    pub fn started(self, api: http::Service, shared: Arc<Shared>) -> JoinHandle<()> {
-        tokio::spawn(tell_addresses(self.stats.clone(), shared.clone()));
+    pub fn started(self, api: http::Service, shared: Arc<NodeShared>) -> JoinHandle<()> {
+        tokio::spawn(expose_addresses(self.stats.clone(), shared.clone()));
         self.api.started(api);
         // Fails only if the listener has stopped.
         let _ = self.running.send(shared);
@@ -88,10 +88,10 @@ impl Clients {
 }
 
 /// Records client addresses once authentication is enabled.
-async fn tell_addresses(stats: Arc<ServeStats>, shared: Arc<Shared>) {
+async fn expose_addresses(stats: Arc<ServeStats>, shared: Arc<NodeShared>) {
     tokio::select! {
-        () = shared.reader.wait_users() => {
-            stats.tell_addresses();
+        () = shared.reader.wait_auth_enabled() => {
+            stats.expose_addresses();
             stats.set_authentication(true);
         }
         () = stopping(shared.clone()) => {}
@@ -99,7 +99,7 @@ async fn tell_addresses(stats: Arc<ServeStats>, shared: Arc<Shared>) {
 }
 
 /// Resolves when shutdown begins.
-async fn stopping(shared: Arc<Shared>) {
+async fn stopping(shared: Arc<NodeShared>) {
     // A closed channel also means shutdown.
     let _ = shared.phases().wait_for(|phase| *phase != Phase::Running).await;
 }

@@ -21,7 +21,7 @@ use crate::state::auth::needs::BuiltIn;
 use crate::state::auth::{hash_of, hash_of_first_token, local_token_text, new_secret};
 use crate::state::command::Body;
 use crate::state::level::SECOND;
-use crate::state::outcome::Refusal;
+use crate::state::outcome::CommandError;
 use crate::text;
 
 const RETRY: Duration = Duration::from_millis(100);
@@ -57,27 +57,27 @@ pub fn read_root_token(config: &AuthConfig) -> Result<Option<[u8; 32]>, String> 
     hash_of_first_token(text.trim()).map(Some).map_err(|why| named(&why))
 }
 
-/// Enables authentication in a new or restored cluster. `awaits_users` blocks requests until that succeeds or turns out not to apply.
-pub async fn found_users(node: Node, hash: [u8; 32], is_restored: bool, awaits_users: Arc<AtomicBool>) {
+/// Enables authentication in a new or restored cluster. `awaits_auth` blocks requests until that succeeds or turns out not to apply.
+pub async fn bootstrap_auth(node: Node, hash: [u8; 32], is_restored: bool, awaits_auth: Arc<AtomicBool>) {
     let mut phases = node.shared().phases();
-    let (begun, mut has_told) = (Instant::now(), false);
-    while !try_to_found(&node, hash, is_restored).await {
-        if !has_told && begun.elapsed() > WARN_AFTER {
-            has_told = true;
+    let (begun, mut has_warned) = (Instant::now(), false);
+    while !try_bootstrap(&node, hash, is_restored).await {
+        if !has_warned && begun.elapsed() > WARN_AFTER {
+            has_warned = true;
             tracing::warn!("requests are rejected until authentication is enabled: start all initial members");
         }
         tokio::select! {
             // Another member has succeeded. A retry could undo a subsequent `auth disable`.
-            () = node.reader().wait_users() => break,
+            () = node.reader().wait_auth_enabled() => break,
             () = sleep(RETRY) => {}
             _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
         }
     }
-    awaits_users.store(false, Ordering::Relaxed);
+    awaits_auth.store(false, Ordering::Relaxed);
 }
 
-/// Clears `awaits_users` once the state has arrived. A join token implies that the cluster requires authentication.
-pub async fn learn_users(node: Node, awaits_users: Arc<AtomicBool>) {
+/// Clears `awaits_auth` once the state has arrived. A join token implies that the cluster requires authentication.
+pub async fn learn_users(node: Node, awaits_auth: Arc<AtomicBool>) {
     let mut phases = node.shared().phases();
     while node.ensure_serving().is_err() {
         tokio::select! {
@@ -85,13 +85,13 @@ pub async fn learn_users(node: Node, awaits_users: Arc<AtomicBool>) {
             _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
         }
     }
-    awaits_users.store(false, Ordering::Relaxed);
+    awaits_auth.store(false, Ordering::Relaxed);
 }
 
 /// Returns false if the attempt must be repeated.
-async fn try_to_found(node: &Node, hash: [u8; 32], is_restored: bool) -> bool {
+async fn try_bootstrap(node: &Node, hash: [u8; 32], is_restored: bool) -> bool {
     let reader = node.reader();
-    if reader.has_users() {
+    if reader.is_auth_enabled() {
         return true;
     }
     if reader.applied_index() == 0 || reader.feature_level() < SECOND {
@@ -109,9 +109,9 @@ async fn try_to_found(node: &Node, hash: [u8; 32], is_restored: bool) -> bool {
             tracing::info!("authentication is enabled: `root` authenticates with the token in auth.root_token_file");
             true
         }
-        Ok(Err(Refusal::Auth(_))) => {
+        Ok(Err(CommandError::Auth(_))) => {
             // Another member was first, or the cluster has data.
-            if !reader.has_users() {
+            if !reader.is_auth_enabled() {
                 tracing::warn!(
                     "auth.root_token_file is ignored because this cluster has data: authentication is disabled until `metcd auth \
                      enable`"
@@ -135,7 +135,7 @@ async fn enable_after_restore(node: &Node, hash: [u8; 32]) -> Option<()> {
         tokens.filter(|token| token.label == label).map(|token| token.id).collect()
     };
     node.shared().read_barrier(deadline).await.ok()?;
-    if node.reader().has_users() {
+    if node.reader().is_auth_enabled() {
         return Some(());
     }
     let user = PutUser {
@@ -186,7 +186,7 @@ async fn change(node: &Node, caller: Option<CallerId>, change: AuthChange) -> Op
 /// Deletes the restore marker once authentication is enabled, so that a later `auth disable` survives restarts.
 pub async fn finish_restore(node: Node, data_dir: PathBuf) {
     tokio::select! {
-        () = node.reader().wait_users() => {}
+        () = node.reader().wait_auth_enabled() => {}
         () = node.shutting_down() => return,
     }
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || origin::clear_restored_open(&data_dir)).await {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::datadir::reserve;
 use crate::disk::{self, Space};
-use crate::runtime::Shared;
+use crate::runtime::NodeShared;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The default of `limits.min_free_disk`, capped at a fraction of the disk so that small volumes accept writes.
@@ -14,9 +14,9 @@ const MIN_FREE: u64 = 256 << 20;
 const MIN_FREE_SHARE: u64 = 8;
 
 /// Monitors the free space of the file system that contains `path`.
-pub async fn watch(shared: Arc<Shared>, path: PathBuf, configured: Option<u64>) {
+pub async fn watch(shared: Arc<NodeShared>, path: PathBuf, configured: Option<u64>) {
     let mut ticker = tokio::time::interval(INTERVAL);
-    let mut refused = false;
+    let mut failed = false;
     loop {
         ticker.tick().await;
         let space = match disk::space(&path) {
@@ -27,18 +27,18 @@ pub async fn watch(shared: Arc<Shared>, path: PathBuf, configured: Option<u64>) 
             }
         };
         let min_free = min_free(configured, space);
-        if let Some(reason) = refusal(space, min_free) {
-            if !refused {
+        if let Some(reason) = rejection(space, min_free) {
+            if !failed {
                 tracing::warn!(free = space.free, min_free, "writes fail with 507: {reason}");
             }
-            refused = true;
-            shared.quota.set_refusal(Some(reason));
+            failed = true;
+            shared.quota.set_disk_error(Some(reason));
             continue;
         }
-        if refused {
-            refused = false;
+        if failed {
+            failed = false;
             tracing::info!("disk space is available again; writes resume");
-            shared.quota.set_refusal(None);
+            shared.quota.set_disk_error(None);
         }
         // Recreate a deleted reserve file, unless that would bring free space below the limit.
         if space.free >= min_free + 2 * reserve::BYTES && !reserve::exists(&path) {
@@ -53,7 +53,7 @@ fn min_free(configured: Option<u64>, space: Space) -> u64 {
 }
 
 /// Returns the error message if disk space is low.
-fn refusal(Space { free, total }: Space, min_free: u64) -> Option<String> {
+fn rejection(Space { free, total }: Space, min_free: u64) -> Option<String> {
     if free >= min_free {
         return None;
     }
@@ -85,7 +85,7 @@ mod tests {
         assert_eq!(min_free(Some(300 * MIB), disk(200 * MIB)), 300 * MIB, "an explicit limit is kept");
         assert_eq!(min_free(Some(0), disk(100 << 30)), 0);
         assert_eq!(
-            refusal(disk(64 * MIB), min_free(None, disk(64 * MIB))),
+            rejection(disk(64 * MIB), min_free(None, disk(64 * MIB))),
             None,
             "an empty disk accepts writes"
         );
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn error_includes_the_remedy() {
-        let reason = |free, total| refusal(Space { free, total }, 10).unwrap_or_default();
+        let reason = |free, total| rejection(Space { free, total }, 10).unwrap_or_default();
         assert_eq!(reason(10, 100), "");
         assert!(reason(9, 100).ends_with("free disk space to resume writes"));
         assert!(reason(9, 9).ends_with("lower or unset limits.min_free_disk"));

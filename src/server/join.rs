@@ -17,10 +17,10 @@ use super::{ServerError, peer_tls};
 use crate::client::{Client, ClientError, NO_PROBLEM};
 use crate::config::Config;
 use crate::datadir::origin::Origin;
-use crate::datadir::{DataDir, founding_cluster_id};
+use crate::datadir::{DataDir, initial_cluster_id};
 use crate::replica::admission::MemberTable;
 use crate::runtime::Event;
-use crate::runtime::{Phase, Shared};
+use crate::runtime::{NodeShared, Phase};
 use crate::text;
 use crate::transport::{FetchError, Identity, Peer, PeerEvents, SenderIdentity, Transport, TransportLimits};
 
@@ -120,7 +120,7 @@ async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerErr
     let id = data_dir
         .node_id()
         .ok_or_else(|| ServerError::Refused("an initial member needs an ID: specify --id".into()))?;
-    let cluster_id = founding_cluster_id(&config.cluster.name, &config.cluster.members);
+    let cluster_id = initial_cluster_id(&config.cluster.name, &config.cluster.members);
     let identity = Identity {
         cluster_id,
         member: id,
@@ -252,7 +252,7 @@ async fn register_at(client: &Client, url: &str, request: &serde_json::Value) ->
         .map_err(|error| ServerError::Refused(error.to_string()))?;
     let id = match client.register(request).await {
         Ok(member) => member.id,
-        Err(error) => return refusal(url, error),
+        Err(error) => return rejection(url, error),
     };
     match client.members().await {
         Ok(cluster) => match u64::from_str_radix(&cluster.cluster_id, 16) {
@@ -267,7 +267,7 @@ async fn register_at(client: &Client, url: &str, request: &serde_json::Value) ->
 }
 
 /// Classifies a failed registration as permanent or retryable.
-fn refusal<T>(url: &str, error: ClientError) -> Result<Result<T, String>, ServerError> {
+fn rejection<T>(url: &str, error: ClientError) -> Result<Result<T, String>, ServerError> {
     // `serve` has no --cacert flag.
     let as_setting = |text: &str| {
         text.replace("--cacert FILE", "--cacert")
@@ -290,7 +290,7 @@ fn refusal<T>(url: &str, error: ClientError) -> Result<Result<T, String>, Server
 }
 
 /// Polls the cluster for peer URLs until the first snapshot arrives. A joining member needs them to respond to the leader.
-pub async fn find_peers(config: Arc<Config>, shared: Arc<Shared>) {
+pub async fn find_peers(config: Arc<Config>, shared: Arc<NodeShared>) {
     let mut phases = shared.phases();
     let client = client(&config);
     if config.cluster.join.is_empty() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::config::ClusterConfig;
 use crate::datadir::DataDir;
-use crate::runtime::{Phase, Shared};
+use crate::runtime::{NodeShared, Phase};
 use crate::state::command::FEATURE_LEVEL;
 use crate::state::level;
 
@@ -19,7 +19,7 @@ pub fn advertised(config: &ClusterConfig) -> u32 {
 }
 
 /// Records the cluster's feature level in the data directory, so that an older release rejects the directory before opening it.
-pub async fn follow(shared: Arc<Shared>, data_dir: PathBuf, advertised: u32) {
+pub async fn follow(shared: Arc<NodeShared>, data_dir: PathBuf, advertised: u32) {
     let mut phases = shared.phases();
     let mut ticker = tokio::time::interval(INTERVAL);
     let mut noted = level::FIRST;

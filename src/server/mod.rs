@@ -35,14 +35,14 @@ use stop::Running;
 use crate::api::{Administration, Api};
 use crate::config::Config;
 use crate::consensus::{self, Consensus};
-use crate::datadir::advertised::{Advertised, Told};
+use crate::datadir::advertised::{Advertised, AdvertisedInfo};
 use crate::datadir::{DataDir, DataDirError, origin};
 use crate::http::{self, AppState};
 use crate::node::Node;
 use crate::recovery::{self, RecoveryError};
 use crate::replica::admission::Admissions;
 use crate::replica::{self, Fatal, Replica, Verdict};
-use crate::runtime::{self, Phase, Shared, SharedParts};
+use crate::runtime::{self, NodeShared, Phase, SharedParts};
 use crate::serve::{self, Acceptor, ServeLimits, ServeStats};
 use crate::telemetry::LogHandle;
 use crate::tls::Security;
@@ -168,7 +168,7 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
 }
 
 /// Returns a failure during shutdown. A failed final sync must produce an error exit (rule 5), although no acknowledged write is lost.
-fn failed_in_stopping(shared: &Shared) -> Option<Fatal> {
+fn failed_in_stopping(shared: &NodeShared) -> Option<Fatal> {
     match &*shared.phases().borrow() {
         Phase::Failed(fatal) if fatal.verdict == Verdict::Startable => Some(fatal.clone()),
         Phase::Failed(_) | Phase::Running | Phase::Stopping | Phase::GivenUp | Phase::Closed => None,
@@ -247,7 +247,7 @@ async fn start(
         config.limits.min_free_disk,
     ));
     tokio::spawn(keep_addresses(shared.clone(), transport.clone()));
-    tokio::spawn(open_ports::warn_of(config.ports_without_users(), shared.clone()));
+    tokio::spawn(open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
     tokio::spawn(level::follow(
         shared.clone(),
         data_dir.path().to_owned(),
@@ -289,30 +289,30 @@ fn administration(config: &Config, data_dir: &std::path::Path, first_token: Opti
     if is_restored {
         tokio::spawn(first_admin::finish_restore(node.clone(), data_dir.to_owned()));
     }
-    let is_known = node.reader().has_users() || (first_token.is_none() && config.cluster.join_token_file.is_none());
-    let awaits_users = (!is_known).then(|| Arc::new(AtomicBool::new(true)));
-    if let Some(awaits_users) = awaits_users.clone() {
+    let is_known = node.reader().is_auth_enabled() || (first_token.is_none() && config.cluster.join_token_file.is_none());
+    let awaits_auth = (!is_known).then(|| Arc::new(AtomicBool::new(true)));
+    if let Some(awaits_auth) = awaits_auth.clone() {
         match first_token {
-            Some(hash) => drop(tokio::spawn(first_admin::found_users(
+            Some(hash) => drop(tokio::spawn(first_admin::bootstrap_auth(
                 node.clone(),
                 hash,
                 is_restored,
-                awaits_users,
+                awaits_auth,
             ))),
-            None => drop(tokio::spawn(first_admin::learn_users(node.clone(), awaits_users))),
+            None => drop(tokio::spawn(first_admin::learn_users(node.clone(), awaits_auth))),
         }
     }
     tokio::spawn(open_ports::warn_without_authentication(
         config.listen.client,
         node.shared().clone(),
-        awaits_users.clone(),
+        awaits_auth.clone(),
     ));
-    Administration { local_token, awaits_users }
+    Administration { local_token, awaits_auth }
 }
 
 /// The running Raft layer, without listeners.
 struct Protocol {
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     transport: Transport,
     intake: Arc<peers::Intake>,
     threads: runtime::Threads,
@@ -328,7 +328,7 @@ fn start_protocol(
     data_dir: &DataDir,
     identity: &Identity,
     name: &str,
-    found: recovery::Found,
+    found: recovery::RecoveredMember,
     unknown_peers: Sender<peers::UnknownPeer>,
     security: Security,
 ) -> Result<Protocol, ServerError> {
@@ -341,7 +341,7 @@ fn start_protocol(
         found.state.reader().cluster_time_ms(),
         &slog_bridge(),
     )?;
-    let shared = Arc::new(Shared::new(SharedParts {
+    let shared = Arc::new(NodeShared::new(SharedParts {
         id: identity.member,
         boot: identity.boot,
         reader: found.state.reader(),
@@ -401,7 +401,7 @@ async fn serve_peers<S: serve::HttpService>(
     app: S,
     limits: ServeLimits,
     stats: Arc<ServeStats>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
 ) {
     // A listener is bound to the runtime that registers it.
     match TcpListener::from_std(listener) {
@@ -419,7 +419,7 @@ async fn bind(what: &'static str, flag: &'static str, address: std::net::SocketA
     })
 }
 
-async fn failed(shared: &Shared) -> Fatal {
+async fn failed(shared: &NodeShared) -> Fatal {
     let mut phases = shared.phases();
     loop {
         if let Phase::Failed(fatal) = &*phases.borrow_and_update() {
@@ -432,7 +432,7 @@ async fn failed(shared: &Shared) -> Fatal {
 }
 
 /// Resolves when the peer listener can close.
-async fn closing(shared: Arc<Shared>) {
+async fn closing(shared: Arc<NodeShared>) {
     let _ = shared
         .phases()
         .wait_for(|phase| matches!(phase, Phase::Closed | Phase::Failed(_)))
@@ -482,8 +482,8 @@ fn serve_limits(config: &Config, member: Arc<AtomicU64>) -> ServeLimits {
 }
 
 /// Returns the name and URLs that this member publishes.
-fn told(config: &Config, name: &str) -> Told {
-    Told {
+fn told(config: &Config, name: &str) -> AdvertisedInfo {
+    AdvertisedInfo {
         name: name.to_owned(),
         client_url: config.advertise.client_url.clone(),
         peer_url: Some(config.advertise.peer_url.clone()),
@@ -513,7 +513,7 @@ fn replica_options(config: &Config, identity: &Identity, name: &str, data_dir: &
 
 /// Makes the allocator return freed memory. mimalloc purges after one second, but only when a page-sized block is freed. An idle member
 /// would otherwise keep its peak memory.
-async fn release_memory(shared: Arc<Shared>) {
+async fn release_memory(shared: Arc<NodeShared>) {
     let mut phases = shared.phases();
     loop {
         tokio::select! {

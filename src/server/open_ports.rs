@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::runtime::{Phase, Shared};
+use crate::runtime::{NodeShared, Phase};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Logs the warnings once authentication is enabled.
-pub async fn warn_of(warnings: Vec<String>, shared: Arc<Shared>) {
+pub async fn warn_of(warnings: Vec<String>, shared: Arc<NodeShared>) {
     if warnings.is_empty() {
         return;
     }
     let mut phases = shared.phases();
     tokio::select! {
-        () = shared.reader.wait_users() => {}
+        () = shared.reader.wait_auth_enabled() => {}
         _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
     }
     for warning in warnings {
@@ -25,15 +25,15 @@ pub async fn warn_of(warnings: Vec<String>, shared: Arc<Shared>) {
 }
 
 /// Warns about a non-loopback client listener without authentication: at startup, and after each `auth disable`.
-pub async fn warn_without_authentication(address: SocketAddr, shared: Arc<Shared>, awaits_users: Option<Arc<AtomicBool>>) {
+pub async fn warn_without_authentication(address: SocketAddr, shared: Arc<NodeShared>, awaits_auth: Option<Arc<AtomicBool>>) {
     if address.ip().to_canonical().is_loopback() {
         return;
     }
     let mut was_open = false;
     while shared.life.is_running() {
-        let is_awaiting = awaits_users.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed));
+        let is_awaiting = awaits_auth.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed));
         if !is_awaiting && shared.serving().is_ok() {
-            let is_open = !shared.reader.has_users();
+            let is_open = !shared.reader.is_auth_enabled();
             if is_open && !was_open {
                 tracing::warn!(
                     "authentication is disabled: any client that reaches listen.client = \"{address}\" can read and change all keys without credentials. Run `metcd auth enable`"

@@ -15,22 +15,22 @@ use tokio::time::Instant;
 use crate::node::Node;
 use crate::replica::admission::{Introduction, MemberTable, REINCARNATED};
 use crate::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
-use crate::runtime::{Event, Phase, Queued, Shared};
+use crate::runtime::{Event, NodeShared, Phase, Queued};
 use crate::snapshot::{self, SnapshotError};
 use crate::state::reader::Admission;
-use crate::transport::{Busy, PeerEvents, PeerService, Refusal, SenderIdentity, Transport};
+use crate::transport::{Busy, PeerEvents, PeerRejection, PeerService, SenderIdentity, Transport};
 
 /// Limit of queued peer messages. Above it, the sender gets `429` and treats this member as unreachable.
 const MAX_QUEUED_MESSAGES: usize = 16_384;
 
 /// Converts transport events to replica events.
 pub struct Events {
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     intake: Arc<Intake>,
 }
 
 impl Events {
-    pub fn new(shared: Arc<Shared>, intake: Arc<Intake>) -> Events {
+    pub fn new(shared: Arc<NodeShared>, intake: Arc<Intake>) -> Events {
         Events { shared, intake }
     }
 }
@@ -57,7 +57,7 @@ impl PeerEvents for Events {
 
     fn removed(&self, detail: String) {
         tracing::debug!(detail, "a peer reports that this member was removed");
-        self.shared.send(Event::Replica(replica::Event::ToldRemoved));
+        self.shared.send(Event::Replica(replica::Event::RemovalNotice));
     }
 
     fn refused(&self, _peer: u64, code: &str, detail: String) {
@@ -74,7 +74,7 @@ impl PeerEvents for Events {
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Asks the leader whether removed members that contact this follower can exit.
-pub async fn ask_who_departed(shared: Arc<Shared>, transport: Transport) {
+pub async fn ask_who_departed(shared: Arc<NodeShared>, transport: Transport) {
     let mut phases = shared.phases();
     loop {
         tokio::select! {
@@ -97,7 +97,7 @@ pub async fn ask_who_departed(shared: Arc<Shared>, transport: Transport) {
     }
 }
 
-fn leader_url(shared: &Shared) -> Option<String> {
+fn leader_url(shared: &NodeShared) -> Option<String> {
     let leader = shared.view().leader?;
     let members = shared.reader.members();
     members.into_iter().find(|member| member.id == leader).map(|member| member.peer_url)
@@ -116,10 +116,10 @@ pub struct UnknownPeer {
 }
 
 /// Fetches the member tables of unknown peers, sequentially and at a limited rate.
-pub async fn ask_unknown_peers(shared: Arc<Shared>, transport: Transport, mut unknown_peers: mpsc::Receiver<UnknownPeer>) {
+pub async fn ask_unknown_peers(shared: Arc<NodeShared>, transport: Transport, mut unknown_peers: mpsc::Receiver<UnknownPeer>) {
     while let Some(peer) = unknown_peers.recv().await {
-        let answer = transport.fetch_members(&peer.peer_url, INTRODUCTION_TIMEOUT).await;
-        match answer.map_err(|error| error.to_string()).and_then(parse_table) {
+        let response = transport.fetch_members(&peer.peer_url, INTRODUCTION_TIMEOUT).await;
+        match response.map_err(|error| error.to_string()).and_then(parse_table) {
             Ok(table) => introduce(&shared, &peer, table),
             Err(error) => tracing::debug!(?peer, error, "cannot get the member table of an unknown peer"),
         }
@@ -127,18 +127,18 @@ pub async fn ask_unknown_peers(shared: Arc<Shared>, transport: Transport, mut un
     }
 }
 
-fn parse_table(answer: serde_json::Value) -> Result<MemberTable, String> {
-    MemberTable::deserialize(answer).map_err(|error| error.to_string())
+fn parse_table(response: serde_json::Value) -> Result<MemberTable, String> {
+    MemberTable::deserialize(response).map_err(|error| error.to_string())
 }
 
-fn introduce(shared: &Shared, peer: &UnknownPeer, table: MemberTable) {
+fn introduce(shared: &NodeShared, peer: &UnknownPeer, table: MemberTable) {
     let from = (peer.member, peer.incarnation);
     let applied_index = table.applied_index;
     match shared.admissions.lock().introduce(&shared.reader, from, table) {
         Introduction::Accepted => tracing::info!(?peer, applied_index, "learned of newer members"),
         Introduction::Removed => {
             tracing::info!(?peer, "newer members report that this member was removed");
-            shared.send(Event::Replica(replica::Event::ToldRemoved));
+            shared.send(Event::Replica(replica::Event::RemovalNotice));
         }
         Introduction::Refused(why) => tracing::debug!(?peer, why, "ignored the member table of an unknown peer"),
     }
@@ -146,14 +146,14 @@ fn introduce(shared: &Shared, peer: &UnknownPeer, table: MemberTable) {
 
 /// Admission control and queue limit for peer messages in requests and responses.
 pub struct Intake {
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     /// The queue of [`ask_unknown_peers`]. If it is full, the peer is queued with its next message.
     unknown_peers: mpsc::Sender<UnknownPeer>,
     queued: Arc<AtomicUsize>,
 }
 
 impl Intake {
-    pub fn new(shared: Arc<Shared>, unknown_peers: mpsc::Sender<UnknownPeer>) -> Intake {
+    pub fn new(shared: Arc<NodeShared>, unknown_peers: mpsc::Sender<UnknownPeer>) -> Intake {
         Intake {
             shared,
             unknown_peers,
@@ -161,7 +161,7 @@ impl Intake {
         }
     }
 
-    fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), Refusal> {
+    fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection> {
         self.maybe_meet(sender);
         let shared = &self.shared;
         match shared.reader.admission(sender.member) {
@@ -216,7 +216,7 @@ impl Service {
 }
 
 impl PeerService for Service {
-    fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), Refusal> {
+    fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection> {
         self.intake.admit(sender)
     }
 

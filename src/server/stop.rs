@@ -20,7 +20,7 @@ use crate::node::{LeaderRequest, Node};
 use crate::replica::Fatal;
 use crate::replica::admission::MemberTable;
 use crate::replica::reconcile::sound_successor;
-use crate::runtime::{self, Event, Shared};
+use crate::runtime::{self, Event, NodeShared};
 use crate::transport::Transport;
 
 /// Time limit of the leadership transfer.
@@ -33,7 +33,7 @@ const QUORUM_LOSS_POLLS: u32 = 3;
 
 /// The polled state of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Seen {
+enum PeerState {
     Serving,
     Stopping,
     Gone,
@@ -41,7 +41,7 @@ enum Seen {
 
 /// The components of a running member.
 pub(super) struct Running {
-    pub shared: Arc<Shared>,
+    pub shared: Arc<NodeShared>,
     pub node: Node,
     pub transport: Transport,
     pub peer_server: JoinHandle<()>,
@@ -50,7 +50,7 @@ pub(super) struct Running {
 }
 
 /// Serves normally while `/readyz` fails, so that load balancers remove this member. Returns the reason if the member fails during the drain.
-pub(super) async fn drain(shared: &Shared, time: Duration) -> Option<Fatal> {
+pub(super) async fn drain(shared: &NodeShared, time: Duration) -> Option<Fatal> {
     if time.is_zero() {
         return None;
     }
@@ -109,13 +109,13 @@ fn log_join(result: Result<(), JoinError>) {
 
 /// The peers of a stopping member.
 struct Others<'a> {
-    shared: &'a Shared,
+    shared: &'a NodeShared,
     transport: &'a Transport,
 }
 
 impl Others<'_> {
     /// Polls all other voters concurrently.
-    async fn poll(&self) -> BTreeMap<u64, Seen> {
+    async fn poll(&self) -> BTreeMap<u64, PeerState> {
         let voters = self.shared.view().voters;
         let members = self.shared.reader.members().into_iter();
         let others = members.filter(|member| member.id != self.shared.id && voters.contains(&member.id));
@@ -125,12 +125,12 @@ impl Others<'_> {
             .collect()
     }
 
-    async fn poll_peer(&self, url: &str) -> Seen {
-        let answer = self.transport.fetch_members(url, POLL_TIMEOUT).await.ok();
-        match answer.and_then(|answer| MemberTable::deserialize(answer).ok()) {
-            Some(table) if table.stopping => Seen::Stopping,
-            Some(_) => Seen::Serving,
-            None => Seen::Gone,
+    async fn poll_peer(&self, url: &str) -> PeerState {
+        let response = self.transport.fetch_members(url, POLL_TIMEOUT).await.ok();
+        match response.and_then(|response| MemberTable::deserialize(response).ok()) {
+            Some(table) if table.stopping => PeerState::Stopping,
+            Some(_) => PeerState::Serving,
+            None => PeerState::Gone,
         }
     }
 
@@ -141,7 +141,7 @@ impl Others<'_> {
             let seen = self.poll().await;
             let candidates: Vec<u64> = seen
                 .into_iter()
-                .filter(|(_, seen)| *seen == Seen::Serving)
+                .filter(|(_, seen)| *seen == PeerState::Serving)
                 .map(|(id, _)| id)
                 .collect();
             if candidates.is_empty() {
@@ -167,7 +167,7 @@ impl Others<'_> {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let seen = self.poll().await;
-            if members.iter().any(|id| seen.get(id) == Some(&Seen::Gone)) {
+            if members.iter().any(|id| seen.get(id) == Some(&PeerState::Gone)) {
                 return;
             }
         }
@@ -188,11 +188,11 @@ impl Others<'_> {
 
 /// Returns whether a majority is up and has a leader or a possible successor. A joint configuration is treated as one set: at worst, a
 /// request that could commit fails with `unknown`.
-fn can_commit(own: u64, leader: Option<u64>, voters: &[u64], seen: &BTreeMap<u64, Seen>) -> bool {
-    let is_there = |id: u64| id == own || seen.get(&id).is_some_and(|seen| *seen != Seen::Gone);
+fn can_commit(own: u64, leader: Option<u64>, voters: &[u64], seen: &BTreeMap<u64, PeerState>) -> bool {
+    let is_there = |id: u64| id == own || seen.get(&id).is_some_and(|seen| *seen != PeerState::Gone);
     let there = voters.iter().filter(|&&voter| is_there(voter)).count();
     let is_led = leader.is_some_and(is_there);
-    let has_successor = seen.values().any(|seen| *seen == Seen::Serving);
+    let has_successor = seen.values().any(|seen| *seen == PeerState::Serving);
     there > voters.len() / 2 && (is_led || has_successor)
 }
 
@@ -200,13 +200,13 @@ fn can_commit(own: u64, leader: Option<u64>, voters: &[u64], seen: &BTreeMap<u64
 mod tests {
     use super::*;
 
-    fn seen(second: Seen, third: Seen) -> BTreeMap<u64, Seen> {
+    fn seen(second: PeerState, third: PeerState) -> BTreeMap<u64, PeerState> {
         BTreeMap::from([(2, second), (3, third)])
     }
 
     #[test]
     fn commit_requires_a_majority_and_a_leader_or_successor() {
-        use Seen::{Gone, Serving, Stopping};
+        use PeerState::{Gone, Serving, Stopping};
         let voters = [1, 2, 3];
         for (leader, second, third, hope) in [
             (Some(1), Gone, Stopping, true),

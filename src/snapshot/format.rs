@@ -62,7 +62,7 @@ pub struct SnapshotMeta {
     /// Cluster ID.
     pub cluster_id: u64,
     /// Index, term and configuration.
-    pub applied: crate::state::Applied,
+    pub applied: crate::state::LogPosition,
     /// The current revision.
     pub revision: u64,
     /// The snapshot contains no history below this revision.

@@ -30,8 +30,8 @@ fn install(stream: &[u8]) {
     let Ok(state) = State::open(store) else { return };
     let mut writer = SnapshotWriter::new(state.snapshot_view());
     let mut again = Vec::new();
-    while let Ok(Some(piece)) = writer.next_chunk() {
-        again.extend_from_slice(&piece);
+    while let Ok(Some(chunk)) = writer.next_chunk() {
+        again.extend_from_slice(&chunk);
     }
     drop((meta, SnapshotReader::new(&again[..]).map(verify)));
 }

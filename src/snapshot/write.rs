@@ -65,10 +65,10 @@ impl SnapshotWriter {
             Step::End => Ok(None),
             Step::Header => {
                 self.step = Step::Chunks;
-                let mut piece = MAGIC.to_vec();
-                push_frame(&mut piece, HEADER, &self.header.encode_to_vec())?;
-                self.hasher.update(&piece);
-                Ok(Some(piece.into()))
+                let mut chunk = MAGIC.to_vec();
+                push_frame(&mut chunk, HEADER, &self.header.encode_to_vec())?;
+                self.hasher.update(&chunk);
+                Ok(Some(chunk.into()))
             }
             Step::Chunks => match self.source.next_records(CHUNK_BYTES)? {
                 Some(records) => {
@@ -76,10 +76,10 @@ impl SnapshotWriter {
                     records.iter().for_each(|record| push_record(&mut payload, record));
                     self.chunks += 1;
                     self.records += records.len() as u64;
-                    let mut piece = Vec::with_capacity(payload.len() + FRAME_HEAD);
-                    push_frame(&mut piece, CHUNK, &payload)?;
-                    self.hasher.update(&piece);
-                    Ok(Some(piece.into()))
+                    let mut chunk = Vec::with_capacity(payload.len() + FRAME_HEAD);
+                    push_frame(&mut chunk, CHUNK, &payload)?;
+                    self.hasher.update(&chunk);
+                    Ok(Some(chunk.into()))
                 }
                 None => {
                     self.step = Step::End;
@@ -89,9 +89,9 @@ impl SnapshotWriter {
                         records: self.records,
                         blake3,
                     };
-                    let mut piece = Vec::new();
-                    push_frame(&mut piece, TRAILER, &trailer.encode_to_vec())?;
-                    Ok(Some(piece.into()))
+                    let mut chunk = Vec::new();
+                    push_frame(&mut chunk, TRAILER, &trailer.encode_to_vec())?;
+                    Ok(Some(chunk.into()))
                 }
             },
         }
@@ -133,10 +133,10 @@ fn write_to(mut writer: SnapshotWriter, path: &Path, pace: &mut dyn FnMut(u64)) 
     let file = NewFile::create(path).map_err(io_error("creating", path))?;
     let mut output = GradualWriter::new(file.file());
     let mut headroom = Headroom::new(parent_of(path));
-    while let Some(piece) = writer.next_chunk()? {
-        headroom.check(piece.len()).map_err(io_error("writing", path))?;
-        output.write_all(&piece).map_err(io_error("writing", path))?;
-        meta.bytes += piece.len() as u64;
+    while let Some(chunk) = writer.next_chunk()? {
+        headroom.check(chunk.len()).map_err(io_error("writing", path))?;
+        output.write_all(&chunk).map_err(io_error("writing", path))?;
+        meta.bytes += chunk.len() as u64;
         pace(meta.bytes);
     }
     file.finish().map_err(io_error("syncing", path))?;

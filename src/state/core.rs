@@ -8,7 +8,7 @@ use super::error::StateError;
 use super::log::auth_command::{AuthCommand, CallerId};
 use super::log::command::{MemberRecord, MemberRole, MembershipChange, Stamp};
 use super::log::level::is_whole;
-use super::log::outcome::{Refusal, Success};
+use super::log::outcome::{CommandError, Success};
 use super::tables::divergence::{Due, HASH_REPORT_INTERVAL, Reports};
 use super::tables::idempotency::IdempotencyTable;
 use super::tables::lease::Leases;
@@ -78,7 +78,7 @@ impl Core {
         }
     }
 
-    pub(super) fn change_auth(&mut self, command: &AuthCommand, caller: Option<CallerId>) -> Result<Success, Refusal> {
+    pub(super) fn change_auth(&mut self, command: &AuthCommand, caller: Option<CallerId>) -> Result<Success, CommandError> {
         let at = Moment {
             now_ms: self.meta.cluster_time_ms,
             revision: self.meta.revision,

@@ -42,14 +42,14 @@ use self::auth::AccountChange;
 use self::core::Core;
 pub use self::error::StateError;
 use self::log::command::{FEATURE_LEVEL, HashReport, MemberRecord, MemberRole, MembershipChange};
-use self::log::outcome::{ConflictCode, Outcome, Refusal, Success};
+use self::log::outcome::{CommandError, CommandResult, ConflictCode, Success};
 pub use self::log::run::run_length;
-pub use self::log::{Applied, ProposalId, command, facts, level, outcome};
+pub use self::log::{LogPosition, ProposalId, command, facts, level, outcome};
 use self::mvcc::counts::Counts;
 use self::mvcc::gc::Cursor;
 pub use self::read::reader::{Pin, StateReader};
 pub use self::read::{folders, history, reader};
-use self::shared::{Published, Shared};
+use self::shared::{Published, StateShared};
 pub use self::snapshot::new_cluster::LiveVersions;
 pub use self::snapshot::tally::ContentTally;
 pub use self::snapshot::view::{Record, SnapshotView};
@@ -72,7 +72,7 @@ pub enum ConfDecision {
 pub struct State {
     store: Arc<dyn KvStore>,
     core: Core,
-    shared: Arc<Shared>,
+    shared: Arc<StateShared>,
     garbage: Cursor,
     lease_changes: Vec<LeaseChange>,
     account_changes: Vec<AccountChange>,
@@ -83,7 +83,7 @@ pub struct State {
 struct Conf {
     raft_change: ConfChangeV2,
     change: MembershipChange,
-    verdict: Result<(), Refusal>,
+    verdict: Result<(), CommandError>,
 }
 
 impl State {
@@ -98,7 +98,7 @@ impl State {
         let garbage = Cursor::load(&*store)?;
         let hash_report = Due::load(&*store)?;
         let counts = Counts::load(&*store, &core.meta)?;
-        let shared = Arc::new(Shared::new(store.clone(), counts, published(&mut core)));
+        let shared = Arc::new(StateShared::new(store.clone(), counts, published(&mut core)));
         Ok(State {
             store,
             core,
@@ -170,9 +170,9 @@ impl State {
     }
 
     /// Returns the applied log position.
-    pub fn applied(&self) -> Applied {
+    pub fn applied(&self) -> LogPosition {
         let meta = &self.core.meta;
-        Applied {
+        LogPosition {
             index: meta.applied_index,
             term: meta.applied_term,
             conf_state: (&meta.conf).into(),
@@ -181,15 +181,15 @@ impl State {
 
     /// Applies consecutive normal entries, including empty entries, in one atomic batch with the new applied index and term. Publishes the
     /// revisions to readers and watchers and returns the results in order. A duplicate command has a result (the recorded result or
-    /// `Refusal::AlreadyApplied`) only if its caller may still be waiting.
+    /// `CommandError::AlreadyApplied`) only if its caller may still be waiting.
     ///
     /// Entries at or below the applied index are skipped. After an error, the state is unusable and the member must stop.
-    pub fn apply(&mut self, entries: &[Entry]) -> Result<Vec<(ProposalId, Outcome)>, StateError> {
+    pub fn apply(&mut self, entries: &[Entry]) -> Result<Vec<(ProposalId, CommandResult)>, StateError> {
         self.apply_watched(entries, &|| {})
     }
 
     /// Like [`apply`](Self::apply), but calls `pulse` before each command, so that a watchdog can see progress in a slow batch.
-    pub fn apply_watched(&mut self, entries: &[Entry], pulse: &dyn Fn()) -> Result<Vec<(ProposalId, Outcome)>, StateError> {
+    pub fn apply_watched(&mut self, entries: &[Entry], pulse: &dyn Fn()) -> Result<Vec<(ProposalId, CommandResult)>, StateError> {
         let mut results = Vec::new();
         let mut due = None;
         let mut batch = Batch::new(&*self.store, &self.shared.counts, &mut self.core, pulse);
@@ -248,7 +248,7 @@ impl State {
                     published.leases.clone_from(&core.leases);
                 }
                 if has_idempotency {
-                    published.idempotency = core.idempotency.figures();
+                    published.idempotency = core.idempotency.metrics();
                 }
                 if has_members {
                     published.members.clone_from(&core.members);
@@ -288,7 +288,7 @@ impl State {
         }
         let conf = &self.core.meta.conf;
         let refuse = |code, detail: &str| {
-            Err(Refusal::Conflict {
+            Err(CommandError::Conflict {
                 code,
                 detail: detail.into(),
             })
@@ -308,7 +308,7 @@ impl State {
 
     /// Completes [`begin_conf`](Self::begin_conf) by writing the members, `ConfState` and applied index in one batch. Returns `None` if no
     /// caller is waiting (proposer 0).
-    pub fn finish_conf(&mut self, entry: &Entry, conf_state: ConfState) -> Result<Option<(ProposalId, Outcome)>, StateError> {
+    pub fn finish_conf(&mut self, entry: &Entry, conf_state: ConfState) -> Result<Option<(ProposalId, CommandResult)>, StateError> {
         let Conf {
             raft_change,
             change,
@@ -330,7 +330,7 @@ impl State {
             boot: change.boot,
             seq: change.seq,
         };
-        let outcome = Outcome {
+        let outcome = CommandResult {
             revision: self.core.meta.revision,
             replayed: false,
             result: verdict.map(|()| Success::Done),
@@ -405,7 +405,7 @@ fn published(core: &mut Core) -> Published {
         boots: core.sessions.boots(),
         samples: core.samples.clone(),
         reports: core.reports.clone(),
-        idempotency: core.idempotency.figures(),
+        idempotency: core.idempotency.metrics(),
     }
 }
 

@@ -25,7 +25,7 @@ use crate::store::KvStore;
 /// *Invariants*
 /// - A batch is published after it is stored. A reader that sees a revision or applied index sees all data up to it.
 /// - The revision is published before the applied index, and both before any waiter is woken.
-pub(super) struct Shared {
+pub(super) struct StateShared {
     pub(super) store: Arc<dyn KvStore>,
     pub(super) counts: Counts,
     revision: AtomicU64,
@@ -40,10 +40,10 @@ pub(super) struct Shared {
     pins: Mutex<BTreeMap<u64, usize>>,
     /// Incremented at the start and end of a snapshot installation. Odd during the installation.
     epoch: AtomicU64,
-    has_users: AtomicBool,
+    is_auth_enabled: AtomicBool,
     /// The published [`AuthMeta::stamp`], stored before any newer revision.
     auth_stamp: AtomicU64,
-    /// Notifies waiters when `has_users` changes.
+    /// Notifies waiters when `is_auth_enabled` changes.
     users: watch::Sender<bool>,
     pub(super) hub: Mutex<Hub>,
 }
@@ -67,17 +67,17 @@ pub(super) struct Published {
     pub(super) boots: Arc<BTreeMap<u64, u64>>,
     pub(super) reports: Reports,
     pub(super) samples: Samples,
-    pub(super) idempotency: idempotency::Figures,
+    pub(super) idempotency: idempotency::IdempotencyStats,
 }
 
-impl Shared {
-    pub(super) fn new(store: Arc<dyn KvStore>, counts: Counts, published: Published) -> Shared {
+impl StateShared {
+    pub(super) fn new(store: Arc<dyn KvStore>, counts: Counts, published: Published) -> StateShared {
         let meta = &published.meta;
         let progress = Progress {
             applied_index: meta.applied_index,
             revision: meta.revision,
         };
-        Shared {
+        StateShared {
             store,
             counts,
             revision: AtomicU64::new(meta.revision),
@@ -85,7 +85,7 @@ impl Shared {
             oldest_changes: AtomicU64::new(meta.oldest_changes()),
             applied_index: AtomicU64::new(meta.applied_index),
             hub: Mutex::new(Hub::new(meta.revision)),
-            has_users: AtomicBool::new(published.auth.meta.enabled),
+            is_auth_enabled: AtomicBool::new(published.auth.meta.enabled),
             auth_stamp: AtomicU64::new(published.auth.meta.stamp()),
             users: watch::Sender::new(published.auth.meta.enabled),
             published: RwLock::new(published),
@@ -114,15 +114,15 @@ impl Shared {
     }
 
     /// Whether authentication is enabled.
-    pub(super) fn has_users(&self) -> bool {
-        self.has_users.load(Ordering::Relaxed)
+    pub(super) fn is_auth_enabled(&self) -> bool {
+        self.is_auth_enabled.load(Ordering::Relaxed)
     }
 
     /// Waits until authentication is enabled.
-    pub(super) async fn wait_users(&self) {
+    pub(super) async fn wait_auth_enabled(&self) {
         let mut users = self.users.subscribe();
         // Cannot fail, because `self` owns the sender.
-        let _ = users.wait_for(|has_users| *has_users).await;
+        let _ = users.wait_for(|is_auth_enabled| *is_auth_enabled).await;
     }
 
     /// Changes whenever users, roles or tokens change. If it is equal before and after a read, the authorization is still valid.
@@ -131,10 +131,10 @@ impl Shared {
     }
 
     fn publish_users(&self, auth: &AuthMeta) {
-        let has_users = auth.enabled;
+        let is_auth_enabled = auth.enabled;
         self.auth_stamp.store(auth.stamp(), Ordering::Relaxed);
-        if self.has_users.swap(has_users, Ordering::Relaxed) != has_users {
-            self.users.send_replace(has_users);
+        if self.is_auth_enabled.swap(is_auth_enabled, Ordering::Relaxed) != is_auth_enabled {
+            self.users.send_replace(is_auth_enabled);
         }
     }
 
@@ -299,20 +299,20 @@ impl Shared {
 pub struct Pin {
     /// The pinned revision. It remains readable even if it is compacted later.
     pub revision: u64,
-    shared: Arc<Shared>,
+    shared: Arc<StateShared>,
     epoch: Epoch,
 }
 
 impl Pin {
     /// `None` if the revision is compacted, or the state about to be replaced.
-    pub(super) fn new(revision: u64, shared: &Arc<Shared>) -> Option<Pin> {
+    pub(super) fn new(revision: u64, shared: &Arc<StateShared>) -> Option<Pin> {
         let epoch = shared.try_pin(revision, None)?;
         let shared = shared.clone();
         Some(Pin { revision, shared, epoch })
     }
 
     /// Pins a revision for a snapshot view. During a snapshot installation, the pin is permanently invalid.
-    pub(super) fn of_view(revision: u64, shared: &Arc<Shared>) -> Pin {
+    pub(super) fn of_view(revision: u64, shared: &Arc<StateShared>) -> Pin {
         Pin::new(revision, shared).unwrap_or_else(|| Pin {
             revision,
             shared: shared.clone(),

@@ -122,7 +122,7 @@ impl StoreDir {
 
     /// Fails if `batch`, the newest batch in the engine, is older than the durability record.
     #[cfg(any(test, feature = "rocksdb"))]
-    pub(super) fn check_fence(&self, batch: u64) -> Result<(), StoreError> {
+    pub(super) fn check_durability_record(&self, batch: u64) -> Result<(), StoreError> {
         let fence = self.marker().fence;
         if batch >= fence {
             return Ok(());
@@ -136,7 +136,7 @@ impl StoreDir {
 
     /// Records that all batches up to `batch` are durable. Call it only after the sync.
     #[cfg(any(test, feature = "rocksdb"))]
-    pub(super) fn raise_fence(&self, batch: u64) -> Result<(), StoreError> {
+    pub(super) fn update_durability_record(&self, batch: u64) -> Result<(), StoreError> {
         let mut marker = self.marker.lock();
         if batch > marker.fence {
             let raised = Marker { fence: batch, ..*marker };
@@ -320,7 +320,7 @@ pub(super) fn io_error(what: &str, path: &Path, source: io::Error) -> StoreError
 mod tests {
     use super::*;
 
-    fn refusal(result: Result<StoreDir, StoreError>) -> String {
+    fn rejection(result: Result<StoreDir, StoreError>) -> String {
         match result {
             Err(StoreError::Refused(text)) => text,
             other => panic!("not rejected: {other:?}"),
@@ -331,7 +331,7 @@ mod tests {
     fn another_engine_is_rejected_by_name() {
         let dir = tempfile::tempdir().unwrap();
         StoreDir::open(dir.path(), "sled").unwrap();
-        let text = refusal(StoreDir::open(dir.path(), "rocksdb"));
+        let text = rejection(StoreDir::open(dir.path(), "rocksdb"));
         assert!(text.contains("store.backend = \"sled\""), "{text}");
         assert!(claim(dir.path(), "memory").is_err());
     }
@@ -349,7 +349,7 @@ mod tests {
             let data = engine_dir(dir.path(), engine, 1).join("db");
             create_dir_durably(data.parent().unwrap()).unwrap();
             fs::write(&data, b"x").unwrap();
-            let text = refusal(StoreDir::open(dir.path(), engine));
+            let text = rejection(StoreDir::open(dir.path(), engine));
             assert!(text.contains(&format!("format {format}")) && text.contains(advice), "{text}");
             assert!(data.exists());
         }
@@ -383,7 +383,7 @@ mod tests {
     #[test]
     fn every_corrupted_byte_of_the_marker_is_detected() {
         let dir = tempfile::tempdir().unwrap();
-        StoreDir::open(dir.path(), "sled").unwrap().raise_fence(77).unwrap();
+        StoreDir::open(dir.path(), "sled").unwrap().update_durability_record(77).unwrap();
         let path = dir.path().join(FILE_NAME);
         let good = fs::read(&path).unwrap();
         for i in 0..good.len() - 1 {
@@ -398,10 +398,10 @@ mod tests {
     #[test]
     fn engine_behind_the_durability_record_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
-        StoreDir::open(dir.path(), "sled").unwrap().raise_fence(5).unwrap();
+        StoreDir::open(dir.path(), "sled").unwrap().update_durability_record(5).unwrap();
         let opened = StoreDir::open(dir.path(), "sled").unwrap();
-        assert!(opened.check_fence(5).is_ok() && opened.check_fence(9).is_ok());
-        let error = opened.check_fence(4).unwrap_err().to_string();
+        assert!(opened.check_durability_record(5).is_ok() && opened.check_durability_record(9).is_ok());
+        let error = opened.check_durability_record(4).unwrap_err().to_string();
         assert!(error.contains("lost data") && error.contains("new id"), "{error}");
     }
 

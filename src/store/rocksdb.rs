@@ -43,7 +43,7 @@ impl RocksDbStore {
         let files = StoreDir::open(dir, "rocksdb")?;
         let db = open_db(&files.current())?;
         let batch = newest_batch(&db)?;
-        files.check_fence(batch)?;
+        files.check_durability_record(batch)?;
         Ok(RocksDbStore {
             files,
             db: RwLock::new(db),
@@ -165,7 +165,7 @@ impl KvStore for RocksDbStore {
         let mut wait = FlushOptions::default();
         wait.set_wait(true);
         db.flush_opt(&wait).map_err(failed)?;
-        self.files.raise_fence(batch)
+        self.files.update_durability_record(batch)
     }
 
     fn survives_crashes(&self) -> bool {

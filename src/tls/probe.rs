@@ -27,14 +27,14 @@ pub async fn presented_by(url: &str, trust: &Trust, limit: Duration) -> Result<(
     let name = server_name(host).map_err(|error| error.to_string())?;
     let attempt = async {
         let chain = fetch_chain(&address, name.clone()).await.map_err(describe_error)?;
-        let refused = match trust.config() {
+        let failed = match trust.config() {
             Ok(config) => handshake(config, &address, name).await.err().map(describe_error),
             Err(error) => Some(error.to_string()),
         };
-        Ok((chain, refused))
+        Ok((chain, failed))
     };
-    let answer = timeout(limit, attempt).await;
-    answer.unwrap_or_else(|_elapsed| Err(format!("no response within {} s", limit.as_secs_f64())))
+    let response = timeout(limit, attempt).await;
+    response.unwrap_or_else(|_elapsed| Err(format!("no response within {} s", limit.as_secs_f64())))
 }
 
 fn describe_error(error: io::Error) -> String {

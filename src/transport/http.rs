@@ -100,7 +100,7 @@ impl Client {
         }
         use_tls(request.url_mut());
         let error = match self.secure(keys)?.execute(request).await {
-            Ok(answer) => return Ok(answer),
+            Ok(response) => return Ok(response),
             Err(error) => error,
         };
         match (verdict_of(error.source()), in_plain) {

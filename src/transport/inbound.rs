@@ -20,11 +20,11 @@ use http_body_util::Full;
 use serde_json::json;
 
 use super::{
-    Busy, Identity, OUTDATED, PeerService, Refusal, Transport, TransportLimits,
+    Busy, Identity, OUTDATED, PeerRejection, PeerService, Transport, TransportLimits,
     queue::StreamKind,
     ride,
     snapshot_in::{ReceiveError, Receiver},
-    stream::RefusalLog,
+    stream::RejectionLog,
     validate,
     window::{Delivered, Streams, WindowLimits},
     wire::{self, Addressing, StreamPosition},
@@ -41,7 +41,7 @@ const UNREACHED_AFTER: Duration = Duration::from_millis(500);
 /// Maximum timeout of a relayed request.
 const MAX_CALL_DEADLINE: Duration = Duration::from_secs(600);
 
-type Answer = Response<Full<Bytes>>;
+type PeerResponse = Response<Full<Bytes>>;
 
 /// The peer listener's service. Cheap to clone.
 #[derive(Clone)]
@@ -53,7 +53,7 @@ struct Inner {
     limits: TransportLimits,
     streams: Streams,
     snapshots: Receiver,
-    refusals: RefusalLog,
+    rejections: RejectionLog,
     /// Source of piggybacked messages.
     transport: Option<Transport>,
 }
@@ -85,8 +85,8 @@ impl Problem {
     }
 }
 
-impl From<Refusal> for Problem {
-    fn from(Refusal { code, detail }: Refusal) -> Self {
+impl From<PeerRejection> for Problem {
+    fn from(PeerRejection { code, detail }: PeerRejection) -> Self {
         Problem::new(StatusCode::PRECONDITION_FAILED, code, detail)
     }
 }
@@ -114,14 +114,14 @@ impl From<ReceiveError> for Problem {
 impl PeerServer {
     /// Serves `service` as `identity`. If `transport` is given, its control messages can be piggybacked on responses.
     pub fn new(service: Arc<dyn PeerService>, identity: Identity, limits: TransportLimits, transport: Option<Transport>) -> PeerServer {
-        let (streams, snapshots, refusals) = (Streams::default(), Receiver::new(), RefusalLog::default());
+        let (streams, snapshots, rejections) = (Streams::default(), Receiver::new(), RejectionLog::default());
         PeerServer(Arc::new(Inner {
             service,
             identity,
             limits,
             streams,
             snapshots,
-            refusals,
+            rejections,
             transport,
         }))
     }
@@ -132,9 +132,9 @@ where
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Display + Send,
 {
-    type Response = Answer;
+    type Response = PeerResponse;
     type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Answer, Infallible>>;
+    type Future = BoxFuture<'static, Result<PeerResponse, Infallible>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -147,7 +147,7 @@ where
 }
 
 impl Inner {
-    async fn answer<B>(&self, request: Request<B>) -> Result<Answer, Problem>
+    async fn answer<B>(&self, request: Request<B>) -> Result<PeerResponse, Problem>
     where
         B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
         B::Error: Display + Send,
@@ -202,7 +202,7 @@ impl Inner {
         }
     }
 
-    fn check_cluster(&self, addressing: &Addressing<'_>) -> Result<(), Refusal> {
+    fn check_cluster(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
         let (theirs, own) = (addressing.sender.cluster_id, self.identity.cluster_id);
         if theirs == own {
             return Ok(());
@@ -213,14 +213,14 @@ impl Inner {
         );
         self.note(
             addressing,
-            Refusal {
+            PeerRejection {
                 code: "cluster_mismatch",
                 detail,
             },
         )
     }
 
-    fn check_receiver(&self, addressing: &Addressing<'_>) -> Result<(), Refusal> {
+    fn check_receiver(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
         if addressing.to == self.identity.member {
             return Ok(());
         }
@@ -230,20 +230,20 @@ impl Inner {
         );
         self.note(
             addressing,
-            Refusal {
+            PeerRejection {
                 code: "wrong_receiver",
                 detail,
             },
         )
     }
 
-    fn check_sender(&self, addressing: &Addressing<'_>) -> Result<(), Refusal> {
+    fn check_sender(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
         self.check_receiver(addressing)?;
         if addressing.sender.member == self.identity.member {
             let detail = format!("the sender uses this member's ID {}", addressing.sender.member);
             return self.note(
                 addressing,
-                Refusal {
+                PeerRejection {
                     code: "unknown_member",
                     detail,
                 },
@@ -251,7 +251,7 @@ impl Inner {
         }
         self.service
             .admit(&addressing.sender)
-            .or_else(|refusal| self.note(addressing, refusal))?;
+            .or_else(|rejection| self.note(addressing, rejection))?;
         if let Some(transport) = &self.transport {
             transport.note_request(&addressing.sender);
         }
@@ -259,7 +259,7 @@ impl Inner {
     }
 
     /// Rejects the request and stops this member if the sender has seen a later boot, or a different boot with the same count.
-    fn check_own_boot(&self, addressing: &Addressing<'_>, headers: &HeaderMap) -> Result<(), Refusal> {
+    fn check_own_boot(&self, addressing: &Addressing<'_>, headers: &HeaderMap) -> Result<(), PeerRejection> {
         if !wire::known_boot(headers).is_some_and(|known| self.service.end_if_outdated(known)) {
             return Ok(());
         }
@@ -267,15 +267,15 @@ impl Inner {
             "member {} runs on an older copy of its data directory and is stopping",
             self.identity.member
         );
-        self.note(addressing, Refusal { code: OUTDATED, detail })
+        self.note(addressing, PeerRejection { code: OUTDATED, detail })
     }
 
-    fn note(&self, addressing: &Addressing<'_>, refusal: Refusal) -> Result<(), Refusal> {
-        self.refusals.note(addressing.sender.member, refusal.code, &refusal.detail);
-        Err(refusal)
+    fn note(&self, addressing: &Addressing<'_>, rejection: PeerRejection) -> Result<(), PeerRejection> {
+        self.rejections.note(addressing.sender.member, rejection.code, &rejection.detail);
+        Err(rejection)
     }
 
-    async fn take_messages<B>(&self, from: u64, headers: &HeaderMap, body: B) -> Result<Answer, Problem>
+    async fn take_messages<B>(&self, from: u64, headers: &HeaderMap, body: B) -> Result<PeerResponse, Problem>
     where
         B: HttpBody<Data = Bytes> + Unpin,
         B::Error: Display,
@@ -308,7 +308,7 @@ impl Inner {
     }
 
     /// Builds the `200` response to a batch, with piggybacked messages if they are ready in time.
-    async fn answer_messages(&self, from: u64, kind: StreamKind, expects_response: bool) -> Answer {
+    async fn answer_messages(&self, from: u64, kind: StreamKind, expects_response: bool) -> PeerResponse {
         let mut answer = self.answer_with_ride(from, kind, expects_response).await;
         let fails_for = self.transport.as_ref().and_then(|transport| transport.fails_for(from));
         if let Some(age) = fails_for.filter(|age| *age >= UNREACHED_AFTER) {
@@ -318,7 +318,7 @@ impl Inner {
         answer
     }
 
-    async fn answer_with_ride(&self, from: u64, kind: StreamKind, expects_response: bool) -> Answer {
+    async fn answer_with_ride(&self, from: u64, kind: StreamKind, expects_response: bool) -> PeerResponse {
         let link = self
             .transport
             .as_ref()
@@ -337,7 +337,7 @@ impl Inner {
         answer
     }
 
-    async fn relay<B>(&self, headers: &HeaderMap, body: B) -> Result<Answer, Problem>
+    async fn relay<B>(&self, headers: &HeaderMap, body: B) -> Result<PeerResponse, Problem>
     where
         B: HttpBody<Data = Bytes> + Unpin,
         B::Error: Display,
@@ -350,7 +350,7 @@ impl Inner {
         Ok(json_response(StatusCode::OK, &outcome))
     }
 
-    fn refuse(&self, problem: &Problem) -> Answer {
+    fn refuse(&self, problem: &Problem) -> PeerResponse {
         tracing::debug!(status = problem.status.as_u16(), code = problem.code, detail = %problem.detail, "peer request rejected");
         let Problem {
             status,
@@ -375,7 +375,7 @@ impl Inner {
     }
 
     /// Adds the member ID header, as the client listener does. Regular Raft responses omit it.
-    fn signed(&self, mut answer: Answer) -> Answer {
+    fn signed(&self, mut answer: PeerResponse) -> PeerResponse {
         let headers = answer.headers_mut();
         headers.insert(wire::MEMBER, self.identity.member.into());
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -394,11 +394,11 @@ fn body_problem<E: Display>(err: ReadBodyError<E>) -> Problem {
     }
 }
 
-fn empty_response() -> Answer {
+fn empty_response() -> PeerResponse {
     Response::new(Full::new(Bytes::new()))
 }
 
-fn json_response(status: StatusCode, value: &impl serde::Serialize) -> Answer {
+fn json_response(status: StatusCode, value: &impl serde::Serialize) -> PeerResponse {
     let Ok(body) = serde_json::to_vec(value) else {
         let mut failed = empty_response();
         *failed.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;

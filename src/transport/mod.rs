@@ -15,11 +15,11 @@
 //! - A request is accepted only with a known sender, the correct receiver and cluster, and a bounded size (rule 27).
 //! - The result of each snapshot transfer is reported exactly once (rule 28).
 
+mod addresses;
 pub(crate) mod fuzzing;
 mod http;
 mod inbound;
 mod outbound;
-mod places;
 mod queue;
 mod resolve;
 mod ride;
@@ -48,7 +48,7 @@ pub use outbound::{FetchError, PeerMetrics, Transport, with_sources};
 pub use queue::StreamMetrics;
 pub use wire::WireError;
 
-pub use crate::replica::admission::{MEMBER_REMOVED, Peer, Refusal, SenderIdentity};
+pub use crate::replica::admission::{MEMBER_REMOVED, Peer, PeerRejection, SenderIdentity};
 
 /// Identity that this member presents to its peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -138,7 +138,7 @@ pub struct Busy;
 /// Interface from the peer listener to the member. The cluster ID and the receiver are checked before each call.
 pub trait PeerService: Send + Sync + 'static {
     /// Checks that the sender is a member with this incarnation. Called for every request, so it must be cheap.
-    fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), Refusal>;
+    fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection>;
     /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that a peer has seen.
     fn end_if_outdated(&self, known: u64) -> bool;
     /// Enqueues validated messages. Their commit indexes have *not* been checked against the log.

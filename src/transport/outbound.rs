@@ -19,15 +19,15 @@ use tokio::{
 
 use super::{
     Identity, Peer, PeerEvents, SenderIdentity, SnapshotSource, TransportLimits,
+    addresses::PeerAddresses,
     http::{self, Client},
-    places::Places,
     queue::{Pushed, Queue, StreamKind, StreamMetrics},
     resolve::Resolver,
     snapshot_out::{self, Report},
-    stream::{Destination, Link, PeerStream, RefusalLog, read_problem},
+    stream::{Destination, Link, PeerStream, RejectionLog, read_problem},
     wire,
 };
-use crate::consensus::is_answer;
+use crate::consensus::is_response;
 use crate::replica::{LeaderError, LeaderReply, LeaderRequest};
 use crate::tls::Security;
 
@@ -61,7 +61,7 @@ struct Inner {
     security: Security,
     calls: Semaphore,
     runtime: Handle,
-    refusals: Arc<RefusalLog>,
+    rejections: Arc<RejectionLog>,
 }
 
 struct PeerHandle {
@@ -142,7 +142,7 @@ impl Transport {
             resolver,
             streams: Arc::default(),
             runtime,
-            refusals: Arc::default(),
+            rejections: Arc::default(),
         })))
     }
 
@@ -205,7 +205,7 @@ impl Transport {
     fn connect(&self, peer: &Peer) -> Result<PeerHandle, FetchError> {
         let inner = &self.0;
         let listed = inner.listed.read().get(&peer.id).cloned();
-        let places = Places::new(&peer.url, listed.as_deref()).ok_or_else(|| FetchError::BadUrl(peer.url.clone()))?;
+        let places = PeerAddresses::new(&peer.url, listed.as_deref()).ok_or_else(|| FetchError::BadUrl(peer.url.clone()))?;
         let destination = Destination::new(&inner.identity, peer, places, inner.streams.clone());
         let link = Arc::new(Link::default());
         let stream = |kind| {
@@ -224,7 +224,7 @@ impl Transport {
                 inner.limits.clone(),
                 inner.events.clone(),
                 destination.clone(),
-                inner.refusals.clone(),
+                inner.rejections.clone(),
                 link.clone(),
             );
             inner.runtime.spawn(stream.run());
@@ -257,7 +257,7 @@ impl Transport {
                 continue;
             };
             // Only Raft responses qualify. Piggybacked requests would make an unreachable peer appear reachable.
-            let can_ride = is_answer(&message) && peer.link.rides.is_any();
+            let can_ride = is_response(&message) && peer.link.rides.is_any();
             let queue = peer.stream(StreamKind::of(kind));
             match queue.push(message, can_ride) {
                 Pushed::First => match wake.get_mut(waiting) {
@@ -278,17 +278,17 @@ impl Transport {
         let Some(peer) = self.0.peers.read().get(&message.to).cloned() else {
             return;
         };
-        let Some(underway) = snapshot_out::Underway::begin(&peer.snapshot_underway) else {
+        let Some(underway) = snapshot_out::TransferPermit::begin(&peer.snapshot_underway) else {
             return;
         };
-        let (client, limits, refusals) = (self.0.side_client.clone(), self.0.limits.clone(), self.0.refusals.clone());
+        let (client, limits, rejections) = (self.0.side_client.clone(), self.0.limits.clone(), self.0.rejections.clone());
         let (destination, own_events) = (peer.destination.clone(), self.0.events.clone());
         self.0.runtime.spawn(async move {
             let _underway = underway;
             match snapshot_out::send(&client, &destination, &message, body, &limits).await {
                 Ok(()) => report.sent(),
                 Err(snapshot_out::SendError::Refused { code, detail }) => {
-                    refusals.note(destination.peer, &code, &detail);
+                    rejections.note(destination.peer, &code, &detail);
                     if code == super::MEMBER_REMOVED {
                         own_events.removed(detail);
                     }
@@ -296,7 +296,7 @@ impl Transport {
                 Err(snapshot_out::SendError::Failed { status, code, detail }) => {
                     tracing::debug!(peer = destination.peer, %status, code, detail, "peer rejected a snapshot");
                     // Warn only once, because Raft keeps retrying.
-                    refusals.note(destination.peer, &code, &detail);
+                    rejections.note(destination.peer, &code, &detail);
                 }
                 Err(err) => tracing::warn!(peer = destination.peer, error = %err, "failed to send a snapshot"),
             }
@@ -340,7 +340,7 @@ impl Transport {
             StatusCode::PRECONDITION_FAILED => {
                 // The request was rejected before execution.
                 let (code, detail) = read_problem(response).await;
-                self.0.refusals.note(to, &code, &detail);
+                self.0.rejections.note(to, &code, &detail);
                 if code == super::MEMBER_REMOVED {
                     self.0.events.removed(detail);
                 } else {

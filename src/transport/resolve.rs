@@ -120,11 +120,11 @@ mod tests {
     use crate::transport::TransportLimits;
     use crate::transport::http::Client;
 
-    type Answer = io::Result<Vec<SocketAddr>>;
+    type LookupResult = io::Result<Vec<SocketAddr>>;
 
     /// Returns a resolver whose results and timing the test controls.
-    fn resolver() -> (Resolver, SyncSender<Answer>, Arc<AtomicUsize>) {
-        let (answers, given): (SyncSender<Answer>, Receiver<Answer>) = sync_channel(64);
+    fn resolver() -> (Resolver, SyncSender<LookupResult>, Arc<AtomicUsize>) {
+        let (responses, given): (SyncSender<LookupResult>, Receiver<LookupResult>) = sync_channel(64);
         let (given, asked) = (Mutex::new(given), Arc::new(AtomicUsize::new(0)));
         let count = asked.clone();
         let resolver = Resolver::new(Handle::current(), move |_| {
@@ -132,12 +132,12 @@ mod tests {
             // The channel closes at the end of the test.
             given.lock().recv().unwrap_or_else(|_| Ok(vec![]))
         });
-        (resolver, answers, asked)
+        (resolver, responses, asked)
     }
 
     async fn ask(resolver: &Resolver) -> Result<Vec<SocketAddr>, String> {
-        let answer = resolver.resolve("peer.test".parse().expect("a name")).await;
-        answer.map(Iterator::collect).map_err(|error| error.to_string())
+        let response = resolver.resolve("peer.test".parse().expect("a name")).await;
+        response.map(Iterator::collect).map_err(|error| error.to_string())
     }
 
     /// Waits until `count` lookup threads have started and returns their number.
@@ -150,23 +150,23 @@ mod tests {
 
     #[tokio::test]
     async fn lookups_are_shared_and_fall_back_to_the_cache() {
-        let (resolver, answers, asked) = resolver();
+        let (resolver, responses, asked) = resolver();
         let (old, new) = (SocketAddr::from(([10, 0, 0, 1], 0)), SocketAddr::from(([10, 0, 0, 2], 0)));
-        answers.send(Err(io::Error::other("no server"))).unwrap();
+        responses.send(Err(io::Error::other("no server"))).unwrap();
         assert_eq!(ask(&resolver).await, Err("peer.test: no server".to_owned()));
-        let answer = async { answers.send(Ok(vec![old])).unwrap() };
-        let (first, second, ()) = tokio::join!(ask(&resolver), ask(&resolver), answer);
+        let response = async { responses.send(Ok(vec![old])).unwrap() };
+        let (first, second, ()) = tokio::join!(ask(&resolver), ask(&resolver), response);
         assert_eq!((first, second), (Ok(vec![old]), Ok(vec![old])));
         assert_eq!(asked.load(SeqCst), 2);
         assert_eq!(ask(&resolver).await, Ok(vec![old]), "a slow lookup uses the cache");
         assert_eq!(ask(&resolver).await, Ok(vec![old]));
         assert_eq!(begun(&asked, 3).await, 3, "one lookup at a time");
-        answers.send(Err(io::Error::other("no server"))).unwrap();
+        responses.send(Err(io::Error::other("no server"))).unwrap();
         assert_eq!(ask(&resolver).await, Ok(vec![old]), "a failed lookup uses the cache");
-        answers.send(Ok(vec![new])).unwrap();
+        responses.send(Ok(vec![new])).unwrap();
         while ask(&resolver).await != Ok(vec![new]) {
             // The previous lookup may still have been in progress.
-            answers.send(Ok(vec![new])).unwrap();
+            responses.send(Ok(vec![new])).unwrap();
         }
     }
 
@@ -175,7 +175,7 @@ mod tests {
     async fn slow_lookup_does_not_make_a_peer_unreachable() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (resolver, answers, asked) = resolver();
+        let (resolver, responses, asked) = resolver();
         let limits = TransportLimits {
             connect_timeout: Duration::from_millis(50),
             ..TransportLimits::default()
@@ -186,7 +186,7 @@ mod tests {
         assert!(send().await.unwrap_err().is_unsent(), "the name is not cached yet");
         assert!(send().await.unwrap_err().is_unsent());
         assert_eq!(begun(&asked, 1).await, 1, "the lookup continues");
-        answers.send(Ok(vec![SocketAddr::from(([127, 0, 0, 1], 0))])).unwrap();
+        responses.send(Ok(vec![SocketAddr::from(([127, 0, 0, 1], 0))])).unwrap();
         // Later lookups never complete.
         let connected = async {
             loop {
@@ -197,6 +197,6 @@ mod tests {
             }
         };
         timeout(Duration::from_secs(60), connected).await.expect("a connection").unwrap();
-        drop(answers);
+        drop(responses);
     }
 }

@@ -102,11 +102,11 @@ mod tests {
     async fn batch_is_piggybacked_only_if_a_response_is_waiting() {
         let rides = Rides::default();
         assert_eq!(rides.give(Bytes::from_static(b"a")), Err(Bytes::from_static(b"a")));
-        let (answer, ()) = tokio::join!(rides.wait(StreamKind::Append), async {
+        let (response, ()) = tokio::join!(rides.wait(StreamKind::Append), async {
             assert!(rides.is_any());
             assert_eq!(rides.give(Bytes::from_static(b"a")), Ok(()));
         });
-        assert_eq!(answer, b"a"[..]);
+        assert_eq!(response, b"a"[..]);
         assert!(!rides.is_any());
     }
 

@@ -60,17 +60,17 @@ impl Drop for Report {
 }
 
 /// Guard that limits a peer to one snapshot transfer at a time.
-pub(super) struct Underway(Arc<Mutex<bool>>);
+pub(super) struct TransferPermit(Arc<Mutex<bool>>);
 
-impl Underway {
-    pub(super) fn begin(place: &Arc<Mutex<bool>>) -> Option<Underway> {
+impl TransferPermit {
+    pub(super) fn begin(place: &Arc<Mutex<bool>>) -> Option<TransferPermit> {
         let mut taken = place.lock();
         let free = !std::mem::replace(&mut *taken, true);
-        free.then(|| Underway(place.clone()))
+        free.then(|| TransferPermit(place.clone()))
     }
 }
 
-impl Drop for Underway {
+impl Drop for TransferPermit {
     fn drop(&mut self) {
         *self.0.lock() = false;
     }

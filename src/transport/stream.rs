@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     Identity, MEMBER_REMOVED, Peer, PeerEvents, TransportLimits,
+    addresses::{PeerAddresses, Turn, WRONG_SERVER_CODES},
     http::Client,
-    places::{Places, Turn, WRONG_SERVER_CODES},
     queue::{Queue, StreamKind, Taken},
     ride::{Rides, probes_reachability},
     validate,
@@ -37,7 +37,7 @@ const WARN_AFTER: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(super) struct Destination {
     pub(super) peer: u64,
-    pub(super) places: Arc<Places>,
+    pub(super) places: Arc<PeerAddresses>,
     /// Headers that identify the sender and the receiver.
     addressing: HeaderMap,
     /// Process-wide epoch counter. Streams are recreated when an address changes, and the peer rejects an epoch below its latest.
@@ -48,7 +48,7 @@ pub(super) struct Destination {
 }
 
 impl Destination {
-    pub(super) fn new(identity: &Identity, peer: &Peer, places: Places, streams: Arc<AtomicU64>) -> Destination {
+    pub(super) fn new(identity: &Identity, peer: &Peer, places: PeerAddresses, streams: Arc<AtomicU64>) -> Destination {
         Destination {
             peer: peer.id,
             places: Arc::new(places),
@@ -80,7 +80,7 @@ impl Destination {
 }
 
 /// Piggybacked messages and the response headers that identify their sender.
-struct Answer {
+struct PeerResponse {
     headers: HeaderMap,
     body: Bytes,
 }
@@ -98,7 +98,7 @@ pub(super) struct PeerStream {
     epoch: u64,
     seq: u64,
     backoff: Duration,
-    refusals: Arc<RefusalLog>,
+    rejections: Arc<RejectionLog>,
     link: Arc<Link>,
     /// A warning was logged for the current outage.
     warned: bool,
@@ -132,10 +132,10 @@ impl Last {
 }
 
 /// Result of a request.
-enum Outcome {
+enum SendResult {
     /// The peer queued the messages. The response can carry piggybacked messages.
     Queued {
-        answer: Option<Answer>,
+        answer: Option<PeerResponse>,
         /// Duration for which the peer has been unable to reach this member.
         unreached: Option<Duration>,
     },
@@ -154,7 +154,7 @@ impl PeerStream {
         limits: Arc<TransportLimits>,
         events: Arc<dyn PeerEvents>,
         destination: Destination,
-        refusals: Arc<RefusalLog>,
+        rejections: Arc<RejectionLog>,
         link: Arc<Link>,
     ) -> PeerStream {
         PeerStream {
@@ -166,7 +166,7 @@ impl PeerStream {
             destination,
             seq: 0,
             backoff: FIRST_BACKOFF,
-            refusals,
+            rejections,
             link,
             warned: false,
             is_unreached: false,
@@ -233,7 +233,7 @@ impl PeerStream {
                         in_flight.clear();
                         started.clear();
                         self.queue.mark_down_since(oldest);
-                        self.settle(self.epoch, turn, Outcome::Failed(format!("no response within {timeout:?}")));
+                        self.settle(self.epoch, turn, SendResult::Failed(format!("no response within {timeout:?}")));
                         watchdog.as_mut().reset(Instant::now() + timeout);
                     } else {
                         let oldest = started.front().map_or_else(Instant::now, |(_, at, _)| *at);
@@ -312,7 +312,7 @@ impl PeerStream {
     }
 
     /// Validates piggybacked messages like the messages of a request, and delivers them (rule 27).
-    fn take_answer(&self, answer: Answer) {
+    fn take_answer(&self, answer: PeerResponse) {
         let Destination { peer, identity, .. } = &self.destination;
         let sender = Addressing::parse(&answer.headers).filter(|addressing| {
             (addressing.sender.cluster_id, addressing.sender.member, addressing.to) == (identity.cluster_id, *peer, identity.member)
@@ -333,7 +333,7 @@ impl PeerStream {
                 }
                 self.events.answered(&sender, messages);
             }
-            Err(reason) => self.refusals.note(*peer, "invalid_answer", &reason),
+            Err(reason) => self.rejections.note(*peer, "invalid_answer", &reason),
         }
     }
 
@@ -350,9 +350,9 @@ impl PeerStream {
         }
     }
 
-    fn settle(&mut self, epoch: u64, turn: Turn, outcome: Outcome) {
+    fn settle(&mut self, epoch: u64, turn: Turn, outcome: SendResult) {
         let peer = self.destination.peer;
-        if let Outcome::Queued { answer, unreached } = outcome {
+        if let SendResult::Queued { answer, unreached } = outcome {
             self.backoff = FIRST_BACKOFF;
             self.come_up();
             self.link.answer.note();
@@ -373,22 +373,22 @@ impl PeerStream {
             self.seq = 0;
         }
         match outcome {
-            Outcome::Queued { .. } => {}
+            SendResult::Queued { .. } => {}
             // A busy peer is reachable.
-            Outcome::Busy => self.come_up(),
-            Outcome::Refused { code, detail } if WRONG_SERVER_CODES.contains(&&*code) && !self.destination.places.is_single() => {
+            SendResult::Busy => self.come_up(),
+            SendResult::Refused { code, detail } if WRONG_SERVER_CODES.contains(&&*code) && !self.destination.places.is_single() => {
                 self.fail(turn, &format!("{code}: {detail}"));
             }
-            Outcome::Refused { code, detail } => {
+            SendResult::Refused { code, detail } => {
                 self.queue.go_down(MAX_BACKOFF);
-                self.refusals.note(peer, &code, &detail);
+                self.rejections.note(peer, &code, &detail);
                 if code == MEMBER_REMOVED {
                     self.events.removed(detail);
                 } else {
                     self.events.refused(peer, &code, detail);
                 }
             }
-            Outcome::Failed(reason) => self.fail(turn, &reason),
+            SendResult::Failed(reason) => self.fail(turn, &reason),
         }
         self.events.unreachable(peer);
     }
@@ -422,28 +422,28 @@ impl PeerStream {
 }
 
 /// Sends one request without retries.
-async fn post(id: u64, epoch: u64, client: Client, request: Request, max_answer_bytes: usize) -> (u64, u64, Outcome) {
+async fn post(id: u64, epoch: u64, client: Client, request: Request, max_response_bytes: usize) -> (u64, u64, SendResult) {
     let outcome = match client.send(request).await {
-        Ok(response) if response.status() == StatusCode::OK => read_messages(response, max_answer_bytes).await,
-        Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS => Outcome::Busy,
+        Ok(response) if response.status() == StatusCode::OK => read_messages(response, max_response_bytes).await,
+        Ok(response) if response.status() == StatusCode::TOO_MANY_REQUESTS => SendResult::Busy,
         Ok(response) if response.status() == StatusCode::PRECONDITION_FAILED => {
             let (code, detail) = read_problem(response).await;
-            Outcome::Refused { code, detail }
+            SendResult::Refused { code, detail }
         }
         Ok(response) => {
             let status = response.status();
             let (code, detail) = read_problem(response).await;
-            Outcome::Failed(format!("{status} {code}: {detail}"))
+            SendResult::Failed(format!("{status} {code}: {detail}"))
         }
-        Err(err) => Outcome::Failed(super::outbound::with_sources(&err)),
+        Err(err) => SendResult::Failed(super::outbound::with_sources(&err)),
     };
     (id, epoch, outcome)
 }
 
 /// Reads the piggybacked messages of a `200` response.
-async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> Outcome {
+async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> SendResult {
     let unreached = wire::unreached(response.headers());
-    let queued = |answer| Outcome::Queued { answer, unreached };
+    let queued = |answer| SendResult::Queued { answer, unreached };
     if response.content_length() == Some(0) {
         return queued(None);
     }
@@ -452,13 +452,13 @@ async fn read_messages(mut response: reqwest::Response, max_bytes: usize) -> Out
     loop {
         match response.chunk().await {
             Ok(Some(chunk)) if body.len() + chunk.len() <= max_bytes => body.extend_from_slice(&chunk),
-            Ok(Some(_)) => return Outcome::Failed(format!("the response is larger than {max_bytes} bytes")),
+            Ok(Some(_)) => return SendResult::Failed(format!("the response is larger than {max_bytes} bytes")),
             Ok(None) => break,
             // The peer has queued the batch. Losing the response body is ordinary message loss.
             Err(_) => return queued(None),
         }
     }
-    queued((!body.is_empty()).then(|| Answer {
+    queued((!body.is_empty()).then(|| PeerResponse {
         headers,
         body: body.into(),
     }))
@@ -480,12 +480,12 @@ pub(super) async fn read_problem(mut response: reqwest::Response) -> (String, St
 
 /// Logs each rejection once per peer and code.
 #[derive(Default)]
-pub(super) struct RefusalLog(Mutex<HashSet<(u64, String)>>);
+pub(super) struct RejectionLog(Mutex<HashSet<(u64, String)>>);
 
 /// Maximum number of logged rejections, so that unknown peers cannot exhaust memory or flood the log.
 const MAX_REFUSALS: usize = 256;
 
-impl RefusalLog {
+impl RejectionLog {
     pub(super) fn note(&self, peer: u64, code: &str, detail: &str) {
         let mut seen = self.0.lock();
         if seen.len() < MAX_REFUSALS && seen.insert((peer, code.to_owned())) {

@@ -28,7 +28,7 @@ pub(crate) trait Backend: Send {
     fn fence(&self) -> Result<Option<Meta>, WalError>;
 
     /// Updates the durability record. Called after a commit has returned.
-    fn raise_fence(&mut self, meta: &Meta) -> Result<(), WalError>;
+    fn update_durability_record(&mut self, meta: &Meta) -> Result<(), WalError>;
 
     /// Visits the existing records of `low..high` in ascending order.
     fn read(&self, low: u64, high: u64, visit: &mut Visit<'_>) -> Result<(), WalError>;
@@ -64,7 +64,7 @@ impl<B: Backend> Checked<B> {
     pub(crate) fn open(mut backend: B) -> Result<Self, WalError> {
         let meta = agree(backend.meta()?, backend.fence()?)?;
         verify(&backend, &meta)?;
-        backend.raise_fence(&meta)?;
+        backend.update_durability_record(&meta)?;
         backend.verified()?;
         let recovered = Recovered {
             hard_state: meta.hard_state.clone(),
@@ -127,7 +127,10 @@ impl<B: Backend> Checked<B> {
 
     /// Commits a unit, updates the durability record and adopts `meta`. A failure poisons the log.
     fn execute(&mut self, unit: Unit, meta: Meta) -> Result<(), WalError> {
-        let done = self.backend.commit(unit).and_then(|()| self.backend.raise_fence(&meta));
+        let done = self
+            .backend
+            .commit(unit)
+            .and_then(|()| self.backend.update_durability_record(&meta));
         self.poisoned = done.is_err();
         self.meta = meta;
         done
@@ -419,7 +422,7 @@ mod tests {
         fn fence(&self) -> Result<Option<Meta>, WalError> {
             Ok(None)
         }
-        fn raise_fence(&mut self, _meta: &Meta) -> Result<(), WalError> {
+        fn update_durability_record(&mut self, _meta: &Meta) -> Result<(), WalError> {
             Ok(())
         }
         fn read(&self, low: u64, high: u64, visit: &mut Visit<'_>) -> Result<(), WalError> {

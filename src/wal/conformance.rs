@@ -530,7 +530,7 @@ fn damage_every_file(open: fn(&Path) -> Opened, rounds: u64, damage: impl Fn(&mu
     let model = written(&origin, open);
     let mut files = Vec::new();
     files_below(&origin, &mut files);
-    let (mut harmless, mut refused) = (0, 0);
+    let (mut harmless, mut failed) = (0, 0);
     for file in files {
         let name = file.strip_prefix(&origin).unwrap().to_owned();
         for round in 0..rounds {
@@ -541,14 +541,14 @@ fn damage_every_file(open: fn(&Path) -> Opened, rounds: u64, damage: impl Fn(&mu
                 std::fs::write(copy.join(&name), &content).unwrap();
                 match fails_or_recovers_everything(&copy, open, &model, &format!("{}, round {round}", name.display())) {
                     true => harmless += 1,
-                    false => refused += 1,
+                    false => failed += 1,
                 }
             }
             std::fs::remove_dir_all(&copy).unwrap();
         }
     }
-    println!("{harmless} harmless, {refused} rejected");
-    assert!(refused > 0);
+    println!("{harmless} harmless, {failed} rejected");
+    assert!(failed > 0);
 }
 
 fn bit_flip_in_any_file_is_detected_or_harmless(open: fn(&Path) -> Opened) {

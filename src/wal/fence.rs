@@ -35,13 +35,13 @@ const MAGIC: &[u8; 8] = b"mcfence1";
 pub(crate) const LAG: Duration = Duration::from_millis(50);
 
 /// The open durability record and its writer thread.
-pub(crate) struct Fence {
+pub(crate) struct DurabilityRecord {
     found: Meta,
-    shared: Arc<Shared>,
+    shared: Arc<WriterShared>,
     writer: Option<JoinHandle<()>>,
 }
 
-struct Shared {
+struct WriterShared {
     state: Mutex<State>,
     changed: Condvar,
 }
@@ -63,7 +63,7 @@ impl State {
     }
 }
 
-impl Fence {
+impl DurabilityRecord {
     /// Creates the file of an empty log. The caller syncs the directory.
     pub(crate) fn create(path: &Path) -> Result<(), WalError> {
         let empty = Meta::empty(0, super::LogStart::default(), raft::eraftpb::HardState::default());
@@ -76,7 +76,7 @@ impl Fence {
     pub(crate) fn open(path: &Path, sync: bool) -> Result<Self, WalError> {
         let (found, newest_slot) = read(path)?;
         let file = OpenOptions::new().write(true).open(path).map_err(io_error("open", path))?;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(WriterShared {
             state: Mutex::default(),
             changed: Condvar::new(),
         });
@@ -134,13 +134,13 @@ impl Fence {
     }
 }
 
-impl Drop for Fence {
+impl Drop for DurabilityRecord {
     fn drop(&mut self) {
         self.end();
     }
 }
 
-impl Shared {
+impl WriterShared {
     /// Writes the newest meta record to alternating slots until closed.
     fn run(&self, file: &File, mut next_slot: u64, sync: bool) {
         while let Some(meta) = self.next() {
@@ -194,7 +194,7 @@ pub(crate) fn read(path: &Path) -> Result<(Meta, u64), WalError> {
 }
 
 /// Whether a used slot is torn or corrupted. The remaining slot may be slightly older.
-pub(crate) fn has_damage(path: &Path) -> Result<bool, WalError> {
+pub(crate) fn has_corruption(path: &Path) -> Result<bool, WalError> {
     let raw = std::fs::read(path).map_err(io_error("read", path))?;
     let is_blank = |slot: &[u8]| slot.len() == SLOT_BYTES && slot.iter().all(|&byte| byte == 0);
     let written = raw.chunks(SLOT_BYTES).zip(slots(&raw)).filter(|(slot, _)| !is_blank(slot));
@@ -229,23 +229,23 @@ mod tests {
     fn record_survives_close_and_falls_back_to_the_other_slot() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("fence");
-        Fence::create(&path).unwrap();
-        assert!(!has_damage(&path).unwrap(), "the second slot was never written");
+        DurabilityRecord::create(&path).unwrap();
+        assert!(!has_corruption(&path).unwrap(), "the second slot was never written");
         for seq in 1..=3 {
-            let fence = Fence::open(&path, true).unwrap();
+            let fence = DurabilityRecord::open(&path, true).unwrap();
             assert_eq!(fence.found().seq, seq - 1);
             fence.raise(&meta(seq)).unwrap();
         }
         let (newest, slot_number) = read(&path).unwrap();
         assert_eq!(newest, meta(3));
-        assert!(!has_damage(&path).unwrap());
+        assert!(!has_corruption(&path).unwrap());
         let mut raw = std::fs::read(&path).unwrap();
         raw[slot_number as usize * SLOT_BYTES + 20] ^= 1;
         std::fs::write(&path, &raw).unwrap();
         assert_eq!(read(&path).unwrap().0, meta(2));
-        assert!(has_damage(&path).unwrap());
+        assert!(has_corruption(&path).unwrap());
         raw[(1 - slot_number as usize) * SLOT_BYTES + 20] ^= 1;
         std::fs::write(&path, &raw).unwrap();
-        assert!(matches!(Fence::open(&path, true), Err(WalError::Corrupt(_))));
+        assert!(matches!(DurabilityRecord::open(&path, true), Err(WalError::Corrupt(_))));
     }
 }

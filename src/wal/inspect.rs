@@ -30,12 +30,12 @@ pub struct Facts {
     /// The engine that the marker file names.
     pub engine: String,
     /// The durability record, or the error from reading it.
-    pub fence: Result<FenceFacts, String>,
+    pub fence: Result<DurabilityFacts, String>,
 }
 
 /// The newest acknowledged state according to the durability record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FenceFacts {
+pub struct DurabilityFacts {
     /// Number of atomic changes to the log.
     pub seq: u64,
     /// Term of the hard state.
@@ -45,7 +45,7 @@ pub struct FenceFacts {
     /// Index of the last entry.
     pub last_index: u64,
     /// Whether one of the two slots is corrupted. The reported state may then be outdated.
-    pub is_damaged: bool,
+    pub is_corrupted: bool,
 }
 
 impl Inspected {
@@ -88,12 +88,12 @@ pub fn inspect(dir: &Path) -> Result<Inspected, WalError> {
     let copy = copy_of(dir)?;
     let fence = fence::read(&dir.join("fence"))
         .map_err(|e| e.to_string())
-        .map(|(meta, _)| FenceFacts {
+        .map(|(meta, _)| DurabilityFacts {
             seq: meta.seq,
             term: meta.hard_state.term,
             vote: meta.hard_state.vote,
             last_index: meta.last_index,
-            is_damaged: fence::has_damage(&dir.join("fence")).unwrap_or(true),
+            is_corrupted: fence::has_corruption(&dir.join("fence")).unwrap_or(true),
         });
     let engine = match format.engine.as_str() {
         "sled" => WalEngine::Sled,

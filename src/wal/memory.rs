@@ -150,7 +150,7 @@ impl MemoryWal {
         self.0.check_usable()?;
         let meta = self.0.meta().clone();
         let backend = self.0.backend_mut();
-        let synced = backend.sync().and_then(|()| backend.raise_fence(&meta));
+        let synced = backend.sync().and_then(|()| backend.update_durability_record(&meta));
         if synced.is_err() {
             self.0.poison();
         }
@@ -300,7 +300,7 @@ impl Backend for MemoryBackend {
         Ok(self.disk.0.lock().fence.clone())
     }
 
-    fn raise_fence(&mut self, meta: &Meta) -> Result<(), WalError> {
+    fn update_durability_record(&mut self, meta: &Meta) -> Result<(), WalError> {
         self.disk.0.lock().fence = Some(meta.clone());
         Ok(())
     }

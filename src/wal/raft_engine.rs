@@ -20,7 +20,7 @@ use raft::eraftpb::Entry;
 use super::{
     WalError, WalStats,
     checked::{Backend, Visit},
-    fence::Fence,
+    fence::DurabilityRecord,
     files::{Claim, DirBytes, sync_tree},
     record::{Meta, Remove, Unit},
 };
@@ -53,7 +53,7 @@ pub(crate) struct RaftEngineBackend {
     sync: bool,
     syncs: u64,
     sync_time: Duration,
-    fence: Fence,
+    fence: DurabilityRecord,
     files: DirBytes,
     _claim: Claim,
 }
@@ -64,7 +64,7 @@ impl RaftEngineBackend {
         let mut claim = Claim::take(dir, "raft-engine", sync)?;
         let fence_path = dir.join("fence");
         if claim.fresh {
-            Fence::create(&fence_path)?;
+            DurabilityRecord::create(&fence_path)?;
         }
         let files = dir.join("raft-engine");
         let config = Config {
@@ -90,7 +90,7 @@ impl RaftEngineBackend {
             ),
             None => META_REGION + 1,
         };
-        let fence = Fence::open(&fence_path, sync)?;
+        let fence = DurabilityRecord::open(&fence_path, sync)?;
         Ok(Self {
             engine,
             region,
@@ -117,7 +117,7 @@ impl Backend for RaftEngineBackend {
         Ok(Some(self.fence.found().clone()))
     }
 
-    fn raise_fence(&mut self, meta: &Meta) -> Result<(), WalError> {
+    fn update_durability_record(&mut self, meta: &Meta) -> Result<(), WalError> {
         self.fence.raise(meta)
     }
 

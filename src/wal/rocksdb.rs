@@ -15,7 +15,7 @@ use ::rocksdb::{DB, DBRecoveryMode, Direction, IteratorMode, Options, ReadOption
 use super::{
     WalError, WalStats,
     checked::{Backend, Visit, agree},
-    fence::{self, Fence},
+    fence::{self, DurabilityRecord},
     files::{Claim, DirBytes, io_error},
     record::{Meta, Remove, Unit},
 };
@@ -35,7 +35,7 @@ pub(crate) struct RocksDbBackend {
     sync: bool,
     syncs: u64,
     sync_time: Duration,
-    fence: Fence,
+    fence: DurabilityRecord,
     files: DirBytes,
     _claim: Claim,
 }
@@ -46,14 +46,14 @@ impl RocksDbBackend {
         let mut claim = Claim::take(dir, "rocksdb", sync)?;
         let fence_path = dir.join("fence");
         if claim.fresh {
-            Fence::create(&fence_path)?;
+            DurabilityRecord::create(&fence_path)?;
         }
         let files = dir.join("rocksdb");
         let db = open_db(&files, &fence_path)?;
         claim.commit()?;
         let mut write = WriteOptions::default();
         write.set_sync(sync);
-        let fence = Fence::open(&fence_path, sync)?;
+        let fence = DurabilityRecord::open(&fence_path, sync)?;
         Ok(Self {
             db,
             write,
@@ -143,7 +143,7 @@ impl Backend for RocksDbBackend {
         Ok(Some(self.fence.found().clone()))
     }
 
-    fn raise_fence(&mut self, meta: &Meta) -> Result<(), WalError> {
+    fn update_durability_record(&mut self, meta: &Meta) -> Result<(), WalError> {
         self.fence.raise(meta)
     }
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use metcd::consensus::proposals::{Gate, Proposal};
-use metcd::consensus::{ConfRefused, Consensus, Effects, Input, LogImage, Options, Persist, StartError, View};
-use metcd::state::Applied;
+use metcd::consensus::{ConfChangeError, Consensus, Effects, Input, LogImage, Options, Persist, StartError, View};
+use metcd::state::LogPosition;
 use metcd::state::command::{Body, Command, Delete, EntryPayload};
 use metcd::wal::{LogStart, Recovered};
 use prost::Message as _;
@@ -71,7 +71,7 @@ pub fn options(id: u64, boot: u64) -> Options {
 }
 
 /// Starts the consensus layer from a disk and an applied position.
-pub fn start(options: Options, disk: &Disk, applied: Applied) -> Result<Consensus, StartError> {
+pub fn start(options: Options, disk: &Disk, applied: LogPosition) -> Result<Consensus, StartError> {
     let mut term_runs: Vec<(u64, u64)> = Vec::new();
     for entry in disk.entries.values() {
         if term_runs.last().is_none_or(|&(_, term)| term != entry.term) {
@@ -93,8 +93,8 @@ pub fn start(options: Options, disk: &Disk, applied: Applied) -> Result<Consensu
 }
 
 /// Returns the bootstrap position at index 1.
-pub fn bootstrapped(conf_state: ConfState) -> Applied {
-    Applied {
+pub fn bootstrapped(conf_state: ConfState) -> LogPosition {
+    LogPosition {
         index: 1,
         term: 1,
         conf_state,
@@ -257,7 +257,7 @@ impl Cluster {
         seq
     }
 
-    pub fn change(&mut self, leader: u64, change: &ConfChangeV2) -> Result<(u64, u64), ConfRefused> {
+    pub fn change(&mut self, leader: u64, change: &ConfChangeV2) -> Result<(u64, u64), ConfChangeError> {
         let proposed = self.member(leader).core.propose_conf_change(change);
         self.settle();
         proposed

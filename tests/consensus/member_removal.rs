@@ -22,7 +22,7 @@ fn leader_replicates_to_a_removed_member_until_it_acknowledges() {
     assert!(cluster.member(3).disk.hard_state.commit >= index, "the commit index is durable");
     cluster.tick(2 * LINGER_TICKS);
     assert!(!cluster.member(3).core.has_left(), "its vote can still be needed");
-    cluster.member(3).core.step(Input::ToldRemoved);
+    cluster.member(3).core.step(Input::RemovalNotice);
     assert!(cluster.member(3).core.has_left(), "the removal notice stops the member");
 }
 
@@ -78,7 +78,7 @@ fn notified_member_with_a_leader_waits_to_apply_its_removal() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.member(3).holds_applies = true;
     cluster.change(1, &removal(3)).expect("removed");
-    cluster.member(3).core.step(Input::ToldRemoved);
+    cluster.member(3).core.step(Input::RemovalNotice);
     cluster.tick(2);
     assert!(!cluster.member(3).core.has_left());
     cluster.member(3).holds_applies = false;
@@ -91,7 +91,7 @@ fn notified_member_without_a_leader_stops() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
     cluster.isolate(3);
     cluster.tick(2 * ELECTION_TICKS);
-    cluster.member(3).core.step(Input::ToldRemoved);
+    cluster.member(3).core.step(Input::RemovalNotice);
     assert!(!cluster.member(3).core.has_left(), "a leader may be about to be elected");
     cluster.tick(ELECTION_TICKS);
     assert!(cluster.member(3).core.has_left());
@@ -106,7 +106,7 @@ fn removal_survives_a_restart() {
     cluster.restart(3);
     assert_eq!(cluster.view(3).voters, [1, 2], "the removal is on the member's disk");
     assert!(!cluster.member(3).core.has_left());
-    cluster.member(3).core.step(Input::ToldRemoved);
+    cluster.member(3).core.step(Input::RemovalNotice);
     assert!(cluster.member(3).core.has_left());
 }
 

@@ -1,6 +1,6 @@
 //! Rule 21: no configuration change is proposed while another is pending, because raft-rs would silently turn it into an empty entry.
 
-use metcd::consensus::ConfRefused;
+use metcd::consensus::ConfChangeError;
 use raft::eraftpb::ConfChangeType;
 
 use crate::harness::{Cluster, change_of, removal};
@@ -13,7 +13,7 @@ fn rule_21_a_second_change_waits_until_the_first_is_applied() {
     let learner = change_of(&[(ConfChangeType::AddLearnerNode, 4)]);
     assert_eq!(
         cluster.change(1, &learner),
-        Err(ConfRefused::Busy),
+        Err(ConfChangeError::Busy),
         "the first change is committed but not applied"
     );
     assert_eq!(cluster.view(1).last_index, first, "nothing was appended for it");
@@ -38,7 +38,7 @@ fn rule_21_a_new_leader_waits_for_the_change_that_it_inherits() {
     }
     let leader = cluster.elect(&[2, 3]);
     let learner = change_of(&[(ConfChangeType::AddLearnerNode, 4)]);
-    assert_eq!(cluster.change(leader, &learner), Err(ConfRefused::Busy));
+    assert_eq!(cluster.change(leader, &learner), Err(ConfChangeError::Busy));
     for id in [2, 3] {
         cluster.member(id).holds_applies = false;
     }
@@ -50,5 +50,5 @@ fn rule_21_a_new_leader_waits_for_the_change_that_it_inherits() {
 #[test]
 fn rule_21_follower_cannot_propose_a_change() {
     let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
-    assert_eq!(cluster.change(2, &removal(3)), Err(ConfRefused::NotLeader));
+    assert_eq!(cluster.change(2, &removal(3)), Err(ConfChangeError::NotLeader));
 }

@@ -2,7 +2,7 @@
 //! whose log lacks acknowledged entries does not participate.
 
 use metcd::consensus::StartError;
-use metcd::state::Applied;
+use metcd::state::LogPosition;
 use raft::eraftpb::{ConfState, Entry, HardState, MessageType};
 
 use crate::harness::{Cluster, Disk, ELECTION_TICKS, options, start};
@@ -24,8 +24,8 @@ fn disk() -> Disk {
     }
 }
 
-fn applied(index: u64, term: u64) -> Applied {
-    Applied {
+fn applied(index: u64, term: u64) -> LogPosition {
+    LogPosition {
         index,
         term,
         conf_state: ConfState::from((vec![1, 2, 3], vec![])),

@@ -256,8 +256,8 @@ pub fn verify(name: &str, dir: &Path, seed: u64, acknowledged: u64) -> String {
     }
     let hash = |at: usize| request(cluster.ports[2 * at], "GET", "/v1/hash", b"");
     let hashes: Vec<_> = (0..MEMBERS).map(hash).collect();
-    let is_answer = matches!(hashes[0], Some((200, _)));
-    if !is_answer || hashes.iter().any(|hash| *hash != hashes[0]) {
+    let is_response = matches!(hashes[0], Some((200, _)));
+    if !is_response || hashes.iter().any(|hash| *hash != hashes[0]) {
         return format!("silent: the members differ: {hashes:?}");
     }
     format!("whole: {acknowledged} operations")

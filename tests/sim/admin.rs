@@ -12,7 +12,7 @@ const MAX_EXTRA_MACHINES: u64 = 5;
 
 /// Whether the machine may never return. The administrator removes no other member until it is replaced.
 fn is_lost(machine: &Machine) -> bool {
-    machine.is_gone || machine.is_damaged
+    machine.is_gone || machine.is_corrupted
 }
 
 impl World {

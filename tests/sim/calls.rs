@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use metcd::consensus::proposals::Gate;
 use metcd::state::command::{Command, KeySpan};
-use metcd::state::outcome::{KeyValue, Outcome, Refusal};
+use metcd::state::outcome::{CommandError, CommandResult, KeyValue};
 use metcd::state::reader::{RangeQuery, StateReader};
 
 use crate::plan::{MS, Micros};
@@ -28,7 +28,7 @@ pub enum Request {
 /// The response that a client receives.
 #[derive(Debug, Clone)]
 pub enum Answer {
-    Outcome(Outcome),
+    Outcome(CommandResult),
     Page {
         revision: u64,
         kvs: Vec<KeyValue>,
@@ -152,9 +152,9 @@ impl World {
         self.answer(id, Answer::NotApplied);
     }
 
-    pub fn answer_outcome(&mut self, id: u64, outcome: Outcome) {
+    pub fn answer_outcome(&mut self, id: u64, outcome: CommandResult) {
         let answer = match outcome.result {
-            Err(Refusal::AlreadyApplied) => Answer::Unknown,
+            Err(CommandError::AlreadyApplied) => Answer::Unknown,
             _ => Answer::Outcome(outcome),
         };
         self.answer(id, answer);

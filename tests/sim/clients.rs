@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use metcd::state::command::{
-    Body, Command, Compact, Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, Idempotency, KeySpan, Leap, LeaseGrant,
-    LeaseRevoke, Put, Txn, TxnOp, TxnOpBody,
+    Body, Command, Compact, Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, Idempotency, KeySpan, LeaseGrant,
+    LeaseRevoke, Put, RevisionJump, Txn, TxnOp, TxnOpBody,
 };
-use metcd::state::outcome::{Outcome, Refusal};
+use metcd::state::outcome::{CommandError, CommandResult};
 
 use crate::calls::{Answer, Request};
 use crate::oracle::linear::{Expect, Value};
@@ -91,12 +91,12 @@ enum Intent {
     Revoke,
     Compact,
     /// Jumps to a revision.
-    Leap {
+    RevisionJump {
         revision: u64,
     },
     /// Repeats a completed request with its idempotency key. It must return the same result and have no effect.
     Again {
-        first: Box<Outcome>,
+        first: Box<CommandResult>,
     },
 }
 
@@ -272,7 +272,10 @@ impl World {
                 // The target is sometimes below the current revision.
                 let revision = revision + self.last_value % 1000;
                 self.oracle.history.note_leap(revision);
-                (Intent::Leap { revision }, write(Body::Leap(Leap { revision })))
+                (
+                    Intent::RevisionJump { revision },
+                    write(Body::RevisionJump(RevisionJump { revision })),
+                )
             }
         }
     }
@@ -459,7 +462,7 @@ impl Intent {
             | Intent::KeepAlive { .. }
             | Intent::Revoke
             | Intent::Compact
-            | Intent::Leap { .. }
+            | Intent::RevisionJump { .. }
             | Intent::Again { .. } => Vec::new(),
         }
     }
@@ -480,7 +483,7 @@ impl Intent {
             | Intent::KeepAlive { .. }
             | Intent::Revoke
             | Intent::Compact
-            | Intent::Leap { .. }
+            | Intent::RevisionJump { .. }
             | Intent::Again { .. } => false,
         }
     }
@@ -501,12 +504,12 @@ impl Intent {
 }
 
 /// Whether the server stores this result for retries.
-fn is_remembered(outcome: &Outcome) -> bool {
+fn is_remembered(outcome: &CommandResult) -> bool {
     match &outcome.result {
         Ok(_) => true,
         Err(refusal) => matches!(
             refusal,
-            Refusal::NotFound | Refusal::PreconditionFailed { .. } | Refusal::LeaseNotFound { .. }
+            CommandError::NotFound | CommandError::PreconditionFailed { .. } | CommandError::LeaseNotFound { .. }
         ),
     }
 }

@@ -270,7 +270,7 @@ impl World {
         }
         self.crash(slot);
         let machine = &mut self.machines[slot];
-        machine.is_damaged = true;
+        machine.is_corrupted = true;
         let bits = machine.disk.bytes() as u64 * 8;
         if bits > 0 {
             let bit = self.rng.range(0, bits);

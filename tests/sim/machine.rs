@@ -34,7 +34,7 @@ pub struct Machine {
     pub is_full: bool,
     pub trap: Trap,
     /// An injected fault corrupted or wiped the disk, so startup is allowed to fail.
-    pub is_damaged: bool,
+    pub is_corrupted: bool,
     /// The member never returns, because it was removed, was wiped or failed to start.
     pub is_gone: bool,
 }

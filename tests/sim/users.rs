@@ -4,11 +4,11 @@
 //! All other clients act as `anonymous`, which has full access.
 
 use metcd::state::auth::command::{
-    Access, AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, Permission, PutRole, PutUser, RoleNames,
+    AuthChange, AuthCommand, CallerId, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
 };
-use metcd::state::auth::{AuthRefusal, hash_of};
+use metcd::state::auth::{AuthError, hash_of};
 use metcd::state::command::{Body, Command, Conditions, KeySpan, Put};
-use metcd::state::outcome::{Outcome, Refusal, Success};
+use metcd::state::outcome::{CommandError, CommandResult, Success};
 
 use crate::calls::{Answer, Request};
 use crate::plan::{MS, SECOND};
@@ -50,7 +50,7 @@ pub fn is_one(client: usize) -> bool {
 
 fn all_keys(prefix: &str) -> Vec<Permission> {
     vec![Permission {
-        access: Access::ReadWrite as i32,
+        access: PermissionType::ReadWrite as i32,
         span: KeySpan::prefix(prefix.as_bytes()),
     }]
 }
@@ -109,7 +109,7 @@ impl Users {
         }
     }
 
-    fn hear_outcome(&mut self, outcome: &Outcome) -> Result<(), String> {
+    fn hear_outcome(&mut self, outcome: &CommandResult) -> Result<(), String> {
         let is_retried = std::mem::take(&mut self.is_retried);
         let revision = match &outcome.result {
             Ok(Success::Auth(done)) => {
@@ -118,7 +118,7 @@ impl Users {
                 }
                 done.revision
             }
-            Err(Refusal::Auth(AuthRefusal::Changed { current: Some(current) })) if is_retried => *current,
+            Err(CommandError::Auth(AuthError::Changed { current: Some(current) })) if is_retried => *current,
             unexpected => return Err(format!("auth step {} returned {unexpected:?}", self.step)),
         };
         if self.step == 4 || self.step >= SETUP {
@@ -229,7 +229,7 @@ impl World {
         if client == GUEST {
             if self.users.guest_asks.take_if(|asked| *asked == call).is_some() {
                 match answer {
-                    Answer::Outcome(Outcome {
+                    Answer::Outcome(CommandResult {
                         revision, result: Ok(_), ..
                     }) => self.users.written.push(revision),
                     Answer::Outcome(_) => self.stats.denied += 1,

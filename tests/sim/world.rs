@@ -355,10 +355,10 @@ impl World {
                 self.schedule(at, Event::Tick { slot, boot });
             }
             Err(failure) => {
-                let (member, is_damaged) = (machine.member, machine.is_damaged);
+                let (member, is_corrupted) = (machine.member, machine.is_corrupted);
                 machine.is_gone = true;
                 self.trace(|| format!("n{member} does not start: {failure:?}"));
-                if !is_damaged && !self.is_left_behind(member, &failure) {
+                if !is_corrupted && !self.is_left_behind(member, &failure) {
                     self.violation(format!("n{member} failed to start with an intact disk: {failure:?}"));
                 }
             }

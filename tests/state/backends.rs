@@ -11,7 +11,7 @@ use metcd::snapshot::{install, write_file};
 use metcd::state::command::{Body, FEATURE_LEVEL, HashReport, Put, TxnOpBody};
 use metcd::state::divergence::HASH_REPORT_INTERVAL;
 use metcd::state::reader::LeaseInfo;
-use metcd::state::watch::{Change, Watcher};
+use metcd::state::watch::{RevisionEvents, Watcher};
 use metcd::state::{Record, State};
 use metcd::store::{KvStore, open};
 use proptest::prelude::*;
@@ -42,7 +42,7 @@ struct Engine {
 /// Observable state that is compared between engines.
 #[derive(Debug, PartialEq)]
 struct Observed {
-    applied: metcd::state::Applied,
+    applied: metcd::state::LogPosition,
     revision: u64,
     compacted_revision: u64,
     /// `/v1/hash` at every revision that can be read.
@@ -156,7 +156,7 @@ fn with_long_values(mut steps: Vec<Step>) -> Vec<Step> {
                 }
             }
             Body::Delete(_) | Body::DeleteRange(_) | Body::LeaseGrant(_) | Body::LeaseRevoke(_) | Body::LeaseExpire(_) => {}
-            Body::Compact(_) | Body::Evict(_) | Body::MemberUpdate(_) | Body::HashReport(_) | Body::Auth(_) | Body::Leap(_) => {}
+            Body::Compact(_) | Body::Evict(_) | Body::MemberUpdate(_) | Body::HashReport(_) | Body::Auth(_) | Body::RevisionJump(_) => {}
         }
     }
     steps
@@ -214,7 +214,7 @@ proptest! {
             let results = same(&mut engines, |engine| engine.state.apply(&entries).unwrap());
             let expected = call.iter().flat_map(|(_, outcomes)| outcomes);
             results.iter().zip(expected).for_each(|((_, found), expected)| check_outcome(found, expected));
-            let _: Vec<Change> = same(&mut engines, |engine| drain(&mut engine.live));
+            let _: Vec<RevisionEvents> = same(&mut engines, |engine| drain(&mut engine.live));
             let report: Option<HashReport> = same(&mut engines, |engine| engine.state.take_hash_report(1));
             assert_eq!(report.is_some(), entries.iter().any(|entry| entry.index == HASH_REPORT_INTERVAL));
             for engine in &mut engines {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use metcd::state::command::{Body, Compact, DeleteRange, KeySpan, SortBy};
-use metcd::state::outcome::Refusal;
+use metcd::state::outcome::CommandError;
 use metcd::state::reader::RangeQuery;
 use metcd::state::{Record, State};
 use metcd::store::{KvStore, Table, WriteBatch};
@@ -208,7 +208,7 @@ fn oversized_range_delete_is_rejected_without_reading_values() {
         ..DeleteRange::default()
     };
     let (outcome, reads) = store.reads_of(|| node.run(Body::DeleteRange(delete)));
-    let too_large = Refusal::RangeTooLarge {
+    let too_large = CommandError::RangeTooLarge {
         keys: KEYS as u64,
         max: 100,
     };

@@ -6,7 +6,7 @@ use metcd::state::command::{
     Body, Command, Compare, CompareOp, CompareTarget, Conditions, DeleteRange, KeySpan, Put, SortBy, Txn, TxnGet, TxnOpBody,
 };
 use metcd::state::outcome::{
-    DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, Outcome, PutResult, Refusal, Success, TxnResponse, TxnResult,
+    CommandError, CommandResult, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Success, TxnResponse, TxnResult,
 };
 use metcd::state::watch::{Event, EventKind};
 
@@ -31,7 +31,7 @@ pub struct Model {
     last_lease: u64,
     counted: Vec<Counted>,
     newest: BTreeMap<Vec<u8>, usize>,
-    idempotency: BTreeMap<String, (Vec<u8>, u64, Outcome)>,
+    idempotency: BTreeMap<String, (Vec<u8>, u64, CommandResult)>,
     /// Contents while a command runs, and the changes it made.
     now: Keys,
     changes: Vec<Event>,
@@ -78,18 +78,18 @@ impl Model {
             .collect()
     }
 
-    pub fn run(&mut self, command: &Command, term: u64, time_ms: u64) -> Outcome {
+    pub fn run(&mut self, command: &Command, term: u64, time_ms: u64) -> CommandResult {
         if let Some(wanted) = &command.idempotency {
             match self.idempotency.get(&wanted.key) {
                 Some((fingerprint, _, outcome)) if *fingerprint == wanted.fingerprint[..] => {
-                    return Outcome {
+                    return CommandResult {
                         replayed: true,
                         ..outcome.clone()
                     };
                 }
-                Some(_) => return self.outcome(Err(Refusal::IdempotencyKeyReused)),
+                Some(_) => return self.outcome(Err(CommandError::IdempotencyKeyReused)),
                 None if self.idempotency.len() as u64 >= wanted.max_entries => {
-                    return self.outcome(Err(Refusal::IdempotencyTableFull));
+                    return self.outcome(Err(CommandError::IdempotencyTableFull));
                 }
                 None => {}
             }
@@ -104,7 +104,7 @@ impl Model {
         let outcome = self.outcome(result);
         let is_recorded = matches!(
             outcome.result,
-            Ok(_) | Err(Refusal::NotFound | Refusal::PreconditionFailed { .. } | Refusal::LeaseNotFound { .. })
+            Ok(_) | Err(CommandError::NotFound | CommandError::PreconditionFailed { .. } | CommandError::LeaseNotFound { .. })
         );
         if let Some(wanted) = &command.idempotency
             && is_recorded
@@ -115,8 +115,8 @@ impl Model {
         outcome
     }
 
-    fn outcome(&self, result: Result<Success, Refusal>) -> Outcome {
-        Outcome {
+    fn outcome(&self, result: Result<Success, CommandError>) -> CommandResult {
+        CommandResult {
             revision: self.revision(),
             replayed: false,
             result,
@@ -218,15 +218,15 @@ impl Model {
         self.now.keys().filter(|key| span.contains(key)).cloned().collect()
     }
 
-    fn execute(&mut self, body: &Body, term: u64) -> Result<Success, Refusal> {
+    fn execute(&mut self, body: &Body, term: u64) -> Result<Success, CommandError> {
         match body {
             Body::Put(put) => {
                 check(put.conditions.as_ref(), self.now.get(&put.key[..]))?;
                 if !self.is_attachable(put) {
-                    return Err(Refusal::LeaseNotFound { id: put.lease });
+                    return Err(CommandError::LeaseNotFound { id: put.lease });
                 }
                 if (put.keep_value || put.keep_lease) && !self.now.contains_key(&put.key[..]) {
-                    return Err(Refusal::NotFound);
+                    return Err(CommandError::NotFound);
                 }
                 let prev = self.now.get(&put.key[..]).filter(|_| put.want_prev).cloned();
                 let (created, lease) = self.set(put);
@@ -235,7 +235,7 @@ impl Model {
             Body::Delete(delete) => {
                 let old = self.now.get(&delete.key[..]).cloned();
                 check(delete.conditions.as_ref(), old.as_ref())?;
-                let old = old.ok_or(Refusal::NotFound)?;
+                let old = old.ok_or(CommandError::NotFound)?;
                 self.remove(&delete.key);
                 Ok(Success::Delete(DeleteResult {
                     prev: Some(old).filter(|_| delete.want_prev),
@@ -245,7 +245,7 @@ impl Model {
                 let keys = self.keys_in(&delete.span);
                 let found = keys.len() as u64;
                 if delete.max_keys != 0 && found > delete.max_keys {
-                    return Err(Refusal::RangeTooLarge {
+                    return Err(CommandError::RangeTooLarge {
                         keys: found,
                         max: delete.max_keys,
                     });
@@ -261,16 +261,16 @@ impl Model {
                 let (succeeded, responses) = self.txn(txn, &mut verdicts);
                 Ok(Success::Txn(TxnResult { succeeded, responses }))
             }
-            Body::LeaseGrant(grant) if self.leases.contains_key(&grant.id) => Err(Refusal::LeaseExists { id: grant.id }),
+            Body::LeaseGrant(grant) if self.leases.contains_key(&grant.id) => Err(CommandError::LeaseExists { id: grant.id }),
             Body::LeaseGrant(grant) => Ok(Success::LeaseGrant(LeaseGrantResult {
                 id: self.grant(grant.id, grant.ttl_ms, false),
                 ttl_ms: grant.ttl_ms,
             })),
             Body::LeaseRevoke(revoke) => self.end_lease(revoke.id),
-            Body::LeaseExpire(expire) if expire.term != term => Err(Refusal::Void),
+            Body::LeaseExpire(expire) if expire.term != term => Err(CommandError::Void),
             Body::LeaseExpire(expire) => self.end_lease(expire.id),
-            Body::Compact(compact) if compact.revision > self.revision() => Err(Refusal::FutureRevision { current: self.revision() }),
-            Body::Compact(compact) if compact.revision <= self.compacted_revision => Err(Refusal::Compacted {
+            Body::Compact(compact) if compact.revision > self.revision() => Err(CommandError::FutureRevision { current: self.revision() }),
+            Body::Compact(compact) if compact.revision <= self.compacted_revision => Err(CommandError::Compacted {
                 compacted_revision: self.compacted_revision,
             }),
             Body::Compact(compact) => {
@@ -279,7 +279,7 @@ impl Model {
                     compacted_revision: compact.revision,
                 })
             }
-            Body::Leap(leap) => {
+            Body::RevisionJump(leap) => {
                 if leap.revision > self.revision() {
                     self.at.resize(leap.revision as usize + 1, self.now.clone());
                     self.compacted_revision = leap.revision;
@@ -288,7 +288,7 @@ impl Model {
                     compacted_revision: self.compacted_revision,
                 })
             }
-            Body::Evict(evict) if evict.term != term => Err(Refusal::Void),
+            Body::Evict(evict) if evict.term != term => Err(CommandError::Void),
             Body::Evict(evict) => {
                 self.idempotency.retain(|_, (_, stamp_ms, _)| *stamp_ms > evict.up_to_stamp);
                 Ok(Success::Done)
@@ -297,9 +297,9 @@ impl Model {
         }
     }
 
-    fn end_lease(&mut self, id: u64) -> Result<Success, Refusal> {
+    fn end_lease(&mut self, id: u64) -> Result<Success, CommandError> {
         if !self.leases.contains_key(&id) {
-            return Err(Refusal::LeaseNotFound { id });
+            return Err(CommandError::LeaseNotFound { id });
         }
         let keys: Vec<Vec<u8>> = self.now.values().filter(|kv| kv.lease == id).map(|kv| kv.key.to_vec()).collect();
         keys.iter().for_each(|key| self.remove(key));
@@ -340,14 +340,14 @@ impl Model {
     }
 
     /// Evaluates the comparisons of a transaction and its selected nested transactions against the current state.
-    fn decide(&self, txn: &Txn, max_keys: u64, path: &mut Path) -> Result<(), Refusal> {
+    fn decide(&self, txn: &Txn, max_keys: u64, path: &mut Path) -> Result<(), CommandError> {
         let mut succeeded = true;
         for compare in &txn.compare {
             let keys = match &compare.span {
                 Some(span) => self.keys_in(span),
                 None => vec![compare.key.to_vec()],
             };
-            path.look_at(if compare.span.is_some() { keys.len() } else { 0 }, max_keys)?;
+            path.query_status(if compare.span.is_some() { keys.len() } else { 0 }, max_keys)?;
             succeeded = match keys.is_empty() {
                 true => self.holds(compare, None),
                 false => keys.iter().all(|key| self.holds(compare, self.now.get(key))),
@@ -366,7 +366,7 @@ impl Model {
         Ok(())
     }
 
-    fn check(&self, path: &Path, max_keys: u64) -> Result<(), Refusal> {
+    fn check(&self, path: &Path, max_keys: u64) -> Result<(), CommandError> {
         let puts = || {
             path.ops
                 .iter()
@@ -378,10 +378,10 @@ impl Model {
             }) = op
             {
                 if *revision > self.revision() {
-                    return Err(Refusal::FutureRevision { current: self.revision() });
+                    return Err(CommandError::FutureRevision { current: self.revision() });
                 }
                 if *revision < self.compacted_revision {
-                    return Err(Refusal::Compacted {
+                    return Err(CommandError::Compacted {
                         compacted_revision: self.compacted_revision,
                     });
                 }
@@ -397,13 +397,13 @@ impl Model {
                 TxnOpBody::Delete(delete) => self.keys_in(&delete.span).len(),
                 TxnOpBody::Put(_) | TxnOpBody::Txn(_) => 0,
             };
-            looked_at.look_at(keys, max_keys)?;
+            looked_at.query_status(keys, max_keys)?;
         }
         if let Some(put) = puts().find(|put| !self.is_attachable(put)) {
-            return Err(Refusal::LeaseNotFound { id: put.lease });
+            return Err(CommandError::LeaseNotFound { id: put.lease });
         }
         if puts().any(|put| (put.keep_value || put.keep_lease) && !self.now.contains_key(&put.key[..])) {
-            return Err(Refusal::NotFound);
+            return Err(CommandError::NotFound);
         }
         for op in &path.ops {
             if let TxnOpBody::Delete(delete) = op
@@ -411,7 +411,7 @@ impl Model {
             {
                 let keys = (self.keys_in(&delete.span).len() + puts().filter(|put| delete.span.contains(&put.key)).count()) as u64;
                 if keys > delete.max_keys {
-                    return Err(Refusal::RangeTooLarge {
+                    return Err(CommandError::RangeTooLarge {
                         keys,
                         max: delete.max_keys,
                     });
@@ -500,17 +500,17 @@ struct Path {
 }
 
 impl Path {
-    fn look_at(&mut self, keys: usize, max: u64) -> Result<(), Refusal> {
+    fn query_status(&mut self, keys: usize, max: u64) -> Result<(), CommandError> {
         self.keys += keys as u64;
         match max {
             0 => Ok(()),
-            max if self.keys > max => Err(Refusal::TooManyKeys { max }),
+            max if self.keys > max => Err(CommandError::TooManyKeys { max }),
             _ => Ok(()),
         }
     }
 }
 
-fn check(conditions: Option<&Conditions>, kv: Option<&KeyValue>) -> Result<(), Refusal> {
+fn check(conditions: Option<&Conditions>, kv: Option<&KeyValue>) -> Result<(), CommandError> {
     let Some(conditions) = conditions else {
         return Ok(());
     };
@@ -519,7 +519,7 @@ fn check(conditions: Option<&Conditions>, kv: Option<&KeyValue>) -> Result<(), R
     let matches = current.is_some_and(|revision| conditions.if_match_any || conditions.if_match.contains(&revision));
     let is_excluded = current.is_some_and(|revision| conditions.if_none_match_any || conditions.if_none_match.contains(&revision));
     if conditions.if_match_never || (wants_match && !matches) || is_excluded {
-        return Err(Refusal::PreconditionFailed { current });
+        return Err(CommandError::PreconditionFailed { current });
     }
     Ok(())
 }

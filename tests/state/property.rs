@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use metcd::state::command::{
-    Body, Command, Compact, Compare, Conditions, Delete, DeleteRange, Evict, FEATURE_LEVEL, Idempotency, KeySpan, Leap, LeaseExpire,
-    LeaseGrant, LeaseRevoke, Put, RevisionFilter, Txn, TxnGet, TxnOp, TxnOpBody,
+    Body, Command, Compact, Compare, Conditions, Delete, DeleteRange, Evict, FEATURE_LEVEL, Idempotency, KeySpan, LeaseExpire, LeaseGrant,
+    LeaseRevoke, Put, RevisionFilter, RevisionJump, Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use metcd::state::outcome::{DeleteRangeResult, DeleteResult, Outcome, PutResult, Refusal, Success, TxnResponse, TxnResult};
+use metcd::state::outcome::{CommandError, CommandResult, DeleteRangeResult, DeleteResult, PutResult, Success, TxnResponse, TxnResult};
 use metcd::state::reader::{RangeQuery, ReadError};
-use metcd::state::watch::{Change, Event, EventKind, WatchFilter};
+use metcd::state::watch::{Event, EventKind, RevisionEvents, WatchFilter};
 use metcd::state::{State, StateReader};
 use metcd::store::MemoryStore;
 use metcd::store::{KvStore, WriteBatch};
@@ -81,7 +81,7 @@ fn delete_range() -> impl Strategy<Value = DeleteRange> {
         span,
         max_keys,
         want_prev,
-        max_answer_bytes: 0,
+        max_response_bytes: 0,
     })
 }
 
@@ -151,7 +151,7 @@ fn txn_of(op: BoxedStrategy<TxnOp>) -> BoxedStrategy<Txn> {
             then,
             or_else,
             max_keys,
-            max_answer_bytes: 0,
+            max_response_bytes: 0,
         })
         .boxed()
 }
@@ -174,7 +174,7 @@ fn body() -> impl Strategy<Value = Body> {
         1 => (1u64..8).prop_map(|id| Body::LeaseRevoke(LeaseRevoke { id })),
         1 => (1u64..8, term).prop_map(|(id, term)| Body::LeaseExpire(LeaseExpire { id, term })),
         1 => (0u64..40).prop_map(|revision| Body::Compact(Compact { revision })),
-        1 => (0u64..60).prop_map(|revision| Body::Leap(Leap { revision })),
+        1 => (0u64..60).prop_map(|revision| Body::RevisionJump(RevisionJump { revision })),
         1 => (0u64..1500).prop_map(|up_to_stamp| Body::Evict(Evict { up_to_stamp, term: TERM })),
     ]
 }
@@ -223,10 +223,10 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// The model's result for a command.
 #[derive(Debug, Clone)]
 pub enum Expected {
-    Fresh(Outcome),
+    Fresh(CommandResult),
     /// A duplicate proposal with its first result. If `is_kept`, the session must still have that result.
     Again {
-        first: Outcome,
+        first: CommandResult,
         is_kept: bool,
     },
     /// A duplicate proposal with an idempotency key, which replays the stored result.
@@ -236,7 +236,7 @@ pub enum Expected {
 /// Builds the log from `first_index` on, with the expected result of each command.
 pub fn log_of(steps: &[Step], first_index: u64, model: &mut Model) -> Vec<(Entry, Vec<Expected>)> {
     let mut log = Vec::new();
-    let mut proposed: Vec<(Command, Outcome)> = Vec::new();
+    let mut proposed: Vec<(Command, CommandResult)> = Vec::new();
     for (n, step) in steps.iter().enumerate() {
         let time_ms = 100 * (n as u64 + 1);
         let (mut commands, mut expected) = (Vec::new(), Vec::new());
@@ -271,7 +271,7 @@ pub fn log_of(steps: &[Step], first_index: u64, model: &mut Model) -> Vec<(Entry
 
 /// Whether a session can replay this result since level 2. It stores results without key-values, and recomputes a transaction without
 /// changes unless its revision is compacted.
-fn is_kept(outcome: &Outcome, compacted_revision: u64) -> bool {
+fn is_kept(outcome: &CommandResult, compacted_revision: u64) -> bool {
     match &outcome.result {
         Ok(Success::Put(PutResult { prev, .. }) | Success::Delete(DeleteResult { prev })) => prev.is_none(),
         Ok(Success::DeleteRange(DeleteRangeResult { prev, .. })) => prev.is_empty(),
@@ -286,7 +286,7 @@ fn is_kept(outcome: &Outcome, compacted_revision: u64) -> bool {
         Ok(_) => true,
         Err(refusal) => matches!(
             refusal,
-            Refusal::NotFound | Refusal::PreconditionFailed { .. } | Refusal::LeaseNotFound { .. }
+            CommandError::NotFound | CommandError::PreconditionFailed { .. } | CommandError::LeaseNotFound { .. }
         ),
     }
 }
@@ -373,7 +373,7 @@ fn check_lists(reader: &StateReader, keys: &Keys, revision: u64) {
     }
 }
 
-fn expected_changes(model: &Model, filter: &WatchFilter, after: u64) -> Vec<Change> {
+fn expected_changes(model: &Model, filter: &WatchFilter, after: u64) -> Vec<RevisionEvents> {
     let prev_of = |revision: u64, event: &Event| {
         let before = usize::try_from(revision - 1).unwrap();
         let was_there = event.kind == EventKind::Delete || event.kv.create_revision < revision;
@@ -382,7 +382,7 @@ fn expected_changes(model: &Model, filter: &WatchFilter, after: u64) -> Vec<Chan
     };
     let changes = model.events.range(after + 1..).map(|(revision, events)| {
         let events = events.iter().filter(|event| filter.span.contains(&event.kv.key));
-        Change::new(
+        RevisionEvents::new(
             *revision,
             events
                 .map(|event| Event {
@@ -396,11 +396,11 @@ fn expected_changes(model: &Model, filter: &WatchFilter, after: u64) -> Vec<Chan
 }
 
 /// Removes compacted previous values, which may still be cached from an earlier watch.
-fn without_compacted(mut changes: Vec<Change>, compacted_revision: u64) -> Vec<Change> {
+fn without_compacted(mut changes: Vec<RevisionEvents>, compacted_revision: u64) -> Vec<RevisionEvents> {
     for change in changes.iter_mut().filter(|change| change.revision <= compacted_revision) {
         let events = change.events.iter().cloned();
         let events = events.map(|event| Event { prev: None, ..event });
-        *change = Change::new(change.revision, events.collect());
+        *change = RevisionEvents::new(change.revision, events.collect());
     }
     changes
 }
@@ -451,14 +451,14 @@ pub fn check_the_rest(reader: &StateReader, model: &Model) {
     }
 }
 
-pub fn check_outcome(found: &Outcome, expected: &Expected) {
+pub fn check_outcome(found: &CommandResult, expected: &Expected) {
     match expected {
         Expected::Fresh(outcome) => assert_eq!(found, outcome),
         Expected::Replayed => assert!(found.replayed, "applied twice: {found:?}"),
-        Expected::Again { is_kept: false, .. } if found.result == Err(Refusal::AlreadyApplied) => assert!(found.replayed),
+        Expected::Again { is_kept: false, .. } if found.result == Err(CommandError::AlreadyApplied) => assert!(found.replayed),
         Expected::Again { first, .. } => assert_eq!(
             found,
-            &Outcome {
+            &CommandResult {
                 replayed: true,
                 ..first.clone()
             }
@@ -549,7 +549,7 @@ proptest! {
     }
 }
 
-fn expected_until(model: &Model, filter: &WatchFilter, after: u64, until: u64) -> Vec<Change> {
+fn expected_until(model: &Model, filter: &WatchFilter, after: u64, until: u64) -> Vec<RevisionEvents> {
     expected_changes(model, filter, after)
         .into_iter()
         .filter(|change| change.revision <= until)
@@ -574,7 +574,7 @@ fn duplicate_proposal_replays_the_stored_result() {
         again[0],
         (
             first[0].0,
-            Outcome {
+            CommandResult {
                 replayed: true,
                 ..first[0].1.clone()
             }

@@ -7,9 +7,9 @@ use futures_util::FutureExt;
 use metcd::state::command::{
     Body, Command, Delete, DeleteRange, EntryPayload, FEATURE_LEVEL, Idempotency, KeySpan, MemberRecord, Put, Stamp,
 };
-use metcd::state::outcome::{Outcome, PutResult, Refusal, Success};
+use metcd::state::outcome::{CommandError, CommandResult, PutResult, Success};
 use metcd::state::reader::RangeQuery;
-use metcd::state::watch::{Change, WatchFilter, Watcher};
+use metcd::state::watch::{RevisionEvents, WatchFilter, Watcher};
 use metcd::state::{Record, State, StateReader, level};
 use metcd::store::KvStore;
 use metcd::store::MemoryStore;
@@ -143,7 +143,7 @@ impl Node {
     }
 
     /// Applies one payload as the next entry.
-    pub fn apply(&mut self, payload: &EntryPayload) -> Vec<Outcome> {
+    pub fn apply(&mut self, payload: &EntryPayload) -> Vec<CommandResult> {
         self.time_ms += 10;
         let entry = entry(self.next_index(), self.time_ms, payload);
         self.state
@@ -155,25 +155,25 @@ impl Node {
     }
 
     /// Applies one command of member 1 as the next entry.
-    pub fn run(&mut self, body: Body) -> Outcome {
+    pub fn run(&mut self, body: Body) -> CommandResult {
         self.run_command(|seq| command(seq, body))
     }
 
-    pub fn run_with(&mut self, body: Body, idempotency: Idempotency) -> Outcome {
+    pub fn run_with(&mut self, body: Body, idempotency: Idempotency) -> CommandResult {
         self.run_command(|seq| Command {
             idempotency: Some(idempotency),
             ..command(seq, body)
         })
     }
 
-    fn run_command(&mut self, make: impl FnOnce(u64) -> Command) -> Outcome {
+    fn run_command(&mut self, make: impl FnOnce(u64) -> Command) -> CommandResult {
         let command = make(self.seq);
         let outcome = self.apply(&payload(1, 1, self.seq, vec![command])).pop().unwrap();
         self.seq += 1;
         outcome
     }
 
-    pub fn put(&mut self, key: &[u8], value: &[u8]) -> Outcome {
+    pub fn put(&mut self, key: &[u8], value: &[u8]) -> CommandResult {
         self.run(Body::Put(put(key, value)))
     }
 
@@ -218,7 +218,7 @@ pub fn everything(want_prev: bool) -> WatchFilter {
 }
 
 /// Returns all pending changes without waiting.
-pub fn drain(watcher: &mut Watcher) -> Vec<Change> {
+pub fn drain(watcher: &mut Watcher) -> Vec<RevisionEvents> {
     let mut changes = Vec::new();
     loop {
         let before = watcher.position();
@@ -230,10 +230,10 @@ pub fn drain(watcher: &mut Watcher) -> Vec<Change> {
     }
 }
 
-pub fn created(outcome: &Outcome) -> bool {
+pub fn created(outcome: &CommandResult) -> bool {
     matches!(outcome.result, Ok(Success::Put(PutResult { created: true, .. })))
 }
 
-pub fn refusal(outcome: &Outcome) -> Option<&Refusal> {
+pub fn refusal(outcome: &CommandResult) -> Option<&CommandError> {
     outcome.result.as_ref().err()
 }

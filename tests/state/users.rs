@@ -6,14 +6,14 @@ mod shares;
 use std::sync::Arc;
 
 use metcd::state::auth::command::{
-    Access, AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, Permission, PutRole, PutUser, RoleNames,
+    AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
 };
-use metcd::state::auth::{AuthDone, AuthRefusal, Credentials, hash_of, token_text};
+use metcd::state::auth::{AuthDone, AuthError, Credentials, hash_of, token_text};
 use metcd::state::command::{
     Body, Command, Compact, Compare, Conditions, DeleteRange, EntryPayload, Evict, FEATURE_LEVEL, KeySpan, LeaseGrant, Put, Txn, TxnGet,
     TxnOp, TxnOpBody,
 };
-use metcd::state::outcome::{Outcome, Refusal, Success};
+use metcd::state::outcome::{CommandError, CommandResult, Success};
 use metcd::state::{State, facts};
 use metcd::store::{KvStore as _, MemoryStore, WriteBatch};
 use rand::rngs::StdRng;
@@ -52,7 +52,7 @@ fn put_role(permissions: Vec<Permission>) -> Body {
     }))
 }
 
-fn permission(access: Access, span: KeySpan) -> Permission {
+fn permission(access: PermissionType, span: KeySpan) -> Permission {
     Permission {
         access: access as i32,
         span,
@@ -77,7 +77,7 @@ fn guarded() -> Node {
 
 fn guarded_at(level: u32) -> Node {
     let mut node = Node::at_level(level);
-    let may = permission(Access::ReadWrite, KeySpan::prefix(b"a/"));
+    let may = permission(PermissionType::ReadWrite, KeySpan::prefix(b"a/"));
     for body in [
         put_user("root", &["root"]),
         create_token("root"),
@@ -91,7 +91,7 @@ fn guarded_at(level: u32) -> Node {
     node
 }
 
-fn run_as(node: &mut Node, caller: CallerId, body: Body) -> Outcome {
+fn run_as(node: &mut Node, caller: CallerId, body: Body) -> CommandResult {
     let seq = node.seq;
     node.seq += 1;
     let command = Command {
@@ -105,8 +105,8 @@ fn run_as(node: &mut Node, caller: CallerId, body: Body) -> Outcome {
     node.apply(&payload).pop().unwrap()
 }
 
-fn refused(outcome: &Outcome) -> &AuthRefusal {
-    let Err(Refusal::Auth(refusal)) = &outcome.result else {
+fn refused(outcome: &CommandResult) -> &AuthError {
+    let Err(CommandError::Auth(refusal)) = &outcome.result else {
         panic!("{outcome:?}");
     };
     refusal
@@ -148,15 +148,15 @@ fn command_is_authorized_by_the_state_at_its_index() {
         let revision = node.reader().revision();
         assert!(matches!(
             refused(&run_as(node, ALICE, Body::Put(put(b"b", b"v")))),
-            AuthRefusal::Denied(_)
+            AuthError::Denied(_)
         ));
         // Proposed before authentication was enabled, or without credentials.
-        assert_eq!(*refused(&node.put(b"a/2", b"v")), AuthRefusal::NoCredentials);
+        assert_eq!(*refused(&node.put(b"a/2", b"v")), AuthError::NoCredentials);
         // The token is revoked while the command is in flight.
         assert!(run_as(node, ROOT, auth(AuthChange::DeleteToken(2))).result.is_ok());
         assert_eq!(
             *refused(&run_as(node, ALICE, Body::Put(put(b"a/2", b"v")))),
-            AuthRefusal::WrongCredentials
+            AuthError::WrongCredentials
         );
         // The user is recreated and gets a new token.
         let delete = DeleteNamed {
@@ -172,7 +172,7 @@ fn command_is_authorized_by_the_state_at_its_index() {
         }
         assert_eq!(
             *refused(&run_as(node, ALICE, Body::Put(put(b"a/2", b"v")))),
-            AuthRefusal::WrongCredentials
+            AuthError::WrongCredentials
         );
         assert_eq!(node.reader().revision(), revision);
         // Internal commands require no permission.
@@ -183,7 +183,7 @@ fn command_is_authorized_by_the_state_at_its_index() {
         assert_eq!(node.run(Body::Evict(evict)).result, Ok(Success::Done));
         // The same kind of command from an anonymous client does.
         let compact = Body::Compact(Compact { revision: 1 });
-        assert_eq!(*refused(&run_as(node, CallerId::default(), compact)), AuthRefusal::NoCredentials);
+        assert_eq!(*refused(&run_as(node, CallerId::default(), compact)), AuthError::NoCredentials);
     }
     assert_eq!(one.records(), other.records());
 }
@@ -202,7 +202,9 @@ fn users_survive_restart_and_snapshot() {
         assert_eq!(records_of(&state), node.records());
         let may = |token: &str, key: &[u8]| {
             let body = Body::Put(put(key, b""));
-            let judged = state.reader().judge(Some(&credentials(token)), |need| facts::needs(&body, need));
+            let judged = state
+                .reader()
+                .authorize(Some(&credentials(token)), |need| facts::needs(&body, need));
             judged.is_ok()
         };
         let alice = token_text(2, "secret");
@@ -210,7 +212,7 @@ fn users_survive_restart_and_snapshot() {
             (may(&alice, b"a/1"), may(&alice, b"b"), may("mct_2_other", b"a/1")),
             (true, false, false)
         );
-        assert!(state.reader().has_users());
+        assert!(state.reader().is_auth_enabled());
     }
 }
 
@@ -227,7 +229,10 @@ fn lease_without_keys_belongs_to_its_creator() {
     let granted = run_as(&mut node, ALICE, Body::LeaseGrant(LeaseGrant { ttl_ms: 1000, id: 7 }));
     assert!(granted.result.is_ok());
     let attach = |key: &[u8]| Body::Put(Put { lease: 7, ..put(key, b"") });
-    assert_eq!(run_as(&mut node, bob, attach(b"a/1")).result, Err(Refusal::LeaseNotFound { id: 7 }));
+    assert_eq!(
+        run_as(&mut node, bob, attach(b"a/1")).result,
+        Err(CommandError::LeaseNotFound { id: 7 })
+    );
     assert!(run_as(&mut node, ALICE, attach(b"a/1")).result.is_ok());
     // The permissions on the attached keys now apply.
     assert!(run_as(&mut node, bob, attach(b"a/2")).result.is_ok());
@@ -254,7 +259,7 @@ fn set_password(user: &str, hash: &str) -> Body {
     }))
 }
 
-fn done(outcome: &Outcome) -> AuthDone {
+fn done(outcome: &CommandResult) -> AuthDone {
     let Ok(Success::Auth(done)) = outcome.result else {
         panic!("{outcome:?}");
     };
@@ -282,14 +287,14 @@ fn password_change_revokes_logins_but_not_independent_tokens() {
     };
     assert_eq!(
         *refused(&run_as(&mut node, ALICE, change(password + 1))),
-        AuthRefusal::WrongCredentials
+        AuthError::WrongCredentials
     );
     done(&run_as(&mut node, ALICE, change(password)));
     assert!(write(&mut node, ALICE).is_ok());
     for token in [password, made.token] {
         assert_eq!(
             write(&mut node, knows(token)),
-            Err(Refusal::Auth(AuthRefusal::WrongCredentials)),
+            Err(CommandError::Auth(AuthError::WrongCredentials)),
             "{token}"
         );
     }
@@ -499,17 +504,19 @@ fn permissions_match_a_key_by_key_model() {
         let (mut read, mut write) = (0, 0);
         let permissions = (0..random.random.random_range(1..8)).map(|_| {
             let span = random.span();
-            let access = *[Access::Read, Access::Write, Access::ReadWrite].choose(&mut random.random).unwrap();
+            let access = *[PermissionType::Read, PermissionType::Write, PermissionType::ReadWrite]
+                .choose(&mut random.random)
+                .unwrap();
             let bits = random.within(&span);
-            read |= if access == Access::Write { 0 } else { bits };
-            write |= if access == Access::Read { 0 } else { bits };
+            read |= if access == PermissionType::Write { 0 } else { bits };
+            write |= if access == PermissionType::Read { 0 } else { bits };
             permission(access, span)
         });
         let permissions: Vec<Permission> = permissions.collect();
         assert!(run_as(&mut node, ROOT, put_role(permissions.clone())).result.is_ok());
         let reader = node.reader();
         for (body, touched) in &requests {
-            let judged = reader.judge(Some(&credentials), |need| facts::needs(body, need));
+            let judged = reader.authorize(Some(&credentials), |need| facts::needs(body, need));
             let expected = touched.read & !read == 0 && touched.written & !write == 0;
             assert_eq!(judged.is_ok(), expected, "{permissions:?}\n{body:?}\n{judged:?}");
             allowed += usize::from(expected);

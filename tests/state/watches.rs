@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use metcd::state::StateError;
-use metcd::state::command::{Body, Compact, KeySpan, Leap};
+use metcd::state::command::{Body, Compact, KeySpan, RevisionJump};
 use metcd::state::outcome::Success;
 use metcd::state::reader::{RangeQuery, ReadError};
 use metcd::state::watch::{Changes, EventKind, WatchFilter, WatchMark, Watcher};
@@ -19,7 +19,7 @@ fn prefix(prefix: &[u8]) -> WatchFilter {
     }
 }
 
-fn revisions(changes: &[metcd::state::watch::Change]) -> Vec<u64> {
+fn revisions(changes: &[metcd::state::watch::RevisionEvents]) -> Vec<u64> {
     changes.iter().map(|change| change.revision).collect()
 }
 
@@ -174,7 +174,7 @@ fn revision_jump_compacts_history_and_open_watches_continue() {
     node.put(b"a", b"1");
     node.put(b"b", b"1");
     let mut open = node.reader().watch(everything(true), 3).unwrap();
-    let leap = |revision| Body::Leap(Leap { revision });
+    let leap = |revision| Body::RevisionJump(RevisionJump { revision });
     let compacted_revision = 5_000;
     let leapt = node.run(leap(5_000));
     assert_eq!((leapt.revision, leapt.result), (5_000, Ok(Success::Compact { compacted_revision })));
@@ -203,7 +203,13 @@ fn open_watch_receives_changes_from_before_a_revision_jump() {
     let mut node = Node::at_level(2);
     let mut open = node.reader().watch(everything(false), 1).unwrap();
     let put = |key: &[u8]| Body::Put(put(key, b"1"));
-    let bodies = [put(b"a"), put(b"b"), Body::Leap(Leap { revision: 5_000 }), put(b"c"), put(b"d")];
+    let bodies = [
+        put(b"a"),
+        put(b"b"),
+        Body::RevisionJump(RevisionJump { revision: 5_000 }),
+        put(b"c"),
+        put(b"d"),
+    ];
     let commands = (1..).zip(bodies).map(|(seq, body)| command(seq, body)).collect();
     node.apply(&payload(1, 1, 1, commands));
     assert_eq!(revisions(&drain(&mut open)), [2, 3, 5_001, 5_002]);

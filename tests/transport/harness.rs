@@ -20,7 +20,8 @@ use metcd::{
     serve::{Acceptor, ServeLimits, serve_with},
     tls::Security,
     transport::{
-        Busy, Identity, Peer, PeerEvents, PeerServer, PeerService, Refusal, SenderIdentity, SnapshotSource, Transport, TransportLimits,
+        Busy, Identity, Peer, PeerEvents, PeerRejection, PeerServer, PeerService, SenderIdentity, SnapshotSource, Transport,
+        TransportLimits,
     },
 };
 use parking_lot::Mutex;
@@ -94,7 +95,7 @@ pub struct Recorder {
     pub id: u64,
     pub stepped: Mutex<Vec<Message>>,
     pub snapshots: Mutex<Vec<(u64, u64, Vec<u8>)>>,
-    pub refusal: Mutex<Option<Refusal>>,
+    pub refusal: Mutex<Option<PeerRejection>>,
     /// Boot ID. Any other known boot ID counts as later.
     pub boot: Mutex<u64>,
     pub full: AtomicBool,
@@ -126,7 +127,7 @@ impl Recorder {
 }
 
 impl PeerService for Recorder {
-    fn admit(&self, _: &SenderIdentity<'_>) -> Result<(), Refusal> {
+    fn admit(&self, _: &SenderIdentity<'_>) -> Result<(), PeerRejection> {
         self.refusal.lock().clone().map_or(Ok(()), Err)
     }
     fn end_if_outdated(&self, known: u64) -> bool {

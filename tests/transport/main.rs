@@ -15,7 +15,7 @@ use harness::*;
 use metcd::{
     node::{LeaderError, LeaderReply, LeaderRequest},
     tls::Security,
-    transport::{FetchError, Identity, MEMBER_REMOVED, Peer, Refusal, Transport, TransportLimits},
+    transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport, TransportLimits},
 };
 use raft::eraftpb::{Message, MessageType};
 use tokio::{
@@ -216,7 +216,7 @@ async fn rule_27_wrong_cluster_wrong_receiver_and_unknown_senders_are_rejected()
         "cluster_mismatch"
     );
     assert_eq!(refused_as(identity(1), Peer { id: 3, ..node.peer() }).await, "wrong_receiver");
-    *node.recorder.refusal.lock() = Some(Refusal {
+    *node.recorder.refusal.lock() = Some(PeerRejection {
         code: "member_reincarnated",
         detail: "another directory".into(),
     });
@@ -227,7 +227,7 @@ async fn rule_27_wrong_cluster_wrong_receiver_and_unknown_senders_are_rejected()
 #[tokio::test]
 async fn removed_member_is_notified() {
     let node = Node::start(2).await;
-    *node.recorder.refusal.lock() = Some(Refusal {
+    *node.recorder.refusal.lock() = Some(PeerRejection {
         code: MEMBER_REMOVED,
         detail: "member 1 was removed".into(),
     });
@@ -407,7 +407,7 @@ async fn relayed_requests_return_a_result_or_time_out() {
     );
     let late = transport.call(2, &LeaderRequest::Progress, Duration::from_millis(100)).await;
     assert_eq!(late, Err(LeaderError::Timeout), "the request was started");
-    *node.recorder.refusal.lock() = Some(Refusal {
+    *node.recorder.refusal.lock() = Some(PeerRejection {
         code: "unknown_member",
         detail: String::new(),
     });
@@ -431,7 +431,7 @@ async fn relayed_requests_return_a_result_or_time_out() {
 #[tokio::test]
 async fn member_list_requires_only_the_cluster_id() {
     let node = Node::start(2).await;
-    *node.recorder.refusal.lock() = Some(Refusal {
+    *node.recorder.refusal.lock() = Some(PeerRejection {
         code: "member_reincarnated",
         detail: String::new(),
     });

@@ -82,7 +82,7 @@ impl ClientArgs {
     ///
     /// # Errors
     /// A client option is set.
-    pub fn refuse_elsewhere(&self, has_formats: bool) -> Result<(), CliError> {
+    pub fn reject_elsewhere(&self, has_formats: bool) -> Result<(), CliError> {
         let given = [
             ("--endpoints", !self.endpoints.is_empty()),
             ("--cacert", self.cacert.is_some()),

@@ -193,9 +193,9 @@ mod tests {
         for (link, to) in links {
             assert_eq!(fs::read_link(dir.path().join(link)).unwrap(), Path::new(to));
         }
-        let refused = AtomicFile::create(&dir.path().join("absent/"), "").unwrap_err().to_string();
-        assert!(refused.contains("absent/ is a directory that does not exist"), "{refused}");
-        let refused = AtomicFile::create(&dir.path().join("round"), "").unwrap_err().to_string();
-        assert!(refused.starts_with("cannot write ") && refused.contains("round"), "{refused}");
+        let failed = AtomicFile::create(&dir.path().join("absent/"), "").unwrap_err().to_string();
+        assert!(failed.contains("absent/ is a directory that does not exist"), "{failed}");
+        let failed = AtomicFile::create(&dir.path().join("round"), "").unwrap_err().to_string();
+        assert!(failed.starts_with("cannot write ") && failed.contains("round"), "{failed}");
     }
 }

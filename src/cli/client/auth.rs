@@ -246,14 +246,14 @@ pub(super) async fn auth(session: &Session, command: &AuthCommand) -> Result<(),
 }
 
 async fn check(session: &Session, user: Option<&str>, permission: &Value) -> Result<(), CliError> {
-    let answer = session.client.check_permission(user, permission).await?;
-    if answer["allowed"] == true {
-        return say(session, "allowed", &answer);
+    let response = session.client.check_permission(user, permission).await?;
+    if response["allowed"] == true {
+        return say(session, "allowed", &response);
     }
     if let Format::Json = session.format {
-        output::json(&answer)?;
+        output::json(&response)?;
     }
-    let missing: Vec<String> = answer["missing"].as_array().into_iter().flatten().map(in_words).collect();
+    let missing: Vec<String> = response["missing"].as_array().into_iter().flatten().map(in_words).collect();
     let who = user.map_or_else(|| "you have".to_owned(), |user| format!("{user} has"));
     Err(CliError::NotMet(format!(
         "not allowed: {who} no permission to {}",

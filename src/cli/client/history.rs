@@ -165,17 +165,17 @@ async fn at(session: &Session, key: &[u8], revision: Option<u64>) -> Result<Opti
         };
         session.client.get_with(key, &options).await
     };
-    let refused = match get(revision).await {
+    let failed = match get(revision).await {
         Ok(found) => return Ok(found),
         Err(error) => error,
     };
-    if let Some(oldest) = refused.problem().and_then(|problem| problem.compacted_revision) {
+    if let Some(oldest) = failed.problem().and_then(|problem| problem.compacted_revision) {
         let kept = get(Some(oldest)).await?;
         if kept.as_ref().is_some_and(|kept| Some(kept.mod_revision) <= revision) {
             return Ok(kept);
         }
     }
-    Err(refused.into())
+    Err(failed.into())
 }
 
 pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(), CliError> {

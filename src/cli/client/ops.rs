@@ -51,7 +51,7 @@ pub struct HashArgs {
 }
 
 /// One member's row.
-struct Seen {
+struct MemberRow {
     url: String,
     status: Result<Value, ClientError>,
     /// The entry in the member list, if the status request failed.
@@ -59,7 +59,7 @@ struct Seen {
 }
 
 pub(super) async fn status(session: &Session) -> Result<(), CliError> {
-    let seen = look_at_all(session).await?;
+    let seen = query_all_members(session).await?;
     if seen.iter().all(|seen| seen.status.is_err()) {
         if let Some(error) = seen
             .iter()
@@ -92,7 +92,7 @@ pub(super) async fn status(session: &Session) -> Result<(), CliError> {
 }
 
 /// Prints the cluster conflicts that members report, and compares the cluster IDs of all endpoints.
-fn warn_of_conflicts(seen: &[Seen]) {
+fn warn_of_conflicts(seen: &[MemberRow]) {
     let mut processes = BTreeMap::new();
     let mut clusters = BTreeMap::<&str, Vec<&str>>::new();
     for seen in seen {
@@ -134,18 +134,18 @@ fn reason(status: &Result<Value, ClientError>) -> String {
 }
 
 /// Queries the endpoints and the other members in their member list.
-async fn look_at_all(session: &Session) -> Result<Vec<Seen>, CliError> {
+async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError> {
     let timeout = session.timeout.unwrap_or(STATUS_TIMEOUT);
     let deadline = Instant::now() + timeout;
     let given: Vec<String> = session.client.endpoints().map(str::to_owned).collect();
     // Query concurrently, so that an unresponsive member does not delay other requests.
-    let (seen, rest) = tokio::join!(look_at(&session.client, given.clone(), timeout), async {
+    let (seen, rest) = tokio::join!(query_status(&session.client, given.clone(), timeout), async {
         let client = session.client.clone().with_serializable_reads(true).with_timeout(timeout);
         let members = client.members().await.map(|known| known.members).unwrap_or_default();
         let others: Vec<&Member> = members.iter().filter(|member| is_elsewhere(member, &given)).collect();
         let urls = others.iter().map(|member| member.client_url.clone()).collect();
         let left = deadline.saturating_duration_since(Instant::now()).max(LEAST_TIMEOUT);
-        let looks = look_at(&session.client, urls, left).await?;
+        let looks = query_status(&session.client, urls, left).await?;
         let ids: Vec<u64> = others.iter().map(|member| member.id).collect();
         Ok::<_, CliError>((members, ids.into_iter().zip(looks)))
     });
@@ -163,7 +163,7 @@ async fn look_at_all(session: &Session) -> Result<Vec<Seen>, CliError> {
     let silent = members
         .into_iter()
         .filter(|member| member.client_url.is_empty() && !answered.contains(&member.id));
-    seen.extend(silent.map(|member| Seen {
+    seen.extend(silent.map(|member| MemberRow {
         url: format!("member {}", member.id),
         status: Err(ClientError::Unreachable("no client URL is registered yet".to_owned())),
         known: Some(member),
@@ -184,16 +184,16 @@ fn is_elsewhere(member: &Member, urls: &[String]) -> bool {
     !member.client_url.is_empty() && !urls.iter().any(|url| is_at(member, url))
 }
 
-async fn look_at(client: &Client, urls: Vec<String>, timeout: Duration) -> Result<Vec<Seen>, CliError> {
+async fn query_status(client: &Client, urls: Vec<String>, timeout: Duration) -> Result<Vec<MemberRow>, CliError> {
     let looks = urls.into_iter().map(|url| async move {
         let client = client.with_discovered_endpoint(&url)?.with_timeout(timeout);
         let status = client.status().await;
-        Ok(Seen { url, status, known: None })
+        Ok(MemberRow { url, status, known: None })
     });
     join_all(looks).await.into_iter().collect()
 }
 
-fn table(seen: &[Seen]) -> Result<(), CliError> {
+fn table(seen: &[MemberRow]) -> Result<(), CliError> {
     let mut table = Table::new(&[
         "ENDPOINT",
         "ID",
@@ -276,8 +276,8 @@ pub(super) async fn health(session: &Session, args: &HealthArgs) -> Result<(), C
 }
 
 pub(super) async fn compact(session: &Session, args: &CompactArgs) -> Result<(), CliError> {
-    let (answer, already) = match session.client.compact(args.revision).await {
-        Ok(answer) => (answer, ""),
+    let (response, already) = match session.client.compact(args.revision).await {
+        Ok(response) => (response, ""),
         // The history is already compacted, which is the requested result.
         Err(error) if error.code() == Some("compacted") => {
             let known = error.problem().and_then(|problem| problem.compacted_revision);
@@ -285,20 +285,20 @@ pub(super) async fn compact(session: &Session, args: &CompactArgs) -> Result<(),
         }
         Err(error) => return Err(error.into()),
     };
-    let compacted = answer.get("compacted_revision").and_then(Value::as_u64).unwrap_or(args.revision);
+    let compacted = response.get("compacted_revision").and_then(Value::as_u64).unwrap_or(args.revision);
     match session.format {
-        Format::Json => output::json(&answer),
+        Format::Json => output::json(&response),
         Format::Plain => print(&format!("compacted to revision {compacted}{already}\n")),
         Format::Table => output::row(["COMPACTED REVISION"], [compacted.to_string()]),
     }
 }
 
 pub(super) async fn hash(session: &Session, args: &HashArgs) -> Result<(), CliError> {
-    let answer = session.client.hash(args.revision).await?;
-    let hash = answer.get("hash").and_then(Value::as_str).unwrap_or("-");
-    let revision = answer.get("revision").and_then(Value::as_u64).unwrap_or(0);
+    let response = session.client.hash(args.revision).await?;
+    let hash = response.get("hash").and_then(Value::as_str).unwrap_or("-");
+    let revision = response.get("revision").and_then(Value::as_u64).unwrap_or(0);
     match session.format {
-        Format::Json => output::json(&answer),
+        Format::Json => output::json(&response),
         Format::Plain => print(&format!("{hash} revision {revision}\n")),
         Format::Table => output::row(["REVISION", "HASH"], [revision.to_string(), hash.to_owned()]),
     }

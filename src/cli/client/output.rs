@@ -97,8 +97,8 @@ fn push_byte(out: &mut String, byte: u8) {
 
 /// Whether escape sequences may go to stdout: it is a terminal, and `NO_COLOR` is not set.
 pub(super) fn colours() -> bool {
-    let refused = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    io::stdout().is_terminal() && !refused && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
+    let failed = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    io::stdout().is_terminal() && !failed && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
 /// Formats text in bold if colours are enabled.

@@ -48,7 +48,7 @@ fn yes(question: &str) -> Result<bool, CliError> {
     let config = Config::builder().behavior(Behavior::PreferTerm).build();
     let mut editor: Editor<(), DefaultHistory> = Editor::with_config(config).map_err(failed)?;
     match editor.readline(question) {
-        Ok(answer) => Ok(["y", "yes"].contains(&answer.trim().to_ascii_lowercase().as_str())),
+        Ok(response) => Ok(["y", "yes"].contains(&response.trim().to_ascii_lowercase().as_str())),
         Err(ReadlineError::Interrupted | ReadlineError::Eof) => Ok(false),
         Err(error) => Err(failed(error)),
     }

@@ -13,15 +13,15 @@ use prost_reflect::MessageDescriptor;
 use serde_json::json;
 
 use super::scanner::Scanner;
-use super::{Call, codec, document, http_status};
+use super::{RpcCall, codec, document, http_status};
 use crate::etcd::call::{Head, caller_of};
-use crate::etcd::message::Answer;
+use crate::etcd::message::ResponseFrames;
 use crate::etcd::status::{Code, Status};
 use crate::etcd::{Etcd, error};
 use crate::serve::{Background, WriteTimeout};
 
 /// Serves a streaming call. The response headers wait for the first message, so that an early error determines the HTTP status.
-pub(super) async fn serve(etcd: &Etcd, call: &Call, head: Head<'_>, body: Body) -> Response {
+pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Body) -> Response {
     let requests = Documents {
         body,
         buffer: BytesMut::new(),
@@ -34,17 +34,17 @@ pub(super) async fn serve(etcd: &Etcd, call: &Call, head: Head<'_>, body: Body) 
         let message = requests.next().await?;
         Some((message, requests))
     });
-    let mut answers = match etcd.answer(&call.name, head, messages.boxed()).await {
-        Ok(Answer::Many(answers)) => answers,
-        Ok(Answer::One(answer)) => stream::once(ready(Ok(answer))).boxed(),
+    let mut responses = match etcd.answer(&call.name, head, messages.boxed()).await {
+        Ok(ResponseFrames::Many(responses)) => responses,
+        Ok(ResponseFrames::One(answer)) => stream::once(ready(Ok(answer))).boxed(),
         Err(status) => return refuse(&status),
     };
-    let first = match answers.next().await {
+    let first = match responses.next().await {
         Some(Err(status)) => return refuse(&status),
         first => first,
     };
     let descriptor = call.answer.clone();
-    let lines = stream::iter(first).chain(answers).map(move |answer| {
+    let lines = stream::iter(first).chain(responses).map(move |answer| {
         let written = answer.and_then(|frame| codec::write(descriptor.clone(), frame));
         Ok::<Bytes, Infallible>(match written {
             Ok(message) => [b"{\"result\":", &message[..], b"}\n"].concat().into(),

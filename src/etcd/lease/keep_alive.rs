@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
-use crate::api::{CommandError, Refusal};
+use crate::api::{CommandError, RequestError};
 use crate::etcd::header::signed;
 use crate::etcd::message::Stream;
 use crate::etcd::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
@@ -66,7 +66,7 @@ impl Front {
         let revision = self.api.revision();
         let ttl = match self.api.keep_lease_alive(&call.context(), id.cast_unsigned(), None).await {
             Ok(ttl_ms) => ttl_ms / 1000,
-            Err(refused) if matches!(refused.refusal, Refusal::State(CommandError::LeaseNotFound { .. })) => 0,
+            Err(refused) if matches!(refused.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => 0,
             Err(refused) => return Err(error::refused(refused)),
         };
         Ok(Renewal {

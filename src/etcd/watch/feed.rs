@@ -5,27 +5,27 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::api::{Changes, Refusal, Refused, Watch, WatchFilter, WatchMark};
+use crate::api::{Changes, FailedRequest, RequestError, Watch, WatchFilter, WatchMark};
 use crate::etcd::Front;
 
 /// Interval of the permission check for an idle watch without progress notifications.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Opens a watch on the local state, starting at `from` or now. Also returns the current revision.
-pub(super) async fn open(front: &Front, filter: WatchFilter, from: Option<u64>) -> Result<(Watch, u64), Refused> {
+pub(super) async fn open(front: &Front, filter: WatchFilter, from: Option<u64>) -> Result<(Watch, u64), FailedRequest> {
     let call = front.call_now();
     // A lagging member may not have the user yet.
-    let has_users = front.api.has_users();
-    let context = call.read(!has_users);
-    if has_users {
+    let is_auth_enabled = front.api.is_auth_enabled();
+    let context = call.read(!is_auth_enabled);
+    if is_auth_enabled {
         // Authenticate before a watch permit is taken.
-        front.api.sign_in(&context).await?;
+        front.api.authenticate_caller(&context).await?;
     }
     let watch = match from {
         Some(from) => front.api.watch_from(&context, filter, from)?,
         None => front.api.watch(&context, filter, None)?,
     };
-    if has_users {
+    if is_auth_enabled {
         watch.ready(context.deadline, context.stages).await?;
     }
     let now = front.api.revision();
@@ -40,7 +40,7 @@ pub(super) enum Update {
     /// The progress interval passed without events. All events up to this revision were delivered.
     Progress(u64),
     Changes(Changes),
-    Refused(Refusal),
+    Refused(RequestError),
 }
 
 /// A watch and its latest update.
@@ -83,7 +83,7 @@ impl Feed {
         self.update = match changes {
             Ok(Some(changes)) => Update::Changes(changes),
             Ok(None) => self.progress().map_or(Update::None, Update::Progress),
-            Err(refused) => Update::Refused(refused.refusal),
+            Err(failed) => Update::Refused(failed.rejection),
         };
         Some(self)
     }

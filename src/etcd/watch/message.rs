@@ -48,13 +48,13 @@ pub(super) fn push(messages: &mut VecDeque<Message>, front: &Front, watch_id: i6
     let header = front.header(revision);
     let events = || changes.iter().flat_map(|change| change.events.iter());
     let all = changes.encoded().protobuf.get_or_init(|| encode(events())).clone();
-    let pieces = if fragment && HEAD_BYTES + all.len() > CHUNK_BYTES {
+    let chunks = if fragment && HEAD_BYTES + all.len() > CHUNK_BYTES {
         split(events().map(|event| encode([event])))
     } else {
         vec![all]
     };
-    let last = pieces.len() - 1;
-    messages.extend(pieces.into_iter().enumerate().map(|(at, events)| Message {
+    let last = chunks.len() - 1;
+    messages.extend(chunks.into_iter().enumerate().map(|(at, events)| Message {
         response: WatchResponse {
             header,
             watch_id,
@@ -92,15 +92,15 @@ fn message(event: &api::Event) -> Event {
 
 /// Returns at least one fragment.
 fn split(events: impl Iterator<Item = Bytes>) -> Vec<Bytes> {
-    let (mut pieces, mut piece) = (Vec::new(), BytesMut::new());
+    let (mut chunks, mut chunk) = (Vec::new(), BytesMut::new());
     for event in events {
-        if !piece.is_empty() && HEAD_BYTES + piece.len() + event.len() > CHUNK_BYTES {
-            pieces.push(piece.split().freeze());
+        if !chunk.is_empty() && HEAD_BYTES + chunk.len() + event.len() > CHUNK_BYTES {
+            chunks.push(chunk.split().freeze());
         }
-        piece.extend_from_slice(&event);
+        chunk.extend_from_slice(&event);
     }
-    pieces.push(piece.freeze());
-    pieces
+    chunks.push(chunk.freeze());
+    chunks
 }
 
 #[cfg(test)]

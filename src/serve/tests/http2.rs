@@ -40,12 +40,12 @@ async fn reset_flood_closes_the_connection() {
     let write = async {
         let _ = writing.write_all(&sent).await;
     };
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     let read = async {
-        let _ = reading.read_to_end(&mut answer).await;
+        let _ = reading.read_to_end(&mut response).await;
     };
     timeout(TIMEOUT, async { tokio::join!(write, read) }).await.expect("closed in time");
-    let mut rest = answer.as_slice();
+    let mut rest = response.as_slice();
     let mut goaway = None;
     while let Some((head, after)) = rest.split_first_chunk::<9>() {
         let length = usize::from(head[1]) << 8 | usize::from(head[2]);
@@ -79,8 +79,8 @@ async fn only_streams_over_the_limit_are_rejected() {
         sent.extend(frame(HEADERS, 4, id, &post_echo));
     }
     stream.write_all(&sent).await.expect("sent");
-    let refused = next_frame(&mut stream, RST_STREAM).await;
-    assert_eq!(error_code(&refused), Some(REFUSED_STREAM));
+    let failed = next_frame(&mut stream, RST_STREAM).await;
+    assert_eq!(error_code(&failed), Some(REFUSED_STREAM));
     // Complete the body of the first request.
     stream.write_all(&frame(0, 1, 1, b"body")).await.expect("sent");
     assert_eq!(next_frame(&mut stream, HEADERS).await.first(), Some(&0x88), ":status 200");
@@ -121,10 +121,10 @@ async fn unread_response_is_reset_and_the_connection_stays_open() {
         )
     });
     let list = get(|| async {
-        let pieces = (0..64).map(|_| Ok::<_, Infallible>(Bytes::from(vec![b'x'; 64 << 10])));
+        let chunks = (0..64).map(|_| Ok::<_, Infallible>(Bytes::from(vec![b'x'; 64 << 10])));
         (
             axum::Extension(WriteTimeout(Some(SHORT))),
-            Body::from_stream(futures_util::stream::iter(pieces)),
+            Body::from_stream(futures_util::stream::iter(chunks)),
         )
     });
     let limits = ServeLimits {
@@ -192,15 +192,15 @@ async fn concurrent_responses_are_batched() {
         sent.extend(frame(HEADERS, 5, id, &get_root));
     }
     stream.write_all(&sent).await.expect("sent");
-    let (mut answer, mut reads, mut ended) = (Vec::new(), 0, 0);
+    let (mut response, mut reads, mut ended) = (Vec::new(), 0, 0);
     let all = async {
         while ended < 20 {
-            let mut piece = [0; 256 << 10];
-            let bytes = stream.read(&mut piece).await.expect("a response");
+            let mut chunk = [0; 256 << 10];
+            let bytes = stream.read(&mut chunk).await.expect("a response");
             assert_ne!(bytes, 0, "closed after {ended} responses");
-            answer.extend_from_slice(&piece[..bytes]);
+            response.extend_from_slice(&chunk[..bytes]);
             reads += 1;
-            ended = whole_answers(&answer, 3_000);
+            ended = whole_answers(&response, 3_000);
         }
     };
     timeout(TIMEOUT, all).await.expect("in time");

@@ -119,11 +119,11 @@ async fn talk(server: &Server, content_type: &str) -> Vec<Option<Bytes>> {
     let body = StreamBody::new(body.map(|text| Ok::<_, Infallible>(Frame::data(Bytes::from(text)))));
     let request = Request::post(format!("http://{}/echo", server.address)).header("content-type", content_type);
     messages.send("one").await.expect("taken");
-    let answer = timeout(TIMEOUT, client.send_request(request.body(body).expect("a request")));
-    let mut answer = answer.await.expect("in time").expect("response headers").into_body();
+    let response = timeout(TIMEOUT, client.send_request(request.body(body).expect("a request")));
+    let mut response = response.await.expect("in time").expect("response headers").into_body();
     let mut heard = Vec::new();
     for next in ["two", "three"] {
-        let frame = timeout(TIMEOUT, answer.frame()).await.expect("in time");
+        let frame = timeout(TIMEOUT, response.frame()).await.expect("in time");
         heard.push(frame.and_then(|frame| frame.ok()?.into_data().ok()));
         tokio::time::sleep(3 * SHORT).await;
         // The stream may already be reset.
@@ -163,12 +163,12 @@ async fn http1_body_may_stay_open_after_the_response_starts() {
     let mut stream = server.connect().await;
     let head = b"POST /echo HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n";
     stream.write_all(head).await.expect("sent");
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     for message in [&b"3\r\none\r\n"[..], b"3\r\ntwo\r\n"] {
         stream.write_all(message).await.expect("sent");
-        while !answer.ends_with(message) {
-            let read = timeout(TIMEOUT, stream.read_buf(&mut answer)).await.expect("in time");
-            assert!(read.expect("readable") > 0, "closed after {}", String::from_utf8_lossy(&answer));
+        while !response.ends_with(message) {
+            let read = timeout(TIMEOUT, stream.read_buf(&mut response)).await.expect("in time");
+            assert!(read.expect("readable") > 0, "closed after {}", String::from_utf8_lossy(&response));
         }
         tokio::time::sleep(3 * SHORT).await;
     }

@@ -109,8 +109,8 @@ async fn stalled_body_does_not_delay_shutdown() {
     arrived.recv().await.expect("received");
 
     server.order_stop();
-    let answer = read_to_end(&mut one).await;
-    assert!(answer.starts_with(b"HTTP/1.1 408 "), "{}", String::from_utf8_lossy(&answer));
+    let response = read_to_end(&mut one).await;
+    assert!(response.starts_with(b"HTTP/1.1 408 "), "{}", String::from_utf8_lossy(&response));
     // The status is a literal whose name refers to the static table (RFC 7541, appendix A).
     let head = next_frame(&mut two, HEADERS).await;
     assert!(head.windows(3).any(|status| status == b"408") || head[0] & 0x3f == 8, "{head:?}");
@@ -134,8 +134,8 @@ async fn requests_sent_before_shutdown_are_served() {
     waiting.set_nonblocking(true).expect("set");
     let mut waiting = TcpStream::from_std(waiting).expect("a socket");
     for (name, stream) in [("kept", &mut kept), ("waiting", &mut waiting)] {
-        let answer = read_to_end(stream).await;
-        assert!(answer.ends_with(b"hello"), "{name}: {}", String::from_utf8_lossy(&answer));
+        let response = read_to_end(stream).await;
+        assert!(response.ends_with(b"hello"), "{name}: {}", String::from_utf8_lossy(&response));
     }
     server.stopped().await;
 }

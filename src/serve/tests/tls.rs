@@ -60,12 +60,12 @@ async fn get_root(stream: &mut TlsStream<TcpStream>) -> String {
         .write_all(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
         .await
         .unwrap();
-    let mut answer = Vec::new();
-    timeout(TIMEOUT, stream.read_to_end(&mut answer))
+    let mut response = Vec::new();
+    timeout(TIMEOUT, stream.read_to_end(&mut response))
         .await
         .expect("a response in time")
         .unwrap();
-    String::from_utf8(answer).unwrap()
+    String::from_utf8(response).unwrap()
 }
 
 #[tokio::test]
@@ -80,8 +80,8 @@ async fn alpn_selects_the_http_version() {
         let mut stream = connect(&server, &pki.client(offered)).await.unwrap();
         assert_eq!(stream.get_ref().1.alpn_protocol(), agreed.map(str::as_bytes));
         if agreed != Some("h2") {
-            let answer = get_root(&mut stream).await;
-            assert!(answer.starts_with("HTTP/1.1 200 OK") && answer.ends_with("hello"), "{answer}");
+            let response = get_root(&mut stream).await;
+            assert!(response.starts_with("HTTP/1.1 200 OK") && response.ends_with("hello"), "{response}");
         } else {
             let io = hyper_util::rt::TokioIo::new(stream);
             let (mut sender, connection) = hyper::client::conn::http2::handshake(hyper_util::rt::TokioExecutor::new(), io)
@@ -105,12 +105,12 @@ async fn plaintext_and_invalid_handshakes_are_rejected() {
         .write_all(b"POST /echo HTTP/1.1\r\nhost: kv.example:1\r\ncontent-length: 1\r\n\r\nx")
         .await
         .unwrap();
-    let answer = read_to_end(&mut plain).await;
-    assert_problem(&answer, 400, "tls_required");
-    let answer = String::from_utf8(answer).unwrap();
+    let response = read_to_end(&mut plain).await;
+    assert_problem(&response, 400, "tls_required");
+    let response = String::from_utf8(response).unwrap();
     assert!(
-        answer.contains("use https://kv.example:1, with --cacert") && answer.contains(r#""outcome":"not_applied""#),
-        "{answer}"
+        response.contains("use https://kv.example:1, with --cacert") && response.contains(r#""outcome":"not_applied""#),
+        "{response}"
     );
 
     let error = connect(&server, &pki.client(&["gopher"])).await.unwrap_err();
@@ -152,14 +152,14 @@ async fn peer_port_refers_clients_to_the_client_url() {
     let server = Server::secure(acceptor, limits).await;
     let mut plain = server.connect().await;
     plain.write_all(b"GET / HTTP/1.1\r\nhost: kv.example:1\r\n\r\n").await.unwrap();
-    let answer = read_to_end(&mut plain).await;
-    assert_problem(&answer, 400, "tls_required");
-    let answer = String::from_utf8(answer).unwrap();
+    let response = read_to_end(&mut plain).await;
+    assert_problem(&response, 400, "tls_required");
+    let response = String::from_utf8(response).unwrap();
     assert!(
-        answer.contains("peer port") && answer.contains("clients are served at https://kv.example:2"),
-        "{answer}"
+        response.contains("peer port") && response.contains("clients are served at https://kv.example:2"),
+        "{response}"
     );
-    assert!(!answer.contains("kv.example:1"), "{answer}");
+    assert!(!response.contains("kv.example:1"), "{response}");
 }
 
 #[tokio::test]

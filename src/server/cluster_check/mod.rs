@@ -24,7 +24,7 @@ use crate::client::{Client, Member};
 use crate::config::Config;
 use crate::datadir::origin::Origin;
 use crate::replica::Fatal;
-use crate::runtime::{CheckReport, CheckState, Phase, Shared};
+use crate::runtime::{CheckReport, CheckState, NodeShared, Phase};
 use crate::transport::Transport;
 use rules::{Action, Local, Observations};
 
@@ -37,7 +37,7 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 const FIRST_ELECTION_TIMEOUTS: u32 = 4;
 
 /// Starts the periodic check. If the configuration is suspect, completes the first check before any request can be served.
-pub async fn start(config: Arc<Config>, cluster_id: u64, committed_index: u64, shared: Arc<Shared>, transport: Transport) {
+pub async fn start(config: Arc<Config>, cluster_id: u64, committed_index: u64, shared: Arc<NodeShared>, transport: Transport) {
     let mut checker = Checker {
         origin: Origin::read(&config.node.data_dir),
         // The credentials may have been deleted after the member joined.
@@ -72,7 +72,7 @@ struct Checker {
     config: Arc<Config>,
     origin: Origin,
     cluster_id: u64,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     transport: Transport,
     client: Option<Client>,
     seen: Observations,

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::probe::Remote;
-use crate::config::{Config, FoundingMember};
-use crate::datadir::founding_cluster_id;
+use crate::config::{Config, InitialMember};
+use crate::datadir::initial_cluster_id;
 use crate::datadir::origin::Origin;
 use crate::runtime::CheckState;
 use crate::state::command::MemberRecord;
@@ -144,7 +144,7 @@ impl Local<'_> {
     }
 
     /// Omits removed members, whose addresses may be reused. The default list has the URL of this member with ID 1.
-    fn listed_peers(&self) -> impl Iterator<Item = &FoundingMember> {
+    fn listed_peers(&self) -> impl Iterator<Item = &InitialMember> {
         let listed = self.config.cluster.members.iter();
         listed.filter(|member| {
             member.id != self.id && member.peer_url != self.config.advertise.peer_url && !self.removed.contains(&member.id)
@@ -178,7 +178,7 @@ impl Local<'_> {
 
     /// The ID that empty members with this configuration would give their cluster.
     fn configured_cluster(&self) -> u64 {
-        founding_cluster_id(&self.config.cluster.name, &self.config.cluster.members)
+        initial_cluster_id(&self.config.cluster.name, &self.config.cluster.members)
     }
 
     fn has_changed_first_list(&self) -> bool {

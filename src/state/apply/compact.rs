@@ -4,24 +4,24 @@ use std::ops::{Bound, ControlFlow};
 
 use super::Batch;
 use crate::state::error::StateError;
-use crate::state::log::outcome::{Refusal, Success};
+use crate::state::log::outcome::{CommandError, Success};
 use crate::state::mvcc::key::{row_key, split_row_key};
 use crate::state::mvcc::row::Row;
 use crate::state::tables::meta::MetaRecord;
 use crate::store::{KvStore, Order, Table};
 
 impl Batch<'_> {
-    pub(super) fn compact(&mut self, revision: u64) -> Result<Result<Success, Refusal>, StateError> {
+    pub(super) fn compact(&mut self, revision: u64) -> Result<Result<Success, CommandError>, StateError> {
         let MetaRecord {
             revision: current,
             compacted_revision,
             ..
         } = self.core.meta;
         if revision > current {
-            return Ok(Err(Refusal::FutureRevision { current }));
+            return Ok(Err(CommandError::FutureRevision { current }));
         }
         if revision <= compacted_revision {
-            return Ok(Err(Refusal::Compacted { compacted_revision }));
+            return Ok(Err(CommandError::Compacted { compacted_revision }));
         }
         self.core.meta.forgotten_bytes = self.dead_bytes_at(revision)?;
         self.core.meta.compact(revision, true);
@@ -31,7 +31,7 @@ impl Batch<'_> {
         }))
     }
 
-    pub(super) fn leap(&mut self, revision: u64) -> Result<Result<Success, Refusal>, StateError> {
+    pub(super) fn leap(&mut self, revision: u64) -> Result<Result<Success, CommandError>, StateError> {
         let meta = &mut self.core.meta;
         if revision <= meta.revision {
             let compacted_revision = meta.compacted_revision;

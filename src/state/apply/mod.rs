@@ -21,14 +21,14 @@ use super::log::auth_command::CallerId;
 use super::log::command::{Body, Command, Conditions, Delete, DeleteRange, EntryPayload, LeaseGrant, Put, Stamp, hold_at};
 use super::log::level::THIRD;
 use super::log::needs::Need;
-use super::log::outcome::{DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, Outcome, PutResult, Refusal, Success};
+use super::log::outcome::{CommandError, CommandResult, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Success};
 use super::log::{ProposalId, facts};
 use super::mvcc::counts::{Counts, Life};
 use super::mvcc::key::{descending, push_escaped, row_key};
 use super::mvcc::keyspace::{Changed, Current, Keyspace, Pending};
 use super::mvcc::row::{Origin, RowEvent, Version};
 use super::mvcc::txn::answer_size;
-use super::tables::session::Seen;
+use super::tables::session::SequenceStatus;
 use crate::store::{KvStore, Table, WriteBatch};
 
 /// The output of a finished [`Batch`].
@@ -102,7 +102,7 @@ impl<'a> Batch<'a> {
     }
 
     /// Applies one normal entry and appends its results to `results`.
-    pub(super) fn apply_entry(&mut self, entry: &Entry, results: &mut Vec<(ProposalId, Outcome)>) -> Result<(), StateError> {
+    pub(super) fn apply_entry(&mut self, entry: &Entry, results: &mut Vec<(ProposalId, CommandResult)>) -> Result<(), StateError> {
         self.core.advance_time(entry);
         self.term = entry.term;
         self.time_ms = Stamp::time_of_day(&entry.context);
@@ -127,13 +127,13 @@ impl<'a> Batch<'a> {
                 seq: command.seq,
             };
             match self.core.sessions.seen(member, command.seq) {
-                Seen::Dropped => {}
-                Seen::Applied(known) => results.push((proposal, self.again(command, known)?)),
-                Seen::Read { revision } => {
+                SequenceStatus::Dropped => {}
+                SequenceStatus::Applied(known) => results.push((proposal, self.again(command, known)?)),
+                SequenceStatus::Read { revision } => {
                     let known = self.read_again(command, revision)?;
                     results.push((proposal, self.again(command, known)?));
                 }
-                Seen::Fresh => {
+                SequenceStatus::Fresh => {
                     let outcome = self.execute_once(command, entry.index)?;
                     let level = self.core.meta.feature_level;
                     self.core.sessions.record(member, command, &outcome, level);
@@ -145,9 +145,9 @@ impl<'a> Batch<'a> {
     }
 
     /// Returns the result of a duplicate command from the session, or else from its idempotency record.
-    fn again(&self, command: &Command, known: Outcome) -> Result<Outcome, StateError> {
+    fn again(&self, command: &Command, known: CommandResult) -> Result<CommandResult, StateError> {
         match &command.idempotency {
-            Some(wanted) if known.result == Err(Refusal::AlreadyApplied) => {
+            Some(wanted) if known.result == Err(CommandError::AlreadyApplied) => {
                 match self.core.idempotency.answer(wanted, self.owner_of(command), None, known.revision)? {
                     Some(recorded) if recorded.replayed => Ok(recorded),
                     Some(_) | None => Ok(known),
@@ -168,17 +168,17 @@ impl<'a> Batch<'a> {
         Some(self.core.auth.consumer(owner, self.core.meta.cluster_time_ms).tier)
     }
 
-    fn execute_once(&mut self, command: &Command, entry_index: u64) -> Result<Outcome, StateError> {
+    fn execute_once(&mut self, command: &Command, entry_index: u64) -> Result<CommandResult, StateError> {
         let Some(body) = &command.body else {
             return Err(StateError::Corrupt(format!(
                 "entry {entry_index} contains a command that this build does not support"
             )));
         };
-        if let Err(refusal) = self.admit(command.caller.as_ref(), body) {
-            return Ok(Outcome {
+        if let Err(rejection) = self.admit(command.caller.as_ref(), body) {
+            return Ok(CommandResult {
                 revision: self.core.meta.revision,
                 replayed: false,
-                result: Err(refusal),
+                result: Err(rejection),
             });
         }
         let missing = self.missing_for_users(body);
@@ -194,10 +194,10 @@ impl<'a> Batch<'a> {
             return Ok(answer);
         }
         if let Some(id) = missing {
-            return Ok(Outcome {
+            return Ok(CommandResult {
                 revision: self.core.meta.revision,
                 replayed: false,
-                result: Err(Refusal::LeaseNotFound { id }),
+                result: Err(CommandError::LeaseNotFound { id }),
             });
         }
         let outcome = self.execute(body, command.caller)?;
@@ -213,9 +213,9 @@ impl<'a> Batch<'a> {
     }
 
     /// Checks permissions against the current state. A retry is also checked before its stored result is returned.
-    fn admit(&mut self, caller: Option<&CallerId>, body: &Body) -> Result<(), Refusal> {
+    fn admit(&mut self, caller: Option<&CallerId>, body: &Body) -> Result<(), CommandError> {
         let core = &*self.core;
-        self.user = core.auth.judge(caller, body, &core.leases, core.meta.cluster_time_ms)?;
+        self.user = core.auth.authorize(caller, body, &core.leases, core.meta.cluster_time_ms)?;
         Ok(())
     }
 
@@ -228,12 +228,12 @@ impl<'a> Batch<'a> {
         let leases = &self.core.leases;
         let looked_at = facts::needs(body, &mut |need| match need {
             Need::Lease(_, id) if leases.get(id).is_none() => Err(id),
-            Need::Lease(..) | Need::SignedIn | Need::Keys(..) | Need::Role(_) | Need::Account(_) | Need::Token(_) => Ok(()),
+            Need::Lease(..) | Need::Authenticated | Need::Keys(..) | Need::Role(_) | Need::Account(_) | Need::Token(_) => Ok(()),
         });
         looked_at.err()
     }
 
-    fn execute(&mut self, body: &Body, caller: Option<CallerId>) -> Result<Outcome, StateError> {
+    fn execute(&mut self, body: &Body, caller: Option<CallerId>) -> Result<CommandResult, StateError> {
         self.position = 0;
         let result = match body {
             Body::Put(put) => self.put(put)?,
@@ -242,11 +242,11 @@ impl<'a> Batch<'a> {
             Body::Txn(txn) => self.txn(txn)?,
             Body::LeaseGrant(grant) => self.lease_grant(grant),
             Body::LeaseRevoke(revoke) => self.lease_end(revoke.id)?,
-            Body::LeaseExpire(expire) if expire.term != self.term && !mutant!(ExpireInAnyTerm) => Err(Refusal::Void),
+            Body::LeaseExpire(expire) if expire.term != self.term && !mutant!(ExpireInAnyTerm) => Err(CommandError::Void),
             Body::LeaseExpire(expire) => self.lease_end(expire.id)?,
             Body::Compact(compact) => self.compact(compact.revision)?,
-            Body::Leap(leap) => self.leap(leap.revision)?,
-            Body::Evict(evict) if evict.term != self.term => Err(Refusal::Void),
+            Body::RevisionJump(leap) => self.leap(leap.revision)?,
+            Body::Evict(evict) if evict.term != self.term => Err(CommandError::Void),
             Body::Evict(evict) => {
                 self.core.idempotency.evict(evict.up_to_stamp);
                 Ok(Success::Done)
@@ -257,7 +257,7 @@ impl<'a> Batch<'a> {
                     self.core.check_own_level()?;
                     Ok(Success::Done)
                 }
-                Err(refusal) => Err(refusal),
+                Err(rejection) => Err(rejection),
             },
             Body::HashReport(report) => {
                 self.core.reports.note(report);
@@ -271,7 +271,7 @@ impl<'a> Batch<'a> {
                 self.core.meta.revision += 1;
             }
         }
-        Ok(Outcome {
+        Ok(CommandResult {
             revision: self.core.meta.revision,
             replayed: false,
             result,
@@ -396,18 +396,18 @@ impl<'a> Batch<'a> {
 
     // ---- commands
 
-    fn put(&mut self, put: &Put) -> Result<Result<Success, Refusal>, StateError> {
+    fn put(&mut self, put: &Put) -> Result<Result<Success, CommandError>, StateError> {
         let current = self.current(&put.key)?;
         if let Some(conditions) = &put.conditions
-            && let Err(refusal) = check_conditions(conditions, current.as_ref())
+            && let Err(rejection) = check_conditions(conditions, current.as_ref())
         {
-            return Ok(Err(refusal));
+            return Ok(Err(rejection));
         }
         if let Some(id) = self.missing_lease(put) {
-            return Ok(Err(Refusal::LeaseNotFound { id }));
+            return Ok(Err(CommandError::LeaseNotFound { id }));
         }
         if (put.keep_value || put.keep_lease) && current.is_none() {
-            return Ok(Err(Refusal::NotFound));
+            return Ok(Err(CommandError::NotFound));
         }
         let prev = self.load_if(put.want_prev, current.as_ref())?;
         let lease = self.put_key(put, current.as_ref())?;
@@ -440,33 +440,33 @@ impl<'a> Batch<'a> {
         Ok(lease)
     }
 
-    fn delete(&mut self, delete: &Delete) -> Result<Result<Success, Refusal>, StateError> {
+    fn delete(&mut self, delete: &Delete) -> Result<Result<Success, CommandError>, StateError> {
         let current = self.current(&delete.key)?;
         if let Some(conditions) = &delete.conditions
-            && let Err(refusal) = check_conditions(conditions, current.as_ref())
+            && let Err(rejection) = check_conditions(conditions, current.as_ref())
         {
-            return Ok(Err(refusal));
+            return Ok(Err(rejection));
         }
         let Some(current) = current else {
-            return Ok(Err(Refusal::NotFound));
+            return Ok(Err(CommandError::NotFound));
         };
         let prev = self.load_if(delete.want_prev, Some(&current))?;
         self.delete_key(&delete.key, &current.version);
         Ok(Ok(Success::Delete(DeleteResult { prev })))
     }
 
-    fn delete_range(&mut self, delete: &DeleteRange) -> Result<Result<Success, Refusal>, StateError> {
+    fn delete_range(&mut self, delete: &DeleteRange) -> Result<Result<Success, CommandError>, StateError> {
         if delete.max_keys != 0 {
             let (keys, max) = (self.keys().count(&delete.span)?, delete.max_keys);
             if keys > max {
-                return Ok(Err(Refusal::RangeTooLarge { keys, max }));
+                return Ok(Err(CommandError::RangeTooLarge { keys, max }));
             }
         }
         let keys = self.keys().list(&delete.span, false, usize::MAX)?;
-        if delete.want_prev && delete.max_answer_bytes != 0 {
-            let max = delete.max_answer_bytes;
+        if delete.want_prev && delete.max_response_bytes != 0 {
+            let max = delete.max_response_bytes;
             if keys.iter().map(|(key, current)| answer_size(key, &current.version)).sum::<u64>() > max {
-                return Ok(Err(Refusal::AnswerTooLarge { max }));
+                return Ok(Err(CommandError::ResponseTooLarge { max }));
             }
         }
         let prev = self.load_all_if(delete.want_prev, &keys)?;
@@ -496,11 +496,11 @@ impl<'a> Batch<'a> {
         id
     }
 
-    fn lease_grant(&mut self, grant: &LeaseGrant) -> Result<Success, Refusal> {
+    fn lease_grant(&mut self, grant: &LeaseGrant) -> Result<Success, CommandError> {
         let id = if grant.id == 0 {
             self.new_lease(grant.ttl_ms, false)
         } else if self.core.leases.get(grant.id).is_some() {
-            return Err(Refusal::LeaseExists { id: grant.id });
+            return Err(CommandError::LeaseExists { id: grant.id });
         } else {
             self.core.leases.grant(grant.id, grant.ttl_ms, false, self.user);
             grant.id
@@ -509,9 +509,9 @@ impl<'a> Batch<'a> {
     }
 
     /// Deletes a revoked or expired lease and its keys in one revision.
-    fn lease_end(&mut self, id: u64) -> Result<Result<Success, Refusal>, StateError> {
+    fn lease_end(&mut self, id: u64) -> Result<Result<Success, CommandError>, StateError> {
         if self.core.leases.get(id).is_none() {
-            return Ok(Err(Refusal::LeaseNotFound { id }));
+            return Ok(Err(CommandError::LeaseNotFound { id }));
         }
         let keys = self.core.leases.keys(id);
         for key in &keys {
@@ -527,11 +527,11 @@ impl<'a> Batch<'a> {
 }
 
 /// Checks the conditions of a PUT or DELETE against the current key.
-fn check_conditions(conditions: &Conditions, current: Option<&Current>) -> Result<(), Refusal> {
+fn check_conditions(conditions: &Conditions, current: Option<&Current>) -> Result<(), CommandError> {
     let current = current.map(|current| current.version.revision);
     if hold_at(conditions, current) || mutant!(IgnoreConditions) {
         Ok(())
     } else {
-        Err(Refusal::PreconditionFailed { current })
+        Err(CommandError::PreconditionFailed { current })
     }
 }

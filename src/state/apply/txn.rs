@@ -3,15 +3,15 @@
 use super::Batch;
 use crate::state::error::StateError;
 use crate::state::log::command::{Body, Command, DeleteRange, Put, Txn};
-use crate::state::log::outcome::{Outcome, Refusal, Success, TxnResponse, TxnResult};
+use crate::state::log::outcome::{CommandError, CommandResult, Success, TxnResponse, TxnResult};
 use crate::state::mvcc::keyspace::Keyspace;
 use crate::state::mvcc::txn::{self, Bounds, Path, Step, Stop};
 
 impl Batch<'_> {
-    pub(super) fn txn(&mut self, txn: &Txn) -> Result<Result<Success, Refusal>, StateError> {
+    pub(super) fn txn(&mut self, txn: &Txn) -> Result<Result<Success, CommandError>, StateError> {
         let path = match self.plan_txn(txn) {
             Ok(path) => path,
-            Err(Stop::Refused(refusal)) => return Ok(Err(refusal)),
+            Err(Stop::Refused(rejection)) => return Ok(Err(rejection)),
             Err(Stop::Failed(error)) => return Err(error),
         };
         Ok(Ok(Success::Txn(TxnResult {
@@ -40,11 +40,11 @@ impl Batch<'_> {
                 .filter_map(|step| if let Step::Put(put) = step { Some(*put) } else { None })
         };
         if let Some(id) = puts().find_map(|put| self.missing_lease(put)) {
-            return Err(Refusal::LeaseNotFound { id }.into());
+            return Err(CommandError::LeaseNotFound { id }.into());
         }
         for put in puts().filter(|put| put.keep_value || put.keep_lease) {
             if self.current(&put.key)?.is_none() {
-                return Err(Refusal::NotFound.into());
+                return Err(CommandError::NotFound.into());
             }
         }
         for step in operations {
@@ -54,7 +54,7 @@ impl Batch<'_> {
                 let keys = self.keys().count(&delete.span)? + puts().filter(|put| delete.span.contains(&put.key)).count() as u64;
                 if keys > delete.max_keys {
                     let max = delete.max_keys;
-                    return Err(Refusal::RangeTooLarge { keys, max }.into());
+                    return Err(CommandError::RangeTooLarge { keys, max }.into());
                 }
             }
         }
@@ -62,7 +62,7 @@ impl Batch<'_> {
     }
 
     /// Recomputes the result of a retried read-only transaction, unless its revision has been compacted.
-    pub(super) fn read_again(&self, command: &Command, revision: u64) -> Result<Outcome, StateError> {
+    pub(super) fn read_again(&self, command: &Command, revision: u64) -> Result<CommandResult, StateError> {
         let compacted_revision = self.core.meta.compacted_revision;
         let read = |keys: Keyspace<'_>, txn: &Txn| {
             let path = txn::decide(keys, txn, &mut Bounds::of(txn))?;
@@ -75,12 +75,12 @@ impl Batch<'_> {
         let result = match &command.body {
             Some(Body::Txn(txn)) if revision >= compacted_revision => self.keys().at(Some(revision), |keys| match read(keys, txn) {
                 Ok(success) => Ok(Ok(success)),
-                Err(Stop::Refused(_)) => Ok(Err(Refusal::AlreadyApplied)),
+                Err(Stop::Refused(_)) => Ok(Err(CommandError::AlreadyApplied)),
                 Err(Stop::Failed(error)) => Err(error),
             })?,
-            _ => Err(Refusal::AlreadyApplied),
+            _ => Err(CommandError::AlreadyApplied),
         };
-        Ok(Outcome {
+        Ok(CommandResult {
             revision,
             replayed: true,
             result,

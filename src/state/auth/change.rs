@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::judge::Who;
+use super::authorize::Principal;
 use super::{ANONYMOUS, Auth, ROLE, RoleRecord, TOKEN, TokenRecord, USER, UserRecord, encoded, record_key};
 use crate::state::log::auth_command::{AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, PutRole, PutUser};
-use crate::state::log::auth_outcome::{AuthDone, AuthRefusal};
+use crate::state::log::auth_outcome::{AuthDone, AuthError};
 use crate::state::log::command::{Conditions, hold_at};
 use crate::state::log::level::THIRD;
 use crate::state::log::needs::BuiltIn;
-use crate::state::log::outcome::{Refusal, Success};
+use crate::state::log::outcome::{CommandError, Success};
 
 /// Maximum number of tokens per user.
 const MAX_TOKENS: usize = 1000;
@@ -33,14 +33,14 @@ pub(in crate::state) struct Moment {
 
 impl Auth {
     /// Executes a command. A rejected command changes nothing.
-    pub(in crate::state) fn change(&mut self, command: &AuthCommand, at: Moment) -> Result<Success, Refusal> {
+    pub(in crate::state) fn change(&mut self, command: &AuthCommand, at: Moment) -> Result<Success, CommandError> {
         let before = self.clone();
         let changed = self.run(command, at);
         let locks_out = self.meta.enabled && !self.has_admin() && (before.has_admin() || !before.meta.enabled);
         // Token expiry cannot be rejected.
         let is_asked_for = !matches!(command.change, Some(AuthChange::EndTokens(_)));
         let result = match changed {
-            Ok(_) if locks_out && is_asked_for => Err(AuthRefusal::LastAdmin),
+            Ok(_) if locks_out && is_asked_for => Err(AuthError::LastAdmin),
             result => result,
         };
         match result {
@@ -48,14 +48,14 @@ impl Auth {
                 revision: self.meta.revision(),
                 ..done
             })),
-            Err(refusal) => {
+            Err(rejection) => {
                 *self = before;
-                Err(refusal.into())
+                Err(rejection.into())
             }
         }
     }
 
-    fn run(&mut self, command: &AuthCommand, at: Moment) -> Result<AuthDone, AuthRefusal> {
+    fn run(&mut self, command: &AuthCommand, at: Moment) -> Result<AuthDone, AuthError> {
         let nothing = AuthDone {
             revision: 0,
             created: false,
@@ -85,7 +85,7 @@ impl Auth {
                 Ok(nothing)
             }
             Some(AuthChange::Found(hash)) => self.found(hash, at).map(|token| AuthDone { token, ..nothing }),
-            None => Err(AuthRefusal::Invalid("the authentication command is empty")),
+            None => Err(AuthError::Invalid("the authentication command is empty")),
         }
     }
 
@@ -97,10 +97,10 @@ impl Auth {
 
     // ---- users
 
-    fn put_user(&mut self, put: &PutUser) -> Result<bool, AuthRefusal> {
+    fn put_user(&mut self, put: &PutUser) -> Result<bool, AuthError> {
         let known = self.users.get(&put.name).cloned();
         if put.must_exist && known.is_none() {
-            return Err(AuthRefusal::NoSuchUser(put.name.clone()));
+            return Err(AuthError::NoSuchUser(put.name.clone()));
         }
         check(put.conditions.as_ref(), known.as_ref().map(|user| user.record.revision))?;
         let mut record = known.as_ref().map(|user| user.record.clone()).unwrap_or_default();
@@ -112,7 +112,7 @@ impl Auth {
         record.certificate = put.certificate.unwrap_or(record.certificate);
         let is_there = |role: &&String| BuiltIn::named(role).is_some() || self.roles.contains_key(*role);
         if let Some(missing) = record.roles.iter().find(|role| !is_there(role)) {
-            return Err(AuthRefusal::NoSuchRole(missing.clone()));
+            return Err(AuthError::NoSuchRole(missing.clone()));
         }
         if let Some(password) = put.password.as_ref().filter(|password| **password != record.password) {
             self.meta.last_token += u64::from(!password.is_empty());
@@ -121,7 +121,7 @@ impl Auth {
         }
         let signs_in = record.certificate || !record.password.is_empty();
         if put.name == ANONYMOUS && (signs_in || record.roles.iter().any(|role| role == BuiltIn::Root.name())) {
-            return Err(AuthRefusal::Invalid(
+            return Err(AuthError::Invalid(
                 "`anonymous` represents requests without credentials and cannot have the role `root`, a password or a certificate",
             ));
         }
@@ -146,12 +146,12 @@ impl Auth {
         Ok(known.is_none())
     }
 
-    fn change_password(&mut self, change: &ChangePassword) -> Result<(), AuthRefusal> {
+    fn change_password(&mut self, change: &ChangePassword) -> Result<(), AuthError> {
         let Some(user) = self.users.get(&change.user) else {
-            return Err(AuthRefusal::NoSuchUser(change.user.clone()));
+            return Err(AuthError::NoSuchUser(change.user.clone()));
         };
         if change.old == 0 || user.record.password_id != change.old {
-            return Err(AuthRefusal::WrongCredentials);
+            return Err(AuthError::WrongCredentials);
         }
         let put = PutUser {
             name: change.user.clone(),
@@ -161,9 +161,9 @@ impl Auth {
         self.put_user(&put).map(drop)
     }
 
-    fn delete_user(&mut self, delete: &DeleteNamed) -> Result<(), AuthRefusal> {
+    fn delete_user(&mut self, delete: &DeleteNamed) -> Result<(), AuthError> {
         let Some(user) = self.users.get(&delete.name).cloned() else {
-            return Err(AuthRefusal::NoSuchUser(delete.name.clone()));
+            return Err(AuthError::NoSuchUser(delete.name.clone()));
         };
         check(delete.conditions.as_ref(), Some(user.record.revision))?;
         let tokens: Vec<u64> = self.tokens_of(user.record.id).map(|(id, _)| id).collect();
@@ -178,9 +178,9 @@ impl Auth {
 
     // ---- roles
 
-    fn put_role(&mut self, put: &PutRole) -> Result<bool, AuthRefusal> {
+    fn put_role(&mut self, put: &PutRole) -> Result<bool, AuthError> {
         if BuiltIn::named(&put.name).is_some_and(|role| role != BuiltIn::Root || !put.permissions.is_empty()) {
-            return Err(AuthRefusal::Invalid("the permissions of a built-in role cannot be changed"));
+            return Err(AuthError::Invalid("the permissions of a built-in role cannot be changed"));
         }
         let known = self.roles.get(&put.name).cloned();
         check(put.conditions.as_ref(), known.as_ref().map(|role| role.revision))?;
@@ -198,9 +198,9 @@ impl Auth {
         Ok(known.is_none())
     }
 
-    fn delete_role(&mut self, delete: &DeleteNamed) -> Result<(), AuthRefusal> {
+    fn delete_role(&mut self, delete: &DeleteNamed) -> Result<(), AuthError> {
         let Some(role) = self.roles.get(&delete.name).cloned() else {
-            return Err(AuthRefusal::NoSuchRole(delete.name.clone()));
+            return Err(AuthError::NoSuchRole(delete.name.clone()));
         };
         check(delete.conditions.as_ref(), Some(role.revision))?;
         self.meta.changes += 1;
@@ -233,18 +233,18 @@ impl Auth {
 
     // ---- tokens
 
-    fn create_token(&mut self, create: &CreateToken, at: Moment) -> Result<u64, AuthRefusal> {
+    fn create_token(&mut self, create: &CreateToken, at: Moment) -> Result<u64, AuthError> {
         if create.user == ANONYMOUS {
-            return Err(AuthRefusal::Invalid(
+            return Err(AuthError::Invalid(
                 "`anonymous` represents requests without credentials and cannot have tokens",
             ));
         }
         let Some(user) = self.users.get(&create.user).map(|user| user.record.id) else {
-            return Err(AuthRefusal::NoSuchUser(create.user.clone()));
+            return Err(AuthError::NoSuchUser(create.user.clone()));
         };
         let parent = self.parent_for(create, at)?;
         if self.tokens_of(user).count() >= MAX_TOKENS && !self.evict_oldest_login(user, parent) {
-            return Err(AuthRefusal::Invalid(
+            return Err(AuthError::Invalid(
                 "this user already has 1000 tokens: revoke unused tokens with `metcd token remove`",
             ));
         }
@@ -267,14 +267,14 @@ impl Auth {
     ///
     /// An administrator's independent token without expiry issues independent tokens. Otherwise that token could not be rotated, and
     /// revoking it would revoke the tokens of all services.
-    fn parent_for(&self, create: &CreateToken, at: Moment) -> Result<u64, AuthRefusal> {
+    fn parent_for(&self, create: &CreateToken, at: Moment) -> Result<u64, AuthError> {
         let Some(caller) = at
             .caller
             .filter(|caller| at.level >= THIRD && self.meta.enabled && caller.user != 0)
         else {
             return Ok(0);
         };
-        let Who::User(user) = self.who(caller, at.now_ms)? else {
+        let Principal::User(user) = self.who(caller, at.now_ms)? else {
             return Ok(0);
         };
         let is_permanent = self
@@ -302,9 +302,9 @@ impl Auth {
         id
     }
 
-    fn delete_token(&mut self, id: u64) -> Result<(), AuthRefusal> {
+    fn delete_token(&mut self, id: u64) -> Result<(), AuthError> {
         if !self.tokens.contains_key(&id) {
-            return Err(AuthRefusal::NoSuchToken(id));
+            return Err(AuthError::NoSuchToken(id));
         }
         self.revoke(id);
         self.meta.changes += 1;
@@ -312,9 +312,9 @@ impl Auth {
     }
 
     /// Returns the token ID if the token was renewed, or 0.
-    fn renew_token(&mut self, id: u64, now_ms: u64) -> Result<u64, AuthRefusal> {
+    fn renew_token(&mut self, id: u64, now_ms: u64) -> Result<u64, AuthError> {
         let token = self.tokens.get(&id).filter(|token| !token.is_over(now_ms));
-        let mut record = TokenRecord::clone(token.ok_or(AuthRefusal::NoSuchToken(id))?);
+        let mut record = TokenRecord::clone(token.ok_or(AuthError::NoSuchToken(id))?);
         if !record.is_renewed || now_ms < record.begun_ms() + RENEWED_AFTER_MS {
             return Ok(0);
         }
@@ -380,9 +380,9 @@ impl Auth {
 
     // ---- bootstrap
 
-    fn found(&mut self, hash: &Bytes, at: Moment) -> Result<u64, AuthRefusal> {
+    fn found(&mut self, hash: &Bytes, at: Moment) -> Result<u64, AuthError> {
         if at.revision != 1 || self.meta != super::AuthMeta::default() {
-            return Err(AuthRefusal::Invalid("the cluster already contains keys or users"));
+            return Err(AuthError::Invalid("the cluster already contains keys or users"));
         }
         let root = PutUser {
             name: BuiltIn::Root.name().to_owned(),
@@ -403,9 +403,9 @@ impl Auth {
     }
 }
 
-fn check(conditions: Option<&Conditions>, current: Option<u64>) -> Result<(), AuthRefusal> {
+fn check(conditions: Option<&Conditions>, current: Option<u64>) -> Result<(), AuthError> {
     match conditions {
-        Some(conditions) if !hold_at(conditions, current) => Err(AuthRefusal::Changed { current }),
+        Some(conditions) if !hold_at(conditions, current) => Err(AuthError::Changed { current }),
         Some(_) | None => Ok(()),
     }
 }

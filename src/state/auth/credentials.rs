@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use parking_lot::Mutex;
 
-use super::judge::SignedIn;
+use super::authorize::Authenticated;
 
 /// Makes leaked tokens recognizable in logs and repositories.
 const PREFIX: &str = "mct_";
@@ -29,7 +29,7 @@ pub struct Credentials {
 
 /// Cached result of the last authentication. Ignored by comparisons and not cloned.
 #[derive(Default)]
-pub(super) struct Known(pub(super) Mutex<Option<SignedIn>>);
+pub(super) struct Known(pub(super) Mutex<Option<Authenticated>>);
 
 impl Clone for Known {
     fn clone(&self) -> Known {

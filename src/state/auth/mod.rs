@@ -1,6 +1,6 @@
 //! Users, roles and tokens. As in etcd, a user has the union of the permissions of its roles, and there are no deny rules.
 //!
-//! Reading order: [`command`] (log format), [`needs`] (required permissions), `rights` (granted permissions), `judge` (authentication and
+//! Reading order: [`command`] (log format), [`needs`] (required permissions), `rights` (granted permissions), `authorize` (authentication and
 //! authorization), `change` (execution).
 //!
 //! *Invariants*
@@ -10,12 +10,12 @@
 //! - Tokens and passwords are stored as hashes. The slow password hash is computed before the proposal.
 //! - The records have their own table. Members compare its digest ([`AuthMeta`]).
 
+mod audit;
+mod authorize;
 mod change;
 mod credentials;
-mod judge;
-mod noted;
+mod permissions;
 pub mod reader;
-mod rights;
 pub mod share;
 
 use std::collections::BTreeSet;
@@ -25,14 +25,14 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use prost::Message;
 
+pub use self::audit::AccountChange;
 pub(super) use self::change::Moment;
 pub use self::credentials::{Credentials, first_token, hash_of, hash_of_first_token, local_token_text, new_secret, token_text};
-pub use self::noted::AccountChange;
-pub(super) use self::rights::Reach;
-use self::rights::Rights;
+use self::permissions::PermissionSet;
+pub(super) use self::permissions::Reach;
 use super::error::StateError;
 use super::log::auth_command::Permission;
-pub use super::log::auth_outcome::{AuthDone, AuthRefusal, Needed};
+pub use super::log::auth_outcome::{AuthDone, AuthError, Needed};
 use super::log::level::decode_whole;
 use super::log::needs::BuiltIn;
 pub use super::log::{auth_command as command, needs};
@@ -145,7 +145,7 @@ impl TokenRecord {
 struct User {
     record: UserRecord,
     built_in: Vec<BuiltIn>,
-    rights: Rights,
+    rights: PermissionSet,
 }
 
 impl User {
@@ -241,7 +241,7 @@ impl Auth {
     fn know_user(&mut self, name: String, record: UserRecord) {
         let built_in = record.roles.iter().filter_map(|role| BuiltIn::named(role)).collect();
         let roles = record.roles.iter().filter_map(|role| self.roles.get(role));
-        let rights = Rights::of(roles.flat_map(|role| &role.permissions));
+        let rights = PermissionSet::of(roles.flat_map(|role| &role.permissions));
         self.names.insert(record.id, name.clone());
         let user = User { record, built_in, rights };
         self.users.insert(name, Arc::new(user));

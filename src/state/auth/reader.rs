@@ -1,13 +1,13 @@
 //! Read access to the authentication state: permission checks and listings.
 
+use super::authorize::Principal;
 use super::credentials::Proof;
-use super::judge::Who;
 use super::{Credentials, User};
-use crate::state::log::auth_command::{Access, CallerId, Permission};
-use crate::state::log::auth_outcome::AuthRefusal;
+use crate::state::log::auth_command::{CallerId, Permission, PermissionType};
+use crate::state::log::auth_outcome::AuthError;
 use crate::state::log::command::KeySpan;
 use crate::state::log::needs::{BuiltIn, Need};
-use crate::state::log::outcome::Refusal;
+use crate::state::log::outcome::CommandError;
 use crate::state::read::reader::StateReader;
 use crate::state::tables::idempotency::{is_answer_to, own_key};
 use crate::store::Table;
@@ -64,13 +64,13 @@ pub struct KnownPassword {
 
 impl StateReader {
     /// Returns whether authentication is enabled. Costs one relaxed load.
-    pub fn has_users(&self) -> bool {
-        self.shared.has_users()
+    pub fn is_auth_enabled(&self) -> bool {
+        self.shared.is_auth_enabled()
     }
 
     /// Waits until authentication is enabled.
-    pub async fn wait_users(&self) {
-        self.shared.wait_users().await;
+    pub async fn wait_auth_enabled(&self) {
+        self.shared.wait_auth_enabled().await;
     }
 
     /// Returns a value that changes with users, roles and tokens. Costs one relaxed load.
@@ -87,12 +87,12 @@ impl StateReader {
     /// Authenticates the credentials and checks the requirements from `needs`. Always succeeds if authentication is disabled.
     ///
     /// # Errors
-    /// An [`AuthRefusal`], or `LeaseNotFound` for an inaccessible lease.
-    pub fn judge(
+    /// An [`AuthError`], or `LeaseNotFound` for an inaccessible lease.
+    pub fn authorize(
         &self,
         credentials: Option<&Credentials>,
-        needs: impl FnOnce(&mut dyn FnMut(Need<'_>) -> Result<(), Refusal>) -> Result<(), Refusal>,
-    ) -> Result<CallerId, Refusal> {
+        needs: impl FnOnce(&mut dyn FnMut(Need<'_>) -> Result<(), CommandError>) -> Result<(), CommandError>,
+    ) -> Result<CallerId, CommandError> {
         self.shared.with(|published| {
             let (auth, now_ms) = (&published.auth, published.meta.cluster_time_ms);
             if !auth.meta.enabled {
@@ -104,7 +104,7 @@ impl StateReader {
                 return Ok(nobody);
             };
             let known = auth.recognize(credentials, now_ms)?;
-            auth.check_all(&Who::User(&known.user), &published.leases, needs)?;
+            auth.check_all(&Principal::User(&known.user), &published.leases, needs)?;
             Ok(known.caller)
         })
     }
@@ -113,11 +113,11 @@ impl StateReader {
     ///
     /// # Errors
     /// The credentials are missing or invalid.
-    pub fn user_of(&self, credentials: Option<&Credentials>) -> Result<String, AuthRefusal> {
+    pub fn user_of(&self, credentials: Option<&Credentials>) -> Result<String, AuthError> {
         self.shared.with(|published| {
-            let caller = published.auth.sign_in(credentials, published.meta.cluster_time_ms)?;
+            let caller = published.auth.authenticate_caller(credentials, published.meta.cluster_time_ms)?;
             let name = published.auth.name(caller.user);
-            name.map(str::to_owned).ok_or(AuthRefusal::NoCredentials)
+            name.map(str::to_owned).ok_or(AuthError::NoCredentials)
         })
     }
 
@@ -145,7 +145,7 @@ impl StateReader {
     }
 
     /// Returns whether a user has a permission on a whole key range, or `None` if the user does not exist.
-    pub fn may(&self, user: &str, access: Access, span: &KeySpan) -> Option<bool> {
+    pub fn may(&self, user: &str, access: PermissionType, span: &KeySpan) -> Option<bool> {
         self.shared.with(|published| {
             let user = published.auth.users.get(user)?;
             Some(user.has(BuiltIn::Root) || user.rights.allow(access, &span.into()))
@@ -209,7 +209,7 @@ impl StateReader {
     }
 
     /// After authentication was disabled, returns the per-user key under which this request's result was stored before.
-    pub fn answered_under(&self, key: &str, fingerprint: &[u8]) -> Option<String> {
+    pub fn stored_result_key(&self, key: &str, fingerprint: &[u8]) -> Option<String> {
         let last_user = self.shared.with(|published| {
             let is_possible = !published.auth.meta.enabled && published.idempotency.of_users > 0;
             is_possible.then_some(published.auth.meta.last_user)

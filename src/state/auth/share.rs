@@ -4,7 +4,7 @@
 //! resource available to the other users. Total use is bounded by 1.5 times the limit, plus the guarantee of each administrator.
 
 use super::Auth;
-use super::judge::Who;
+use super::authorize::Principal;
 use crate::state::log::auth_command::CallerId;
 use crate::state::log::needs::BuiltIn;
 use crate::state::read::reader::StateReader;
@@ -57,10 +57,10 @@ impl Consumer {
 impl Auth {
     pub(in crate::state) fn consumer(&self, caller: CallerId, now_ms: u64) -> Consumer {
         let (user, tier) = match self.who(caller, now_ms) {
-            Ok(Who::Member) => (0, Tier::Admin),
-            Ok(Who::User(user)) if user.has(BuiltIn::Root) => (user.record.id, Tier::Admin),
-            Ok(Who::User(user)) if user.rights.is_empty() => (user.record.id, Tier::Unprivileged),
-            Ok(Who::User(user)) => (user.record.id, Tier::Regular),
+            Ok(Principal::Member) => (0, Tier::Admin),
+            Ok(Principal::User(user)) if user.has(BuiltIn::Root) => (user.record.id, Tier::Admin),
+            Ok(Principal::User(user)) if user.rights.is_empty() => (user.record.id, Tier::Unprivileged),
+            Ok(Principal::User(user)) => (user.record.id, Tier::Regular),
             Err(_) => return Consumer::UNKNOWN,
         };
         Consumer { user, tier }

@@ -161,7 +161,7 @@ pub struct CreateToken {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Permission {
     /// The permission type.
-    #[prost(enumeration = "Access", tag = "1")]
+    #[prost(enumeration = "PermissionType", tag = "1")]
     pub access: i32,
     /// The key range.
     #[prost(message, required, tag = "2")]
@@ -171,7 +171,7 @@ pub struct Permission {
 /// The permission types, numbered as in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-pub enum Access {
+pub enum PermissionType {
     /// Get, list and watch.
     Read = 0,
     /// Put and delete.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::auth_command::Access;
+use super::auth_command::PermissionType;
 use super::command::KeySpan;
 use super::needs::{BuiltIn, End, Need, Span};
 
@@ -19,7 +19,7 @@ pub struct AuthDone {
 
 /// Errors of authentication, authorization and user management. A permission error names only the requested resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AuthRefusal {
+pub enum AuthError {
     /// Authentication is enabled and the request has no credentials (401).
     NoCredentials,
     /// The token or password is invalid (401).
@@ -47,7 +47,7 @@ pub enum AuthRefusal {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Needed {
     /// A permission on a key range.
-    Keys(Access, KeySpan),
+    Keys(PermissionType, KeySpan),
     /// A built-in role.
     Role(BuiltIn),
     /// Ownership of the account or token.
@@ -59,7 +59,7 @@ impl From<Need<'_>> for Needed {
         match need {
             Need::Keys(access, span) => Needed::Keys(access, owned(&span)),
             Need::Role(role) => Needed::Role(role),
-            Need::SignedIn | Need::Account(_) | Need::Token(_) | Need::Lease(..) => Needed::Owner,
+            Need::Authenticated | Need::Account(_) | Need::Token(_) | Need::Lease(..) => Needed::Owner,
         }
     }
 }

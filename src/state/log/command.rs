@@ -140,7 +140,7 @@ pub enum Body {
     Auth(AuthCommand),
     /// Jumps to a later revision.
     #[prost(message, tag = "22")]
-    Leap(Leap),
+    RevisionJump(RevisionJump),
 }
 
 /// Conditions of a PUT or DELETE, evaluated at apply. Absent conditions are true.
@@ -270,9 +270,9 @@ pub struct DeleteRange {
     /// Return the deleted key-values.
     #[prost(bool, tag = "3")]
     pub want_prev: bool,
-    /// Size limit of the returned key-values (`AnswerTooLarge`), or 0 for none. In a transaction, the transaction's limit applies.
+    /// Size limit of the returned key-values (`ResponseTooLarge`), or 0 for none. In a transaction, the transaction's limit applies.
     #[prost(uint64, tag = "4")]
-    pub max_answer_bytes: u64,
+    pub max_response_bytes: u64,
 }
 
 /// `POST /v1/txn`, or a nested transaction. All comparisons, including nested ones, see the state before the transaction.
@@ -287,10 +287,10 @@ pub struct Txn {
     /// Runs otherwise.
     #[prost(message, repeated, tag = "3")]
     pub or_else: Vec<TxnOp>,
-    /// Size limit of the get results (`AnswerTooLarge`, checked before any write), or 0 for none. Every member builds the result and may
+    /// Size limit of the get results (`ResponseTooLarge`, checked before any write), or 0 for none. Every member builds the result and may
     /// store it for an `Idempotency-Key`. The limits of nested transactions are ignored.
     #[prost(uint64, tag = "4")]
-    pub max_answer_bytes: u64,
+    pub max_response_bytes: u64,
     /// Limit on the keys that gets and deletes visit (`TooManyKeys`), or 0 for none. Bounds the time for which apply is blocked.
     #[prost(uint64, tag = "5")]
     pub max_keys: u64,
@@ -486,7 +486,7 @@ pub struct Compact {
 /// Jumps to a revision and compacts all earlier history. After a migration, clients with revisions of the old store then get a compaction
 /// error instead of unrelated data. Has no effect if the store has reached the revision.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct Leap {
+pub struct RevisionJump {
     /// The revision.
     #[prost(uint64, tag = "1")]
     pub revision: u64,

@@ -5,11 +5,11 @@
 
 use std::convert::Infallible;
 
-use super::auth_command::{Access, AuthChange, AuthCommand, ChangePassword, CreateToken};
+use super::auth_command::{AuthChange, AuthCommand, ChangePassword, CreateToken, PermissionType};
 use super::command::{
     Body, Command, Compact, Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, Evict, HashReport, Idempotency, KeySpan,
-    Leap, LeaseExpire, LeaseGrant, LeaseRevoke, MemberRecord, MemberRole, MemberUpdate, MembershipChange, Put, SortBy, Txn, TxnGet, TxnOp,
-    TxnOpBody,
+    LeaseExpire, LeaseGrant, LeaseRevoke, MemberRecord, MemberRole, MemberUpdate, MembershipChange, Put, RevisionJump, SortBy, Txn, TxnGet,
+    TxnOp, TxnOpBody,
 };
 use super::level::{FIRST, SECOND};
 use super::needs::{BuiltIn, Need, Span};
@@ -98,10 +98,10 @@ fn describe<'a, E>(body: &'a Body, report: &mut impl FnMut(Fact<'a>) -> Result<(
         Body::Txn(txn) => of_txn(txn, report),
         Body::LeaseGrant(LeaseGrant { ttl_ms: _, id: _ }) => {
             report(Fact::Grows)?;
-            report(Fact::Needs(Need::SignedIn))
+            report(Fact::Needs(Need::Authenticated))
         }
-        Body::LeaseRevoke(LeaseRevoke { id }) => report(Fact::Needs(Need::Lease(Access::Write, *id))),
-        Body::Leap(Leap { revision: _ }) => {
+        Body::LeaseRevoke(LeaseRevoke { id }) => report(Fact::Needs(Need::Lease(PermissionType::Write, *id))),
+        Body::RevisionJump(RevisionJump { revision: _ }) => {
             report(Fact::Level(SECOND))?;
             report(ROOT)
         }
@@ -151,7 +151,7 @@ fn of_put<'a, E>(put: &'a Put, report: &mut impl FnMut(Fact<'a>) -> Result<(), E
     report(Fact::Level(second_if(*keep_value || *keep_lease)))?;
     report(write(Span::key(key)))?;
     if *lease != 0 {
-        report(Fact::Needs(Need::Lease(Access::Write, *lease)))?;
+        report(Fact::Needs(Need::Lease(PermissionType::Write, *lease)))?;
     }
     of_implied_read(key, conditions.as_ref(), *want_prev, report)
 }
@@ -181,9 +181,9 @@ fn of_delete_range<'a, E>(delete: &'a DeleteRange, report: &mut impl FnMut(Fact<
         span: span @ KeySpan { start: _, end: _ },
         max_keys: _,
         want_prev,
-        max_answer_bytes,
+        max_response_bytes,
     } = delete;
-    report(Fact::Level(second_if(*want_prev || *max_answer_bytes != 0)))?;
+    report(Fact::Level(second_if(*want_prev || *max_response_bytes != 0)))?;
     report(write(span.into()))?;
     if *want_prev {
         report(read(span.into()))?;
@@ -196,7 +196,7 @@ fn of_txn<'a, E>(txn: &'a Txn, report: &mut impl FnMut(Fact<'a>) -> Result<(), E
         compare,
         then,
         or_else,
-        max_answer_bytes: _,
+        max_response_bytes: _,
         max_keys: _,
     } = txn;
     compare.iter().try_for_each(|compare| of_compare(compare, report))?;
@@ -310,11 +310,11 @@ pub fn level_of_change(change: &MembershipChange) -> u32 {
 }
 
 fn read(span: Span<'_>) -> Fact<'_> {
-    Fact::Needs(Need::Keys(Access::Read, span))
+    Fact::Needs(Need::Keys(PermissionType::Read, span))
 }
 
 fn write(span: Span<'_>) -> Fact<'_> {
-    Fact::Needs(Need::Keys(Access::Write, span))
+    Fact::Needs(Need::Keys(PermissionType::Write, span))
 }
 
 fn second_if(is_used: bool) -> u32 {
@@ -380,7 +380,7 @@ mod tests {
             (Body::Txn(txn(TxnOpBody::Txn(txn(TxnOpBody::Put(Put::default()))))), (true, false)),
             (Body::Txn(txn(TxnOpBody::Delete(DeleteRange::default()))), (false, false)),
             (Body::Txn(Txn::default()), (false, false)),
-            (Body::Leap(Leap::default()), (false, false)),
+            (Body::RevisionJump(RevisionJump::default()), (false, false)),
             (auth(AuthChange::DeleteToken(1)), (false, false)),
             (auth(AuthChange::EndTokens(Default::default())), (false, true)),
             (Body::Compact(Compact::default()), (false, true)),

@@ -61,8 +61,8 @@ mod tests {
     #[test]
     fn error_names_the_required_and_the_current_level() {
         assert_eq!(admit(1, 1), Ok(1));
-        let refused = admit(2, 1).unwrap_err().to_string();
-        assert!(refused.contains("needs feature level 2 and the cluster has 1"), "{refused}");
+        let failed = admit(2, 1).unwrap_err().to_string();
+        assert!(failed.contains("needs feature level 2 and the cluster has 1"), "{failed}");
     }
 
     #[test]

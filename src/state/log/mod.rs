@@ -25,7 +25,7 @@ pub struct ProposalId {
 
 /// Log position of the state machine.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Applied {
+pub struct LogPosition {
     /// Index of the last applied entry.
     pub index: u64,
     /// Its term.

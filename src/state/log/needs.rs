@@ -1,17 +1,17 @@
 //! Requirements of a request. [`super::facts`] declares the requirements of each command.
 
-use super::auth_command::Access;
+use super::auth_command::PermissionType;
 use super::command::KeySpan;
 
 /// One requirement of a request. A request is allowed if all its requirements are met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Need<'a> {
     /// Any authenticated user.
-    SignedIn,
+    Authenticated,
     /// A permission on every key of a range.
-    Keys(Access, Span<'a>),
+    Keys(PermissionType, Span<'a>),
     /// A permission on every attached key, or being the creator of a lease without keys. Otherwise the lease is reported as missing.
-    Lease(Access, u64),
+    Lease(PermissionType, u64),
     /// A built-in role.
     Role(BuiltIn),
     /// This user, or an administrator.

@@ -5,17 +5,17 @@
 
 use bytes::Bytes;
 
-pub use super::auth_outcome::{AuthDone, AuthRefusal, Needed};
+pub use super::auth_outcome::{AuthDone, AuthError, Needed};
 
 /// The result of one command.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Outcome {
+pub struct CommandResult {
     /// The revision of the write, or the current revision if nothing changed.
     pub revision: u64,
     /// The command was a duplicate (by `Idempotency-Key` or sequence number) and changed nothing.
     pub replayed: bool,
     /// The result or error.
-    pub result: Result<Success, Refusal>,
+    pub result: Result<Success, CommandError>,
 }
 
 /// Results by command.
@@ -135,7 +135,7 @@ impl Success {
 
 /// Deterministic errors of a command. They are not failures of the member.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Refusal {
+pub enum CommandError {
     /// The key does not exist (404).
     NotFound,
     /// A condition failed (412).
@@ -161,7 +161,7 @@ pub enum Refusal {
         max: u64,
     },
     /// The response would exceed its size limit (400).
-    AnswerTooLarge {
+    ResponseTooLarge {
         /// Bytes allowed.
         max: u64,
     },
@@ -197,7 +197,7 @@ pub enum Refusal {
         detail: String,
     },
     /// Authentication, authorization or a change of users, roles or tokens failed.
-    Auth(AuthRefusal),
+    Auth(AuthError),
     /// The command was decided by the leader of another term. Never returned to clients.
     Void,
     /// The sequence number was already applied and its result is no longer stored. The outcome is unknown to the caller (504).
@@ -299,8 +299,8 @@ impl TxnResponse {
     }
 }
 
-impl From<AuthRefusal> for Refusal {
-    fn from(refusal: AuthRefusal) -> Refusal {
-        Refusal::Auth(refusal)
+impl From<AuthError> for CommandError {
+    fn from(rejection: AuthError) -> CommandError {
+        CommandError::Auth(rejection)
     }
 }

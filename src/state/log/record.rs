@@ -3,7 +3,7 @@
 //! The encoding must not change: record sizes determine at apply whether the idempotency table is full.
 
 use super::outcome::{
-    DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, Outcome, PutResult, Refusal, Success, TxnResponse, TxnResult,
+    CommandError, CommandResult, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Success, TxnResponse, TxnResult,
 };
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -87,26 +87,26 @@ struct GetRecord {
 
 impl OutcomeRecord {
     /// Converts a replayable result (2xx, 404, 412). Returns `None` for other errors.
-    pub(in crate::state) fn from_outcome(outcome: &Outcome) -> Option<OutcomeRecord> {
+    pub(in crate::state) fn from_outcome(outcome: &CommandResult) -> Option<OutcomeRecord> {
         let result = match &outcome.result {
             Ok(success) => ResultRecord::from(success),
-            Err(Refusal::NotFound) => ResultRecord::NotFound(true),
-            Err(Refusal::PreconditionFailed { current }) => ResultRecord::PreconditionFailed(current.unwrap_or(0)),
-            Err(Refusal::LeaseNotFound { id }) => ResultRecord::LeaseNotFound(*id),
+            Err(CommandError::NotFound) => ResultRecord::NotFound(true),
+            Err(CommandError::PreconditionFailed { current }) => ResultRecord::PreconditionFailed(current.unwrap_or(0)),
+            Err(CommandError::LeaseNotFound { id }) => ResultRecord::LeaseNotFound(*id),
             Err(
-                Refusal::LeaseExists { .. }
-                | Refusal::RangeTooLarge { .. }
-                | Refusal::AnswerTooLarge { .. }
-                | Refusal::TooManyKeys { .. }
-                | Refusal::IdempotencyKeyReused
-                | Refusal::IdempotencyTableFull
-                | Refusal::FutureRevision { .. }
-                | Refusal::Compacted { .. }
-                | Refusal::MemberNotFound { .. }
-                | Refusal::Conflict { .. }
-                | Refusal::Auth(_)
-                | Refusal::Void
-                | Refusal::AlreadyApplied,
+                CommandError::LeaseExists { .. }
+                | CommandError::RangeTooLarge { .. }
+                | CommandError::ResponseTooLarge { .. }
+                | CommandError::TooManyKeys { .. }
+                | CommandError::IdempotencyKeyReused
+                | CommandError::IdempotencyTableFull
+                | CommandError::FutureRevision { .. }
+                | CommandError::Compacted { .. }
+                | CommandError::MemberNotFound { .. }
+                | CommandError::Conflict { .. }
+                | CommandError::Auth(_)
+                | CommandError::Void
+                | CommandError::AlreadyApplied,
             ) => return None,
         };
         Some(OutcomeRecord {
@@ -116,7 +116,7 @@ impl OutcomeRecord {
     }
 
     /// Converts the record back to a result.
-    pub(in crate::state) fn into_outcome(self) -> Option<Outcome> {
+    pub(in crate::state) fn into_outcome(self) -> Option<CommandResult> {
         let result = match self.result? {
             ResultRecord::Put(result) => Ok(Success::Put(result)),
             ResultRecord::Delete(result) => Ok(Success::Delete(result)),
@@ -130,13 +130,13 @@ impl OutcomeRecord {
             ResultRecord::LeaseRevoke(deleted) => Ok(Success::LeaseRevoke { deleted }),
             ResultRecord::Compact(compacted_revision) => Ok(Success::Compact { compacted_revision }),
             ResultRecord::Done(_) => Ok(Success::Done),
-            ResultRecord::NotFound(_) => Err(Refusal::NotFound),
-            ResultRecord::PreconditionFailed(current) => Err(Refusal::PreconditionFailed {
+            ResultRecord::NotFound(_) => Err(CommandError::NotFound),
+            ResultRecord::PreconditionFailed(current) => Err(CommandError::PreconditionFailed {
                 current: (current != 0).then_some(current),
             }),
-            ResultRecord::LeaseNotFound(id) => Err(Refusal::LeaseNotFound { id }),
+            ResultRecord::LeaseNotFound(id) => Err(CommandError::LeaseNotFound { id }),
         };
-        Some(Outcome {
+        Some(CommandResult {
             revision: self.revision,
             replayed: false,
             result,
@@ -282,13 +282,13 @@ mod tests {
             Ok(Success::LeaseRevoke { deleted: 3 }),
             Ok(Success::Compact { compacted_revision: 4 }),
             Ok(Success::Done),
-            Err(Refusal::NotFound),
-            Err(Refusal::PreconditionFailed { current: None }),
-            Err(Refusal::PreconditionFailed { current: Some(8) }),
-            Err(Refusal::LeaseNotFound { id: 6 }),
+            Err(CommandError::NotFound),
+            Err(CommandError::PreconditionFailed { current: None }),
+            Err(CommandError::PreconditionFailed { current: Some(8) }),
+            Err(CommandError::LeaseNotFound { id: 6 }),
         ];
         for result in results {
-            let outcome = Outcome {
+            let outcome = CommandResult {
                 revision: 11,
                 replayed: false,
                 result,
@@ -300,10 +300,10 @@ mod tests {
 
     #[test]
     fn other_errors_have_no_record() {
-        let outcome = Outcome {
+        let outcome = CommandResult {
             revision: 1,
             replayed: false,
-            result: Err(Refusal::IdempotencyTableFull),
+            result: Err(CommandError::IdempotencyTableFull),
         };
         assert_eq!(OutcomeRecord::from_outcome(&outcome), None);
     }

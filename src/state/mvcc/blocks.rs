@@ -52,12 +52,12 @@ struct Group {
 
 /// Group index and block index. The end position is (number of groups, 0).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::state) struct Place(usize, usize);
+pub(in crate::state) struct BlockPosition(usize, usize);
 
 /// Numbers of keys created and deleted in a block.
 #[derive(Debug, Clone, Copy)]
-pub(in crate::state) struct Change {
-    pub(in crate::state) place: Place,
+pub(in crate::state) struct KeyCountDelta {
+    pub(in crate::state) place: BlockPosition,
     pub(in crate::state) created: u64,
     pub(in crate::state) deleted: u64,
 }
@@ -104,45 +104,49 @@ impl Blocks {
     }
 
     /// Returns the position of the block that contains `key`.
-    pub(in crate::state) fn place_of(&self, key: &[u8]) -> Place {
+    pub(in crate::state) fn place_of(&self, key: &[u8]) -> BlockPosition {
         let starts_before = |group: &Group| group.blocks.first().is_some_and(|block| &block.start[..] <= key);
         let group = self.groups.partition_point(starts_before).saturating_sub(1);
         let blocks = self.groups.get(group).map_or(&[][..], |group| &group.blocks);
-        Place(group, blocks.partition_point(|block| &block.start[..] <= key).saturating_sub(1))
+        BlockPosition(group, blocks.partition_point(|block| &block.start[..] <= key).saturating_sub(1))
     }
 
     /// Whether a key belongs to a block.
-    pub(in crate::state) fn holds(&self, place: Place, key: &[u8]) -> bool {
+    pub(in crate::state) fn holds(&self, place: BlockPosition, key: &[u8]) -> bool {
         let starts_before = |place| self.get(place).is_some_and(|block| &block.start[..] <= key);
         starts_before(place) && !starts_before(self.next(place))
     }
 
-    pub(in crate::state) fn get(&self, place: Place) -> Option<&Block> {
+    pub(in crate::state) fn get(&self, place: BlockPosition) -> Option<&Block> {
         self.groups.get(place.0)?.blocks.get(place.1)
     }
 
-    fn next(&self, Place(group, at): Place) -> Place {
+    fn next(&self, BlockPosition(group, at): BlockPosition) -> BlockPosition {
         let is_last = self.groups.get(group).is_none_or(|group| at + 1 >= group.blocks.len());
-        if is_last { Place(group + 1, 0) } else { Place(group, at + 1) }
+        if is_last {
+            BlockPosition(group + 1, 0)
+        } else {
+            BlockPosition(group, at + 1)
+        }
     }
 
-    fn previous(&self, Place(group, at): Place) -> Option<Place> {
+    fn previous(&self, BlockPosition(group, at): BlockPosition) -> Option<BlockPosition> {
         match at.checked_sub(1) {
-            Some(at) => Some(Place(group, at)),
+            Some(at) => Some(BlockPosition(group, at)),
             None => {
                 let group = group.checked_sub(1)?;
-                Some(Place(group, self.groups.get(group)?.blocks.len().checked_sub(1)?))
+                Some(BlockPosition(group, self.groups.get(group)?.blocks.len().checked_sub(1)?))
             }
         }
     }
 
     /// Returns the key range of a block.
-    pub(in crate::state) fn span_of(&self, place: Place) -> KeySpan {
+    pub(in crate::state) fn span_of(&self, place: BlockPosition) -> KeySpan {
         self.span(place, self.next(place))
     }
 
     /// Returns the key range of the blocks `from..to`.
-    fn span(&self, from: Place, to: Place) -> KeySpan {
+    fn span(&self, from: BlockPosition, to: BlockPosition) -> KeySpan {
         let start = |place| self.get(place).map(|block| block.start.to_vec().into());
         KeySpan {
             start: start(from).unwrap_or_default(),
@@ -158,7 +162,7 @@ impl Blocks {
         }
         let to = match &span.end {
             Some(end) => self.place_of(end),
-            None => Place(self.groups.len(), 0),
+            None => BlockPosition(self.groups.len(), 0),
         };
         (from < to).then(|| Inner {
             span: self.span(from, to),
@@ -167,7 +171,7 @@ impl Blocks {
     }
 
     /// Sums the live keys of the blocks `from..to`.
-    fn sum(&self, from: Place, to: Place) -> u64 {
+    fn sum(&self, from: BlockPosition, to: BlockPosition) -> u64 {
         let within = |group: usize, from: usize, to: usize| {
             let blocks = self.groups.get(group).and_then(|group| group.blocks.get(from..to));
             blocks.into_iter().flatten().map(|block| block.keys).sum::<u64>()
@@ -202,8 +206,8 @@ impl Blocks {
     }
 
     /// Applies creations and deletions. Returns the new upper bound on the block's stored keys.
-    pub(in crate::state) fn take(&mut self, change: Change, revision: u64) -> u64 {
-        let Place(group, at) = change.place;
+    pub(in crate::state) fn take(&mut self, change: KeyCountDelta, revision: u64) -> u64 {
+        let BlockPosition(group, at) = change.place;
         let Some(group) = self.groups.get_mut(group) else { return 0 };
         let Some(block) = group.blocks.get_mut(at) else { return 0 };
         let taken = |keys: u64| (keys + change.created).saturating_sub(change.deleted);
@@ -216,12 +220,12 @@ impl Blocks {
     }
 
     /// Replaces blocks with the results of their splits. The first part must have the start of the original block.
-    pub(in crate::state) fn replace(&mut self, mut cuts: Vec<(Place, Vec<Block>)>) {
+    pub(in crate::state) fn replace(&mut self, mut cuts: Vec<(BlockPosition, Vec<Block>)>) {
         // Work backwards, so that the remaining positions stay valid.
         cuts.sort_unstable_by_key(|(place, _)| Reverse(*place));
-        for (Place(group, at), pieces) in cuts {
+        for (BlockPosition(group, at), chunks) in cuts {
             if let Some(group) = self.groups.get_mut(group) {
-                group.blocks.splice(at..=at, pieces);
+                group.blocks.splice(at..=at, chunks);
                 group.keys = group.blocks.iter().map(|block| block.keys).sum();
             }
         }
@@ -345,10 +349,10 @@ mod tests {
             let mut blocks = every_tenth(|_| 10);
             let mut keys = vec![1u64; 10_000];
             for (at, created) in births {
-                blocks.take(Change { place: blocks.place_of(&key(at)), created, deleted: 0 }, 1);
+                blocks.take(KeyCountDelta { place: blocks.place_of(&key(at)), created, deleted: 0 }, 1);
                 keys[usize::from(at)] += created;
             }
-            let places: BTreeSet<Place> = cut.into_iter().map(|at| blocks.place_of(&key(at))).collect();
+            let places: BTreeSet<BlockPosition> = cut.into_iter().map(|at| blocks.place_of(&key(at))).collect();
             let cuts = places.into_iter().map(|place| {
                 let span = blocks.span_of(place);
                 // One block per key, which also forces group splits.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use prost::Message;
 
-use super::blocks::{Block, Blocks, Change, Inner, MAX_KEYS, Place, SPLIT_KEYS, ScanSkip};
+use super::blocks::{Block, BlockPosition, Blocks, Inner, KeyCountDelta, MAX_KEYS, SPLIT_KEYS, ScanSkip};
 use super::key::{IndexSpan, unescape};
 use super::kv::{self, AsOf};
 use super::rows;
@@ -205,7 +205,7 @@ impl Counts {
     /// Applies the creations and deletions of a stored batch that ends at `revision`.
     pub(in crate::state) fn advance(&self, store: &dyn KvStore, revision: u64, lives: &[Life]) -> Result<(), StateError> {
         let changes = self.changes(lives);
-        let mut full: Vec<Place> = Vec::new();
+        let mut full: Vec<BlockPosition> = Vec::new();
         let mut sums = self.0.write();
         sums.revision = revision;
         for change in changes {
@@ -226,8 +226,8 @@ impl Counts {
     }
 
     /// Sums creations and deletions per block under the read lock. Consecutive keys of a range delete share one lookup.
-    fn changes(&self, lives: &[Life]) -> Vec<Change> {
-        let mut changes: Vec<Change> = Vec::new();
+    fn changes(&self, lives: &[Life]) -> Vec<KeyCountDelta> {
+        let mut changes: Vec<KeyCountDelta> = Vec::new();
         let blocks = &self.0.read().blocks;
         for life in lives {
             let (created, deleted) = (u64::from(life.begins), u64::from(!life.begins));
@@ -235,7 +235,7 @@ impl Counts {
                 Some(last) if blocks.holds(last.place, &life.key) => {
                     (last.created, last.deleted) = (last.created + created, last.deleted + deleted)
                 }
-                _ => changes.push(Change {
+                _ => changes.push(KeyCountDelta {
                     place: blocks.place_of(&life.key),
                     created,
                     deleted,
@@ -245,7 +245,7 @@ impl Counts {
         changes
     }
 
-    fn cut(&self, store: &dyn KvStore, place: Place) -> Result<Vec<Block>, StateError> {
+    fn cut(&self, store: &dyn KvStore, place: BlockPosition) -> Result<Vec<Block>, StateError> {
         let (span, block) = {
             let blocks = &self.0.read().blocks;
             (blocks.span_of(place), blocks.get(place).cloned())
@@ -318,7 +318,7 @@ fn cut(store: &dyn KvStore, span: &KeySpan, emptied: u64) -> Result<Vec<Block>, 
     };
     let mut current_block = block(&span.start);
     let mut blocks = Vec::new();
-    let mut is_damaged = false;
+    let mut is_corrupted = false;
     let newest = AsOf {
         store,
         at: u64::MAX,
@@ -327,7 +327,7 @@ fn cut(store: &dyn KvStore, span: &KeySpan, emptied: u64) -> Result<Vec<Block>, 
     kv::walk(newest, IndexSpan::new(span, None, false), false, &mut |user, version| {
         if current_block.stored == SPLIT_KEYS {
             let Some(start) = unescape(user) else {
-                is_damaged = true;
+                is_corrupted = true;
                 return ControlFlow::Break(());
             };
             blocks.push(std::mem::replace(&mut current_block, block(&start)));
@@ -337,7 +337,7 @@ fn cut(store: &dyn KvStore, span: &KeySpan, emptied: u64) -> Result<Vec<Block>, 
         ControlFlow::Continue(())
     })?;
     blocks.push(current_block);
-    if is_damaged { Err(kv::corrupt_index()) } else { Ok(blocks) }
+    if is_corrupted { Err(kv::corrupt_index()) } else { Ok(blocks) }
 }
 
 /// Returns the net change of the key count in the revisions `(from, to]`, or `None` if the cost exceeds `budget` keys.

@@ -133,7 +133,7 @@ fn collect(store: &dyn KvStore, candidate: &Candidate, is_kept: bool, batch: &mu
     let mut from = user.clone();
     from.extend_from_slice(&descending(*revision));
     let mut versions = Vec::new();
-    let mut is_damaged = false;
+    let mut is_corrupted = false;
     store.scan(
         Table::Index,
         (Bound::Included(&from), Bound::Included(&end)),
@@ -144,12 +144,12 @@ fn collect(store: &dyn KvStore, candidate: &Candidate, is_kept: bool, batch: &mu
                 ControlFlow::Continue(())
             }
             None => {
-                is_damaged = true;
+                is_corrupted = true;
                 ControlFlow::Break(())
             }
         },
     )?;
-    if is_damaged {
+    if is_corrupted {
         return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
     }
     let own = versions.first().filter(|version| version.revision == *revision);

@@ -240,22 +240,22 @@ impl Walk {
 /// The first `limit` live keys of the span, in order.
 pub(in crate::state) fn list(index: AsOf<'_>, span: IndexSpan, is_descending: bool, limit: usize) -> Result<Vec<Hit>, StateError> {
     let mut hits = Vec::new();
-    let mut is_damaged = false;
+    let mut is_corrupted = false;
     if limit == 0 {
         return Ok(hits);
     }
     walk(index, span, is_descending, &mut |user, version| {
         match unescape(user) {
             Some(key) => hits.push(Hit { key, version }),
-            None => is_damaged = true,
+            None => is_corrupted = true,
         }
-        if is_damaged || hits.len() >= limit {
+        if is_corrupted || hits.len() >= limit {
             ControlFlow::Break(())
         } else {
             ControlFlow::Continue(())
         }
     })?;
-    if is_damaged { Err(corrupt_index()) } else { Ok(hits) }
+    if is_corrupted { Err(corrupt_index()) } else { Ok(hits) }
 }
 
 /// Counts live keys with a scan that stops once the count exceeds `max`.

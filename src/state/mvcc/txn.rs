@@ -7,7 +7,7 @@ use super::keyspace::{Choice, Current, Keyspace};
 use super::row::Version;
 use crate::state::error::StateError;
 use crate::state::log::command::{Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, SortBy, Txn, TxnGet, TxnOpBody};
-use crate::state::log::outcome::{Refusal, TxnResponse};
+use crate::state::log::outcome::{CommandError, TxnResponse};
 
 /// Limit of a get without an explicit limit. Equal to the default of a list request.
 const DEFAULT_GET_LIMIT: u64 = 1000;
@@ -17,14 +17,14 @@ const RESPONSE_OVERHEAD: u64 = 64;
 /// Reason for not executing a transaction.
 pub(in crate::state) enum Stop {
     /// A deterministic rejection, identical on all members.
-    Refused(Refusal),
+    Refused(CommandError),
     /// A local failure.
     Failed(StateError),
 }
 
-impl From<Refusal> for Stop {
-    fn from(refusal: Refusal) -> Stop {
-        Stop::Refused(refusal)
+impl From<CommandError> for Stop {
+    fn from(rejection: CommandError) -> Stop {
+        Stop::Refused(rejection)
     }
 }
 
@@ -62,7 +62,7 @@ impl Bounds {
         Bounds {
             max_keys: bound(txn.max_keys),
             keys: 0,
-            max_bytes: bound(txn.max_answer_bytes),
+            max_bytes: bound(txn.max_response_bytes),
             bytes: 0,
         }
     }
@@ -71,18 +71,18 @@ impl Bounds {
         self.max_keys.saturating_sub(self.keys)
     }
 
-    fn charge_keys(&mut self, keys: u64) -> Result<(), Refusal> {
+    fn charge_keys(&mut self, keys: u64) -> Result<(), CommandError> {
         self.keys = self.keys.saturating_add(keys);
         if self.keys > self.max_keys {
-            return Err(Refusal::TooManyKeys { max: self.max_keys });
+            return Err(CommandError::TooManyKeys { max: self.max_keys });
         }
         Ok(())
     }
 
-    fn answer(&mut self, bytes: u64) -> Result<(), Refusal> {
+    fn answer(&mut self, bytes: u64) -> Result<(), CommandError> {
         self.bytes = self.bytes.saturating_add(bytes);
         if self.bytes > self.max_bytes {
-            return Err(Refusal::AnswerTooLarge { max: self.max_bytes });
+            return Err(CommandError::ResponseTooLarge { max: self.max_bytes });
         }
         Ok(())
     }
@@ -180,17 +180,17 @@ impl<'a> Path<'a> {
 }
 
 /// Rejects gets at compacted or future revisions.
-pub(in crate::state) fn check_revisions(operations: &[&Step<'_>], compacted_revision: u64, current: u64) -> Result<(), Refusal> {
+pub(in crate::state) fn check_revisions(operations: &[&Step<'_>], compacted_revision: u64, current: u64) -> Result<(), CommandError> {
     for step in operations {
         if let Step::Get(TxnGet {
             revision: Some(revision), ..
         }) = step
         {
             if *revision > current {
-                return Err(Refusal::FutureRevision { current });
+                return Err(CommandError::FutureRevision { current });
             }
             if *revision < compacted_revision {
-                return Err(Refusal::Compacted { compacted_revision });
+                return Err(CommandError::Compacted { compacted_revision });
             }
         }
     }

@@ -119,11 +119,11 @@ impl StateReader {
     /// Collects keys up to the next folder, the page limit or the end of the range. Returns `true` if it stopped at a folder.
     fn read_to_folder(&self, query: &FolderQuery, span: &KeySpan, at: u64, found: &mut Found) -> Result<bool, StateError> {
         let range = &query.range;
-        let (mut is_folder, mut is_damaged) = (false, false);
+        let (mut is_folder, mut is_corrupted) = (false, false);
         let index_span = IndexSpan::new(span, None, range.descending);
         kv::walk(self.index(at), index_span, range.descending, &mut |user, version| {
             let Some(key) = unescape(user) else {
-                is_damaged = true;
+                is_corrupted = true;
                 return ControlFlow::Break(());
             };
             if found.hits.len() + found.folders.len() >= range.limit || found.bytes > range.max_bytes as u64 {
@@ -143,7 +143,7 @@ impl StateReader {
             found.hits.push(Hit { key, version });
             ControlFlow::Continue(())
         })?;
-        if is_damaged {
+        if is_corrupted {
             return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
         }
         Ok(is_folder)

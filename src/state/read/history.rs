@@ -10,7 +10,7 @@ use crate::state::mvcc::key::{descending, escaped, last_of, row_key, split_index
 use crate::state::mvcc::kv;
 use crate::state::mvcc::row::{Origin, Row, Version};
 use crate::state::shared::Pin;
-use crate::state::watch::{Change, Shareable, WatchFilter};
+use crate::state::watch::{RevisionEvents, Shareable, WatchFilter};
 use crate::store::{Order, Table};
 
 /// Maximum rows per store scan. Bounds the time for which an engine lock is held.
@@ -52,7 +52,7 @@ pub struct PastChange {
     /// Name of the user at that time. `None` for lease expiry and without authentication.
     pub user: Option<String>,
     /// The change.
-    pub change: Change,
+    pub change: RevisionEvents,
 }
 
 /// Rows by revision, newest first.
@@ -122,11 +122,11 @@ impl StateReader {
         let store = &*self.shared.store;
         let user = escaped(key);
         let from = [&user[..], &descending(below.saturating_sub(1))].concat();
-        let (mut versions, mut has_more, mut is_damaged) = (Vec::new(), false, false);
+        let (mut versions, mut has_more, mut is_corrupted) = (Vec::new(), false, false);
         let visit = &mut |index_key: &[u8], record: &[u8]| {
             let version = split_index_key(index_key).and_then(|(_, revision)| Version::decode_index(revision, record));
             let Some(version) = version else {
-                is_damaged = true;
+                is_corrupted = true;
                 return ControlFlow::Break(());
             };
             if version.revision >= kept.oldest_changes || !version.is_tombstone {
@@ -147,7 +147,7 @@ impl StateReader {
             Order::Asc,
             visit,
         )?;
-        if is_damaged {
+        if is_corrupted {
             return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
         }
         let (mut rows, mut bytes) = (Rows::new(), 0);

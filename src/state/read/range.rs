@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::reader::StateReader;
 use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy, Txn};
-use crate::state::log::outcome::{KeyValue, Refusal, Success, TxnResult};
+use crate::state::log::outcome::{CommandError, KeyValue, Success, TxnResult};
 use crate::state::mvcc::key::IndexSpan;
 use crate::state::mvcc::keyspace::{Changed, Choice, Current, Keyspace};
 use crate::state::mvcc::kv::{self, Hit};
@@ -167,13 +167,13 @@ impl StateReader {
     }
 
     /// Executes a read-only transaction. Returns the revision of the read and the result.
-    pub fn read_txn(&self, txn: &Txn) -> Result<(u64, Result<Success, Refusal>), ReadError> {
+    pub fn read_txn(&self, txn: &Txn) -> Result<(u64, Result<Success, CommandError>), ReadError> {
         let pin = self.pin(None)?;
         let result = self.read_txn_at(txn, pin.revision);
         pin.check()?;
         match result {
             Ok(success) => Ok((pin.revision, Ok(success))),
-            Err(Stop::Refused(refusal)) => Ok((pin.revision, Err(refusal))),
+            Err(Stop::Refused(rejection)) => Ok((pin.revision, Err(rejection))),
             Err(Stop::Failed(error)) => Err(error.into()),
         }
     }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 pub use super::range::{RangePage, RangeQuery};
 pub use crate::state::error::ReadError;
-use crate::state::log::Applied;
+use crate::state::log::LogPosition;
 use crate::state::log::auth_command::CallerId;
 use crate::state::log::command::{HashReport, MemberRecord};
 use crate::state::log::outcome::KeyValue;
 use crate::state::mvcc::kv::{self, AsOf};
 use crate::state::mvcc::row::{key_value, missing_row, share};
 pub use crate::state::shared::Pin;
-use crate::state::shared::Shared;
+use crate::state::shared::StateShared;
 pub use crate::state::tables::lease::LeaseInfo;
 use crate::state::watch::{WatchFilter, Watcher};
 
@@ -35,7 +35,7 @@ pub enum Admission {
 /// A read handle for the state.
 #[derive(Clone)]
 pub struct StateReader {
-    pub(in crate::state) shared: Arc<Shared>,
+    pub(in crate::state) shared: Arc<StateShared>,
 }
 
 impl std::fmt::Debug for StateReader {
@@ -58,8 +58,8 @@ impl StateReader {
     }
 
     /// Returns the applied log position.
-    pub fn applied(&self) -> Applied {
-        self.shared.with(|published| Applied {
+    pub fn applied(&self) -> LogPosition {
+        self.shared.with(|published| LogPosition {
             index: published.meta.applied_index,
             term: published.meta.applied_term,
             conf_state: (*published.conf_state).clone(),
@@ -265,8 +265,8 @@ impl StateReader {
     }
 
     /// Whether a response is stored for this `Idempotency-Key`. Store errors yield `false`, because apply will report them.
-    pub fn has_answer(&self, key: &str, caller: Option<CallerId>) -> bool {
-        let owner = self.has_users().then(|| caller.unwrap_or_default());
+    pub fn has_stored_result(&self, key: &str, caller: Option<CallerId>) -> bool {
+        let owner = self.is_auth_enabled().then(|| caller.unwrap_or_default());
         let is_there = |key: &str| {
             let record = self.shared.store.get(crate::store::Table::Idempotency, key.as_bytes());
             record.is_ok_and(|record| record.is_some())

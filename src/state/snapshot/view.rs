@@ -11,12 +11,12 @@ use prost::Message;
 
 use crate::state::core::Core;
 use crate::state::error::StateError;
-use crate::state::log::{Applied, level};
+use crate::state::log::{LogPosition, level};
 use crate::state::mvcc::gc::{CURSOR_KEY, Cursor};
 use crate::state::mvcc::key::{row_key, split_index_key, split_row_key};
 use crate::state::mvcc::kv::newest;
 use crate::state::mvcc::row::{Row, Version};
-use crate::state::shared::{Pin, Shared};
+use crate::state::shared::{Pin, StateShared};
 use crate::state::tables::divergence::REPORTS_KEY;
 use crate::state::tables::meta::{META_KEY, SAMPLES_KEY};
 use crate::state::tables::migrate::{self, TABLES_KEY};
@@ -41,7 +41,7 @@ pub struct Record {
 /// While it exists, garbage collection does not advance beyond its compacted revision.
 pub struct SnapshotView {
     /// The applied log position.
-    pub applied: Applied,
+    pub applied: LogPosition,
     /// The revision of the view.
     pub revision: u64,
     /// The view contains no history below this revision.
@@ -51,7 +51,7 @@ pub struct SnapshotView {
     /// The feature level that its records need.
     pub feature_level: u32,
     core: Core,
-    shared: Arc<Shared>,
+    shared: Arc<StateShared>,
     pin: Pin,
     stage: Stage,
     /// Key of the last record scanned in the current stage.
@@ -94,7 +94,7 @@ impl Stage {
 }
 
 impl SnapshotView {
-    pub(in crate::state) fn new(core: Core, applied: Applied, shared: Arc<Shared>, pin: Pin) -> SnapshotView {
+    pub(in crate::state) fn new(core: Core, applied: LogPosition, shared: Arc<StateShared>, pin: Pin) -> SnapshotView {
         SnapshotView {
             applied,
             revision: core.meta.revision,
@@ -208,7 +208,7 @@ impl SnapshotView {
         let oldest_changes = self.core.meta.oldest_changes();
         let mut last = self.after.clone();
         let (mut is_key_done, mut rows_due) = (self.is_key_done, self.rows_due);
-        let (mut seen, mut bytes, mut has_more, mut is_damaged) = (0, 0, false, false);
+        let (mut seen, mut bytes, mut has_more, mut is_corrupted) = (0, 0, false, false);
         self.shared.store.scan(
             Table::Index,
             (Self::lower_bound(self.after.as_deref()), Bound::Unbounded),
@@ -220,7 +220,7 @@ impl SnapshotView {
                 }
                 seen += 1;
                 let Some((user, made)) = split_index_key(key) else {
-                    is_damaged = true;
+                    is_corrupted = true;
                     return ControlFlow::Break(());
                 };
                 let is_same_key = last
@@ -233,7 +233,7 @@ impl SnapshotView {
                     return ControlFlow::Continue(());
                 }
                 let Some(version) = Version::decode_index(made, record) else {
-                    is_damaged = true;
+                    is_corrupted = true;
                     return ControlFlow::Break(());
                 };
                 is_key_done = made <= compacted;
@@ -249,7 +249,7 @@ impl SnapshotView {
                 ControlFlow::Continue(())
             },
         )?;
-        if is_damaged {
+        if is_corrupted {
             return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
         }
         (self.after, self.is_key_done, self.rows_due) = (last, is_key_done, rows_due);

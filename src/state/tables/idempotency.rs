@@ -13,7 +13,7 @@ use crate::state::error::StateError;
 use crate::state::log::auth_command::CallerId;
 use crate::state::log::command::Idempotency;
 use crate::state::log::level::decode_whole;
-use crate::state::log::outcome::{Outcome, Refusal};
+use crate::state::log::outcome::{CommandError, CommandResult};
 use crate::state::log::record::OutcomeRecord;
 use crate::store::{KvStore, Table, WriteBatch};
 
@@ -32,7 +32,7 @@ struct IdempotencyRecord {
 
 /// Statistics of the table.
 #[derive(Debug, Clone, Copy, Default)]
-pub(in crate::state) struct Figures {
+pub(in crate::state) struct IdempotencyStats {
     /// Stamp of the oldest record.
     pub(in crate::state) oldest_ms: Option<u64>,
     /// Number of records.
@@ -83,12 +83,12 @@ impl IdempotencyTable {
         owner: Option<CallerId>,
         tier: Option<Tier>,
         revision: u64,
-    ) -> Result<Option<Outcome>, StateError> {
-        let refuse = |refusal| {
-            Ok(Some(Outcome {
+    ) -> Result<Option<CommandResult>, StateError> {
+        let refuse = |rejection| {
+            Ok(Some(CommandResult {
                 revision,
                 replayed: false,
-                result: Err(refusal),
+                result: Err(rejection),
             }))
         };
         if mutant!(ForgetIdempotency) {
@@ -96,18 +96,22 @@ impl IdempotencyTable {
         }
         let Some(record) = self.find(wanted, owner) else {
             let is_full = !self.has_capacity(wanted, owner, tier);
-            return if is_full { refuse(Refusal::IdempotencyTableFull) } else { Ok(None) };
+            return if is_full {
+                refuse(CommandError::IdempotencyTableFull)
+            } else {
+                Ok(None)
+            };
         };
         let record = IdempotencyRecord::decode(Bytes::from_owner(record.clone()))
             .map_err(|error| StateError::Corrupt(format!("an idempotency record: {error}")))?;
         if record.fingerprint != wanted.fingerprint {
-            return refuse(Refusal::IdempotencyKeyReused);
+            return refuse(CommandError::IdempotencyKeyReused);
         }
         let outcome = record
             .outcome
             .into_outcome()
             .ok_or_else(|| StateError::Corrupt("an idempotency record has no outcome".into()))?;
-        Ok(Some(Outcome { replayed: true, ..outcome }))
+        Ok(Some(CommandResult { replayed: true, ..outcome }))
     }
 
     /// Returns whether the owner may add a record. Without a tier, only the totals count.
@@ -149,7 +153,7 @@ impl IdempotencyTable {
     }
 
     /// Stores the result of a command if it is replayable (2xx, 404, 412).
-    pub(in crate::state) fn record(&mut self, wanted: &Idempotency, owner: Option<CallerId>, stamp_ms: u64, outcome: &Outcome) {
+    pub(in crate::state) fn record(&mut self, wanted: &Idempotency, owner: Option<CallerId>, stamp_ms: u64, outcome: &CommandResult) {
         let Some(outcome) = OutcomeRecord::from_outcome(outcome) else {
             return;
         };
@@ -189,8 +193,8 @@ impl IdempotencyTable {
         }
     }
 
-    pub(in crate::state) fn figures(&self) -> Figures {
-        Figures {
+    pub(in crate::state) fn metrics(&self) -> IdempotencyStats {
+        IdempotencyStats {
             oldest_ms: self.by_stamp.get_min().map(|(stamp_ms, _)| *stamp_ms),
             records: self.by_key.len(),
             of_users: self.of_users,

@@ -16,7 +16,7 @@ use super::meta::ConfRecord;
 use crate::state::error::StateError;
 use crate::state::log::command::{MemberRecord, MemberRole, MemberUpdate, MembershipChange};
 use crate::state::log::level::decode_whole;
-use crate::state::log::outcome::{ConflictCode, Refusal};
+use crate::state::log::outcome::{CommandError, ConflictCode};
 use crate::store::{KvStore, Table, WriteBatch};
 
 const PRESENT: u8 = 1;
@@ -30,8 +30,8 @@ pub(in crate::state) struct Members {
     dirty: BTreeSet<u64>,
 }
 
-fn conflict(code: ConflictCode, detail: String) -> Refusal {
-    Refusal::Conflict { code, detail }
+fn conflict(code: ConflictCode, detail: String) -> CommandError {
+    CommandError::Conflict { code, detail }
 }
 
 impl Members {
@@ -87,9 +87,9 @@ impl Members {
             .all(|member| member.feature_level == 0 || member.feature_level >= level)
     }
 
-    pub(in crate::state) fn update(&mut self, update: &MemberUpdate) -> Result<(), Refusal> {
+    pub(in crate::state) fn update(&mut self, update: &MemberUpdate) -> Result<(), CommandError> {
         let Some(known) = self.present.get(&update.id) else {
-            return Err(Refusal::MemberNotFound { id: update.id });
+            return Err(CommandError::MemberNotFound { id: update.id });
         };
         let mut member = known.clone();
         if let Some(incarnation) = update.incarnation {
@@ -124,7 +124,7 @@ impl Members {
         Ok(())
     }
 
-    fn check_peer_url(&self, id: u64, peer_url: &str) -> Result<(), Refusal> {
+    fn check_peer_url(&self, id: u64, peer_url: &str) -> Result<(), CommandError> {
         match self.present.values().find(|other| other.id != id && other.peer_url == peer_url) {
             Some(other) => Err(conflict(
                 ConflictCode::MemberExists,
@@ -135,7 +135,12 @@ impl Members {
     }
 
     /// Validates a membership change against the current configuration and the corresponding Raft change.
-    pub(in crate::state) fn check(&self, conf: &ConfRecord, raft_change: &ConfChangeV2, change: &MembershipChange) -> Result<(), Refusal> {
+    pub(in crate::state) fn check(
+        &self,
+        conf: &ConfRecord,
+        raft_change: &ConfChangeV2,
+        change: &MembershipChange,
+    ) -> Result<(), CommandError> {
         if conf.is_joint() {
             return Err(conflict(
                 ConflictCode::ChangeInProgress,
@@ -147,7 +152,7 @@ impl Members {
         }
         for id in &change.promote {
             if !self.present.contains_key(id) {
-                return Err(Refusal::MemberNotFound { id: *id });
+                return Err(CommandError::MemberNotFound { id: *id });
             }
             if !conf.learners.contains(id) {
                 return Err(conflict(ConflictCode::NotALearner, format!("member {id} is not a learner")));
@@ -155,11 +160,11 @@ impl Members {
         }
         for id in &change.remove {
             if !self.present.contains_key(id) {
-                return Err(Refusal::MemberNotFound { id: *id });
+                return Err(CommandError::MemberNotFound { id: *id });
             }
         }
         if change.replaces != 0 && !self.present.contains_key(&change.replaces) {
-            return Err(Refusal::MemberNotFound { id: change.replaces });
+            return Err(CommandError::MemberNotFound { id: change.replaces });
         }
         check_agreement(raft_change, change)?;
         let keeps_a_voter = conf.voters.iter().any(|id| !change.remove.contains(id)) || !change.promote.is_empty();
@@ -172,7 +177,7 @@ impl Members {
         Ok(())
     }
 
-    fn check_add(&self, member: &MemberRecord) -> Result<(), Refusal> {
+    fn check_add(&self, member: &MemberRecord) -> Result<(), CommandError> {
         if member.id == 0 {
             return Err(conflict(ConflictCode::UnsafeChange, "0 is not a valid member ID".into()));
         }
@@ -233,7 +238,7 @@ fn record_key(kind: u8, id: u64) -> Vec<u8> {
 }
 
 /// Checks that the Raft change and the membership change are equivalent and name each ID once.
-fn check_agreement(raft_change: &ConfChangeV2, change: &MembershipChange) -> Result<(), Refusal> {
+fn check_agreement(raft_change: &ConfChangeV2, change: &MembershipChange) -> Result<(), CommandError> {
     let ids_of = |kind| {
         let changes = raft_change.get_changes().iter();
         let mut ids: Vec<u64> = changes

@@ -327,8 +327,8 @@ mod tests {
             store.write(batch).unwrap();
             assert_eq!(MetaRecord::load(&store, 2).unwrap(), meta);
         }
-        let refused = MetaRecord::load(&store, 1).unwrap_err();
-        assert!(matches!(refused, StateError::NewerState { level: 2, own: 1 }), "{refused}");
+        let failed = MetaRecord::load(&store, 1).unwrap_err();
+        assert!(matches!(failed, StateError::NewerState { level: 2, own: 1 }), "{failed}");
     }
 
     #[test]

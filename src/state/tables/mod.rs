@@ -18,7 +18,7 @@ type Take<'a> = dyn FnMut(&[u8], &[u8]) -> Option<()> + 'a;
 
 /// Calls `take` for every record of the table.
 pub(super) fn read_all(store: &dyn KvStore, table: Table, take: &mut Take<'_>) -> Result<(), StateError> {
-    let mut is_damaged = false;
+    let mut is_corrupted = false;
     store.scan(
         table,
         (Bound::Unbounded, Bound::Unbounded),
@@ -26,12 +26,12 @@ pub(super) fn read_all(store: &dyn KvStore, table: Table, take: &mut Take<'_>) -
         &mut |key, record| match take(key, record) {
             Some(()) => ControlFlow::Continue(()),
             None => {
-                is_damaged = true;
+                is_corrupted = true;
                 ControlFlow::Break(())
             }
         },
     )?;
-    if is_damaged {
+    if is_corrupted {
         Err(StateError::Corrupt(format!(
             "a record of table {table:?} cannot be decoded or has unknown fields"
         )))

@@ -14,7 +14,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use crate::state::error::StateError;
 use crate::state::log::command::{Body, Command};
 use crate::state::log::level::{SECOND, decode_whole};
-use crate::state::log::outcome::{DeleteResult, Outcome, PutResult, Refusal, Success, TxnResponse, TxnResult};
+use crate::state::log::outcome::{CommandError, CommandResult, DeleteResult, PutResult, Success, TxnResponse, TxnResult};
 use crate::state::log::record::OutcomeRecord;
 use crate::store::{KvStore, Table, WriteBatch};
 
@@ -52,7 +52,7 @@ impl Code {
         }
     }
 
-    fn of(command: &Command, outcome: &Outcome) -> Code {
+    fn of(command: &Command, outcome: &CommandResult) -> Code {
         let wants_prev = match &command.body {
             Some(Body::Put(put)) => put.want_prev,
             Some(Body::Delete(delete)) => delete.want_prev,
@@ -72,13 +72,13 @@ impl Code {
             }
             Ok(Success::Delete(DeleteResult { prev: None })) if !wants_prev => Code::Deleted,
             Ok(Success::Done) => Code::Done,
-            Err(Refusal::NotFound) => Code::NotFound,
+            Err(CommandError::NotFound) => Code::NotFound,
             _ => Code::Unknown,
         }
     }
 
     /// Encodes the additional results that are stored since feature level 2.
-    fn since_2(outcome: &Outcome) -> (Code, Option<Arc<[u8]>>) {
+    fn since_2(outcome: &CommandResult) -> (Code, Option<Arc<[u8]>>) {
         match &outcome.result {
             // A result replayed from an idempotency record is not recomputed, because that record provides it.
             Ok(Success::Txn(TxnResult { responses, .. })) if !outcome.replayed && !responses.iter().any(TxnResponse::has_changed) => {
@@ -113,26 +113,26 @@ struct Block {
 }
 
 impl Block {
-    fn seen(&self, offset: u8) -> Seen {
+    fn seen(&self, offset: u8) -> SequenceStatus {
         let found = self.done.binary_search_by_key(&offset, |done| done.offset);
         match found.ok().and_then(|at| self.done.get(at)) {
-            None => Seen::Fresh,
-            Some(done) if done.code == Code::Read => Seen::Read { revision: done.revision },
-            Some(done) => Seen::Applied(self.outcome(done)),
+            None => SequenceStatus::Fresh,
+            Some(done) if done.code == Code::Read => SequenceStatus::Read { revision: done.revision },
+            Some(done) => SequenceStatus::Applied(self.outcome(done)),
         }
     }
 
     /// Rebuilds the result, or returns `AlreadyApplied` if it was not stored.
-    fn outcome(&self, done: &Done) -> Outcome {
+    fn outcome(&self, done: &Done) -> CommandResult {
         let result = match done.code {
-            Code::Unknown | Code::Read => Err(Refusal::AlreadyApplied),
+            Code::Unknown | Code::Read => Err(CommandError::AlreadyApplied),
             Code::Kept => {
                 let record = self
                     .kept
                     .get(&done.offset)
                     .and_then(|record| OutcomeRecord::decode(&record[..]).ok());
                 let outcome = record.and_then(OutcomeRecord::into_outcome);
-                outcome.map_or(Err(Refusal::AlreadyApplied), |outcome| outcome.result)
+                outcome.map_or(Err(CommandError::AlreadyApplied), |outcome| outcome.result)
             }
             Code::Created => Ok(Success::Put(PutResult {
                 created: true,
@@ -145,10 +145,10 @@ impl Block {
                 lease: 0,
             })),
             Code::Deleted => Ok(Success::Delete(DeleteResult { prev: None })),
-            Code::NotFound => Err(Refusal::NotFound),
+            Code::NotFound => Err(CommandError::NotFound),
             Code::Done => Ok(Success::Done),
         };
-        Outcome {
+        CommandResult {
             revision: done.revision,
             replayed: true,
             result,
@@ -175,11 +175,11 @@ struct HeaderRecord {
 
 /// Status of a sequence number.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::state) enum Seen {
+pub(in crate::state) enum SequenceStatus {
     /// Not applied yet.
     Fresh,
     /// Applied, with the rebuilt result.
-    Applied(Outcome),
+    Applied(CommandResult),
     /// Applied as a transaction without changes, whose result can be recomputed at this revision.
     Read {
         /// The revision.
@@ -251,24 +251,28 @@ impl Sessions {
     }
 
     /// Returns the status of a sequence number of the member's current boot.
-    pub(in crate::state) fn seen(&self, member: u64, seq: u64) -> Seen {
+    pub(in crate::state) fn seen(&self, member: u64, seq: u64) -> SequenceStatus {
         let Some(session) = self.by_member.get(&member) else {
-            return Seen::Fresh;
+            return SequenceStatus::Fresh;
         };
         if mutant!(ApplyTwice) {
-            return Seen::Fresh;
+            return SequenceStatus::Fresh;
         }
         if seq < session.low_water {
-            return if mutant!(ForgetLowWater) { Seen::Fresh } else { Seen::Dropped };
+            return if mutant!(ForgetLowWater) {
+                SequenceStatus::Fresh
+            } else {
+                SequenceStatus::Dropped
+            };
         }
         let Some(block) = session.blocks.get(&(seq / BLOCK)) else {
-            return Seen::Fresh;
+            return SequenceStatus::Fresh;
         };
         block.seen((seq % BLOCK) as u8)
     }
 
     /// Records an applied command in the format of `cluster_level`.
-    pub(in crate::state) fn record(&mut self, member: u64, command: &Command, outcome: &Outcome, cluster_level: u32) {
+    pub(in crate::state) fn record(&mut self, member: u64, command: &Command, outcome: &CommandResult, cluster_level: u32) {
         let Some(session) = self.by_member.get_mut(&member) else {
             return;
         };

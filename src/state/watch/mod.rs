@@ -16,7 +16,7 @@ use super::log::outcome::KeyValue;
 use super::mvcc::key::{row_key, split_row_key};
 use super::mvcc::kv;
 use super::mvcc::row::{Row, key_value, share};
-use super::shared::{Epoch, Shared};
+use super::shared::{Epoch, StateShared};
 use crate::store::{KvStore, Order, Table};
 
 /// Maximum number of revisions per batch.
@@ -73,7 +73,7 @@ pub struct Event {
 
 /// All events of one revision that pass the filter; never empty.
 #[derive(Debug, Clone)]
-pub struct Change {
+pub struct RevisionEvents {
     /// The revision.
     pub revision: u64,
     /// Its events, in the order of the command.
@@ -82,7 +82,7 @@ pub struct Change {
     pub encoded: Arc<Encoded>,
 }
 
-/// Cached encodings of a [`Change`] or a batch of [`Changes`], filled in by the API layer.
+/// Cached encodings of a [`RevisionEvents`] or a batch of [`Changes`], filled in by the API layer.
 #[derive(Debug, Default)]
 pub struct Encoded {
     /// As messages of a `text/event-stream`.
@@ -99,12 +99,12 @@ pub struct Changes(Arc<Batch>);
 
 #[derive(Debug)]
 struct Batch {
-    changes: Vec<Change>,
+    changes: Vec<RevisionEvents>,
     encoded: Encoded,
 }
 
 impl Changes {
-    fn new(changes: Vec<Change>) -> Changes {
+    fn new(changes: Vec<RevisionEvents>) -> Changes {
         Changes(Arc::new(Batch {
             changes,
             encoded: Encoded::default(),
@@ -118,17 +118,17 @@ impl Changes {
 }
 
 impl Deref for Changes {
-    type Target = [Change];
+    type Target = [RevisionEvents];
 
-    fn deref(&self) -> &[Change] {
+    fn deref(&self) -> &[RevisionEvents] {
         &self.0.changes
     }
 }
 
-impl Change {
+impl RevisionEvents {
     /// A change with nothing encoded yet.
-    pub fn new(revision: u64, events: Arc<[Event]>) -> Change {
-        Change {
+    pub fn new(revision: u64, events: Arc<[Event]>) -> RevisionEvents {
+        RevisionEvents {
             revision,
             events,
             encoded: Arc::default(),
@@ -137,8 +137,8 @@ impl Change {
 }
 
 /// Ignores the cached encodings.
-impl PartialEq for Change {
-    fn eq(&self, other: &Change) -> bool {
+impl PartialEq for RevisionEvents {
+    fn eq(&self, other: &RevisionEvents) -> bool {
         self.revision == other.revision && self.events == other.events
     }
 }
@@ -147,8 +147,8 @@ impl PartialEq for Change {
 pub(super) struct Shareable {
     revision: u64,
     rows: Vec<Arc<[u8]>>,
-    plain: OnceLock<Change>,
-    with_prev: OnceLock<Change>,
+    plain: OnceLock<RevisionEvents>,
+    with_prev: OnceLock<RevisionEvents>,
 }
 
 impl Shareable {
@@ -170,7 +170,7 @@ impl Shareable {
     }
 
     /// All events of the revision, before any filter.
-    fn change(&self, shared: &Shared, want_prev: bool) -> Result<Change, StateError> {
+    fn change(&self, shared: &StateShared, want_prev: bool) -> Result<RevisionEvents, StateError> {
         let slot = if want_prev { &self.with_prev } else { &self.plain };
         if let Some(change) = slot.get() {
             return Ok(change.clone());
@@ -192,16 +192,16 @@ impl Shareable {
                 prev,
             });
         }
-        Ok(slot.get_or_init(|| Change::new(self.revision, events.into())).clone())
+        Ok(slot.get_or_init(|| RevisionEvents::new(self.revision, events.into())).clone())
     }
 
-    pub(super) fn filtered(&self, shared: &Shared, filter: &WatchFilter) -> Result<Option<Change>, StateError> {
+    pub(super) fn filtered(&self, shared: &StateShared, filter: &WatchFilter) -> Result<Option<RevisionEvents>, StateError> {
         let change = self.change(shared, filter.want_prev)?;
         let passing = change.events.iter().filter(|event| filter.passes(event)).count();
         Ok(match passing {
             0 => None,
             all if all == change.events.len() => Some(change),
-            _ => Some(Change::new(
+            _ => Some(RevisionEvents::new(
                 self.revision,
                 change.events.iter().filter(|event| filter.passes(event)).cloned().collect(),
             )),
@@ -211,7 +211,7 @@ impl Shareable {
 
 /// Returns the key's state before `revision`, or `None` if it did not exist or is compacted. Several changes in one revision all report the
 /// same previous state.
-fn previous(shared: &Shared, revision: u64, key: &[u8]) -> Result<Option<KeyValue>, StateError> {
+fn previous(shared: &StateShared, revision: u64, key: &[u8]) -> Result<Option<KeyValue>, StateError> {
     let before = revision - 1;
     let version = kv::newest(&*shared.store, key, before, &mut Vec::new())?.filter(|version| !version.is_tombstone);
     let row = match &version {
@@ -262,7 +262,7 @@ pub(super) struct CachedBatch {
 /// An open watch. It reads recent revisions from memory and falls back to the history when it lags. It never blocks the writer or holds
 /// more than one batch.
 pub struct Watcher {
-    shared: Arc<Shared>,
+    shared: Arc<StateShared>,
     group: Arc<Group>,
     filter: WatchFilter,
     /// All events up to this revision were delivered or filtered out. Can be a future revision.
@@ -274,7 +274,7 @@ pub struct Watcher {
 /// Observes the progress of a [`Watcher`] from another task.
 #[derive(Clone)]
 pub struct WatchMark {
-    shared: Arc<Shared>,
+    shared: Arc<StateShared>,
     group: Arc<Group>,
     taken: Arc<AtomicU64>,
 }
@@ -320,7 +320,7 @@ enum Plan {
 }
 
 impl Watcher {
-    pub(super) fn open(shared: Arc<Shared>, filter: WatchFilter, after_revision: u64) -> Result<Watcher, ReadError> {
+    pub(super) fn open(shared: Arc<StateShared>, filter: WatchFilter, after_revision: u64) -> Result<Watcher, ReadError> {
         let group = {
             let mut hub = shared.hub.lock();
             check_history(&shared, after_revision)?;
@@ -547,7 +547,7 @@ fn cut(mut revisions: Vec<(u64, Option<Arc<Shareable>>)>, position: u64) -> Plan
 }
 
 /// Checks that the history after `position` is complete. Called after a read, it proves that no rows were collected during the read.
-fn check_history(shared: &Shared, position: u64) -> Result<(), ReadError> {
+fn check_history(shared: &StateShared, position: u64) -> Result<(), ReadError> {
     if position.saturating_add(1) < shared.oldest_changes() {
         let compacted_revision = shared.compacted_revision();
         Err(ReadError::Compacted { compacted_revision })

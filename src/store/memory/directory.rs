@@ -31,60 +31,60 @@ struct Group {
 
 /// Position of a page.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place(usize, usize);
+pub(super) struct PagePosition(usize, usize);
 
 impl Directory {
     /// The page that a key belongs to; `None` if it is below the first separator.
-    pub(super) fn find(&self, key: &[u8]) -> Option<Place> {
+    pub(super) fn find(&self, key: &[u8]) -> Option<PagePosition> {
         let group = self.groups.partition_point(|group| group.first() <= key).checked_sub(1)?;
-        Some(Place(group, self.groups[group].find(key)))
+        Some(PagePosition(group, self.groups[group].find(key)))
     }
 
-    pub(super) fn first(&self) -> Option<Place> {
-        (!self.groups.is_empty()).then_some(Place(0, 0))
+    pub(super) fn first(&self) -> Option<PagePosition> {
+        (!self.groups.is_empty()).then_some(PagePosition(0, 0))
     }
 
-    pub(super) fn last(&self) -> Option<Place> {
+    pub(super) fn last(&self) -> Option<PagePosition> {
         let group = self.groups.len().checked_sub(1)?;
-        Some(Place(group, self.groups[group].pages.len() - 1))
+        Some(PagePosition(group, self.groups[group].pages.len() - 1))
     }
 
-    pub(super) fn next(&self, Place(group, at): Place) -> Option<Place> {
+    pub(super) fn next(&self, PagePosition(group, at): PagePosition) -> Option<PagePosition> {
         if at + 1 < self.groups[group].pages.len() {
-            return Some(Place(group, at + 1));
+            return Some(PagePosition(group, at + 1));
         }
-        (group + 1 < self.groups.len()).then_some(Place(group + 1, 0))
+        (group + 1 < self.groups.len()).then_some(PagePosition(group + 1, 0))
     }
 
-    pub(super) fn previous(&self, Place(group, at): Place) -> Option<Place> {
+    pub(super) fn previous(&self, PagePosition(group, at): PagePosition) -> Option<PagePosition> {
         if let Some(at) = at.checked_sub(1) {
-            return Some(Place(group, at));
+            return Some(PagePosition(group, at));
         }
         let group = group.checked_sub(1)?;
-        Some(Place(group, self.groups[group].pages.len() - 1))
+        Some(PagePosition(group, self.groups[group].pages.len() - 1))
     }
 
     /// Iterates forwards from `place`.
-    pub(super) fn up_from(&self, place: Option<Place>) -> impl Iterator<Item = &Page> {
+    pub(super) fn up_from(&self, place: Option<PagePosition>) -> impl Iterator<Item = &Page> {
         successors(place, |place| self.next(*place)).map(|place| self.page(place))
     }
 
     /// Iterates backwards from `place`.
-    pub(super) fn down_from(&self, place: Option<Place>) -> impl Iterator<Item = &Page> {
+    pub(super) fn down_from(&self, place: Option<PagePosition>) -> impl Iterator<Item = &Page> {
         successors(place, |place| self.previous(*place)).map(|place| self.page(place))
     }
 
-    pub(super) fn page(&self, Place(group, at): Place) -> &Page {
+    pub(super) fn page(&self, PagePosition(group, at): PagePosition) -> &Page {
         &self.groups[group].pages[at].1
     }
 
-    pub(super) fn page_mut(&mut self, Place(group, at): Place) -> &mut Page {
+    pub(super) fn page_mut(&mut self, PagePosition(group, at): PagePosition) -> &mut Page {
         &mut self.groups[group].pages[at].1
     }
 
     /// Inserts a page after `after`, or at the start for `None`.
-    pub(super) fn insert(&mut self, after: Option<Place>, separator: Separator, page: Page) {
-        let Place(group, at) = after.map_or(Place(0, 0), |Place(group, at)| Place(group, at + 1));
+    pub(super) fn insert(&mut self, after: Option<PagePosition>, separator: Separator, page: Page) {
+        let PagePosition(group, at) = after.map_or(PagePosition(0, 0), |PagePosition(group, at)| PagePosition(group, at + 1));
         let Some(full) = self.groups.get_mut(group) else {
             return self.groups.push(Group::new(vec![(separator, page)]));
         };
@@ -102,7 +102,7 @@ impl Directory {
         self.groups.insert(group + 1, Group::new(upper));
     }
 
-    pub(super) fn remove(&mut self, Place(group, at): Place) -> (Separator, Page) {
+    pub(super) fn remove(&mut self, PagePosition(group, at): PagePosition) -> (Separator, Page) {
         let pages = &mut self.groups[group];
         pages.heads.remove(at);
         let removed = pages.pages.remove(at);

@@ -3,7 +3,7 @@
 use std::{iter::once, ops::Bound, sync::Arc};
 
 use super::super::{KeyRange, Order, Visitor};
-use super::directory::{Directory, Place};
+use super::directory::{Directory, PagePosition};
 use super::page::{MAX_PACKED_VALUE, Page, Stored};
 use super::separator::Separator;
 
@@ -204,20 +204,20 @@ impl Table {
         }
     }
 
-    fn add_page(&mut self, after: Option<Place>, separator: Separator, page: Page) {
+    fn add_page(&mut self, after: Option<PagePosition>, separator: Separator, page: Page) {
         self.page_heap += PAGE_OVERHEAD + separator.heap() + page.heap();
         self.pages.insert(after, separator, page);
     }
 
-    fn remove_page(&mut self, place: Place) -> Page {
+    fn remove_page(&mut self, place: PagePosition) -> Page {
         let (separator, page) = self.pages.remove(place);
         self.page_heap -= PAGE_OVERHEAD + separator.heap() + page.heap();
         page
     }
 
     /// Merges a sparse page with a neighbor, so that compaction does not leave nearly empty pages.
-    fn join_neighbours(&mut self, place: Place) {
-        let can_join = |(page, next): &(Place, Place)| self.pages.page(*page).can_join(self.pages.page(*next));
+    fn join_neighbours(&mut self, place: PagePosition) {
+        let can_join = |(page, next): &(PagePosition, PagePosition)| self.pages.page(*page).can_join(self.pages.page(*next));
         let left = self.pages.previous(place).map(|left| (left, place));
         let right = self.pages.next(place).map(|right| (place, right));
         let Some((page, next)) = left.filter(can_join).or_else(|| right.filter(can_join)) else {

@@ -53,8 +53,8 @@ pub(super) fn torn_last_write_is_atomic_at_every_byte(open: fn(&Path) -> Opened)
         std::fs::write(copy.join(name), &torn(&old, &new, (first + last) / 2)[1]).unwrap();
         std::fs::copy(dir.join("fence"), copy.join("fence")).unwrap();
         for _ in 0..2 {
-            let refused = open(&copy).err();
-            assert!(matches!(refused, Some(WalError::Lost(_))), "{refused:?}");
+            let failed = open(&copy).err();
+            assert!(matches!(failed, Some(WalError::Lost(_))), "{failed:?}");
         }
         std::fs::remove_dir_all(&copy).unwrap();
     }

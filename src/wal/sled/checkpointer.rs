@@ -23,7 +23,7 @@ const WAKE_BYTES: u64 = 256 * 1024;
 
 /// Handle of the checkpoint thread. Unprocessed units remain in the journal.
 pub(super) struct Checkpointer {
-    shared: Arc<Shared>,
+    shared: Arc<CheckpointerShared>,
     thread: Option<JoinHandle<()>>,
     backlog_bytes: u64,
     wake_bytes: u64,
@@ -32,7 +32,7 @@ pub(super) struct Checkpointer {
 impl Checkpointer {
     /// Starts the thread. `table` durably holds all units up to `durable_seq` and may still hold compacted entries up to `leftovers_to`.
     pub(super) fn start(table: Table, durable_seq: u64, leftovers_to: u64, half_bytes: u64) -> io::Result<Self> {
-        let shared = Arc::new(Shared::new(durable_seq, leftovers_to));
+        let shared = Arc::new(CheckpointerShared::new(durable_seq, leftovers_to));
         let wake_bytes = WAKE_BYTES.min(half_bytes / 4);
         let worker = Worker {
             shared: Arc::clone(&shared),
@@ -101,7 +101,7 @@ impl Drop for Checkpointer {
     }
 }
 
-struct Shared {
+struct CheckpointerShared {
     state: Mutex<State>,
     /// Signals new work to the thread.
     work: Condvar,
@@ -126,7 +126,7 @@ struct State {
     failed: Option<String>,
 }
 
-impl Shared {
+impl CheckpointerShared {
     fn new(durable_seq: u64, leftovers_to: u64) -> Self {
         let state = State {
             queue: VecDeque::new(),
@@ -170,7 +170,7 @@ impl State {
 
 /// The thread that puts units into sled.
 struct Worker {
-    shared: Arc<Shared>,
+    shared: Arc<CheckpointerShared>,
     table: Table,
     wake_bytes: u64,
     unsynced_bytes: usize,

@@ -32,7 +32,7 @@ use bytes::Bytes;
 use super::{
     WalError, WalStats,
     checked::{Backend, Visit},
-    fence::Fence,
+    fence::DurabilityRecord,
     files::{Claim, DirBytes, io_error},
     record::{Meta, Remove, Unit},
 };
@@ -76,7 +76,7 @@ pub(crate) struct SledBackend {
     tail: VecDeque<(u64, u64, Bytes)>,
     meta: Option<Vec<u8>>,
     table: Table,
-    fence: Fence,
+    fence: DurabilityRecord,
     files: DirBytes,
     _claim: Claim,
 }
@@ -88,7 +88,7 @@ impl SledBackend {
         let fence_path = dir.join("fence");
         if claim.fresh {
             journal::create(dir, options.half_bytes)?;
-            Fence::create(&fence_path)?;
+            DurabilityRecord::create(&fence_path)?;
         }
         let table = Table::open(dir, options.segment_bytes, options.sync)?;
         if claim.fresh {
@@ -107,7 +107,7 @@ impl SledBackend {
             tail: VecDeque::new(),
             meta,
             table,
-            fence: Fence::open(&fence_path, options.sync)?,
+            fence: DurabilityRecord::open(&fence_path, options.sync)?,
             files: DirBytes::new(vec![dir.to_owned(), dir.join("sled"), dir.join("segments")]),
             _claim: claim,
         })
@@ -136,7 +136,7 @@ impl Backend for SledBackend {
         Ok(Some(self.fence.found().clone()))
     }
 
-    fn raise_fence(&mut self, meta: &Meta) -> Result<(), WalError> {
+    fn update_durability_record(&mut self, meta: &Meta) -> Result<(), WalError> {
         self.fence.raise(meta)
     }
 

@@ -1,7 +1,7 @@
 //! Segment files for records that are too large for sled.
 //!
 //! sled copies and rewrites its data several times, which costs half of a member's CPU time with 64 KiB entries. A large record is
-//! therefore appended once to a segment, and sled stores only its [`Place`].
+//! therefore appended once to a segment, and sled stores only its [`RecordLocation`].
 //!
 //! ```text
 //! segments/NUMBER    concatenated records (NUMBER has 16 hexadecimal digits)
@@ -43,13 +43,13 @@ const MAX_TRUSTED_BYTES: u32 = 1 << 20;
 
 /// Location of a record in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct RecordLocation {
     segment: u64,
     offset: u64,
     length: u32,
 }
 
-impl Place {
+impl RecordLocation {
     /// Encoded size. Smaller than any record, which distinguishes the two.
     pub(super) const BYTES: usize = 20;
 
@@ -74,9 +74,9 @@ impl Place {
 
 /// A shared handle for the segment files.
 #[derive(Clone)]
-pub(super) struct Segments(Arc<Shared>);
+pub(super) struct Segments(Arc<SegmentsShared>);
 
-struct Shared {
+struct SegmentsShared {
     dir: PathBuf,
     /// Size at which a new segment is started.
     segment_bytes: u64,
@@ -125,7 +125,7 @@ impl Segments {
             None => Some(1),
             Some((number, _)) => number.checked_add(1),
         };
-        Ok(Self(Arc::new(Shared {
+        Ok(Self(Arc::new(SegmentsShared {
             dir: dir.to_owned(),
             segment_bytes,
             sync,
@@ -141,7 +141,7 @@ impl Segments {
     }
 
     /// Appends the record of entry `index`. Must not be called concurrently.
-    pub(super) fn append(&self, index: u64, record: &[u8]) -> Result<Place, WalError> {
+    pub(super) fn append(&self, index: u64, record: &[u8]) -> Result<RecordLocation, WalError> {
         let length = u32::try_from(record.len()).map_err(|_| WalError::Engine(format!("entry {index} is larger than 4 GiB")))?;
         let current = self.0.state.lock().current.clone();
         let mut current = match current {
@@ -153,7 +153,7 @@ impl Segments {
                 self.begin()?
             }
         };
-        let place = Place {
+        let place = RecordLocation {
             segment: current.number,
             offset: current.end,
             length,
@@ -191,13 +191,13 @@ impl Segments {
     }
 
     /// Reads the record of entry `index` at `place`.
-    pub(super) fn read(&self, index: u64, place: Place) -> Result<Vec<u8>, WalError> {
+    pub(super) fn read(&self, index: u64, place: RecordLocation) -> Result<Vec<u8>, WalError> {
         let record = self.content(index, place)?;
         self.0.state.lock().note(index, place.segment);
         Ok(record)
     }
 
-    fn content(&self, index: u64, place: Place) -> Result<Vec<u8>, WalError> {
+    fn content(&self, index: u64, place: RecordLocation) -> Result<Vec<u8>, WalError> {
         let missing = || {
             lost(format!(
                 "entry {index} is missing: its segment {:016x} was deleted or truncated",
@@ -222,7 +222,7 @@ impl Segments {
     }
 
     /// Whether `record` is stored at `place`.
-    pub(super) fn holds(&self, index: u64, place: Place, record: &[u8]) -> Result<bool, WalError> {
+    pub(super) fn holds(&self, index: u64, place: RecordLocation, record: &[u8]) -> Result<bool, WalError> {
         if place.length as usize != record.len() {
             return Ok(false);
         }
@@ -346,7 +346,7 @@ mod tests {
         let half = vec![7; BYTES as usize / 2];
         let segments = Segments::open(&dir, BYTES, false).unwrap();
         segments.release(0).unwrap();
-        let places: Vec<Place> = (11..=16).map(|index| segments.append(index, &half).unwrap()).collect();
+        let places: Vec<RecordLocation> = (11..=16).map(|index| segments.append(index, &half).unwrap()).collect();
         assert_eq!(names(&dir), [name(1), name(2), name(3)]);
         segments.release(11).unwrap();
         assert_eq!(names(&dir).len(), 3, "the first still has entry 12");
@@ -384,7 +384,7 @@ mod tests {
         segments.release(0).unwrap();
         assert_eq!(names(&dir), [&name(1), &name(3), &name(7), strangers[1], strangers[0]]);
         assert_eq!(segments.read(2, second).unwrap(), b"two");
-        let beyond = Place {
+        let beyond = RecordLocation {
             length: u32::MAX,
             ..second
         };
@@ -413,12 +413,12 @@ mod tests {
 
     #[test]
     fn location_is_distinguishable_from_a_record() {
-        let place = Place {
+        let place = RecordLocation {
             segment: 3,
             offset: 1 << 40,
             length: 70_000,
         };
-        assert_eq!(Place::decode(&place.encode()), Some(place));
-        assert_eq!(Place::decode(&[0; HEADER_BYTES]), None, "the shortest record");
+        assert_eq!(RecordLocation::decode(&place.encode()), Some(place));
+        assert_eq!(RecordLocation::decode(&[0; HEADER_BYTES]), None, "the shortest record");
     }
 }

@@ -22,7 +22,7 @@ use super::{
         record::{Meta, Remove, Unit, record_length},
     },
     CHECKPOINT_BYTES, SMALL_BYTES,
-    segments::{Place, Segments},
+    segments::{RecordLocation, Segments},
 };
 use crate::engines;
 
@@ -46,7 +46,7 @@ pub(super) struct Table {
 
 const KEY_BYTES: usize = 13;
 
-/// Sorts by index, then by chunk. Format 1 split large records into chunks. Since format 2, chunk 0 holds the record or its [`Place`].
+/// Sorts by index, then by chunk. Format 1 split large records into chunks. Since format 2, chunk 0 holds the record or its [`RecordLocation`].
 fn entry_key(index: u64, chunk: u32) -> [u8; KEY_BYTES] {
     let mut key = [b'e'; KEY_BYTES];
     key[1..9].copy_from_slice(&index.to_be_bytes());
@@ -115,7 +115,7 @@ impl Table {
         }
         let place = self.segments.append(index, record)?;
         self.insert(&key, &place.encode())?;
-        Ok(Place::BYTES + record.len() / SEGMENT_SHARE)
+        Ok(RecordLocation::BYTES + record.len() / SEGMENT_SHARE)
     }
 
     /// See [`Segments::release`].
@@ -166,7 +166,7 @@ impl Table {
             if (index, chunk) != expected {
                 return Err(lost(format!("chunk {} of entry {} is missing", expected.1, expected.0)));
             }
-            match Place::decode(&value).filter(|_| chunk == 0) {
+            match RecordLocation::decode(&value).filter(|_| chunk == 0) {
                 Some(place) => record = self.segments.read(index, place)?,
                 None => record.extend_from_slice(&value),
             }
@@ -210,7 +210,7 @@ impl Table {
         let mut found: Option<Vec<u8>> = None;
         for item in self.db.range(entry_key(index, 0)..=entry_key(index, u32::MAX)) {
             let (_, value) = item.map_err(sled_error)?;
-            match (Place::decode(&value), record) {
+            match (RecordLocation::decode(&value), record) {
                 (Some(place), Some(record)) if found.is_none() && self.segments.holds(index, place, record)? => {
                     found = Some(record.to_vec());
                 }

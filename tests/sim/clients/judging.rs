@@ -1,6 +1,6 @@
 //! Reports responses to the oracles and updates the client's state.
 
-use metcd::state::outcome::{DeleteRangeResult, KeyValue, LeaseGrantResult, Outcome, PutResult, Refusal, Success, TxnResult};
+use metcd::state::outcome::{CommandError, CommandResult, DeleteRangeResult, KeyValue, LeaseGrantResult, PutResult, Success, TxnResult};
 
 use super::{ACCOUNTS, DEPOSIT, Intent, Pending, account, amount_of, key_name, text_of, value_of};
 use crate::calls::{Answer, Request};
@@ -117,10 +117,10 @@ impl World {
         Ok(())
     }
 
-    fn judge_outcome(&mut self, client: usize, pending: &Pending, outcome: &Outcome) -> Result<(), String> {
+    fn judge_outcome(&mut self, client: usize, pending: &Pending, outcome: &CommandResult) -> Result<(), String> {
         if let Intent::Again { first } = &pending.intent {
             // With authentication enabled, a missing lease is rejected like another user's lease, and neither result is stored.
-            let is_judged_anew = matches!(outcome.result, Err(Refusal::LeaseNotFound { .. })) && outcome.result == first.result;
+            let is_judged_anew = matches!(outcome.result, Err(CommandError::LeaseNotFound { .. })) && outcome.result == first.result;
             let is_same = outcome.replayed && (outcome.revision, &outcome.result) == (first.revision, &first.result);
             return match is_same || is_judged_anew {
                 true => Ok(()),
@@ -152,7 +152,7 @@ impl World {
                 self.oracle.history.note_acknowledged(key, Some(&text_of(*value)), revision);
                 self.clients[client].known.insert(key.clone(), (revision, Some(*value)));
             }
-            (Intent::Put { key, value, expect }, Err(Refusal::PreconditionFailed { .. })) => {
+            (Intent::Put { key, value, expect }, Err(CommandError::PreconditionFailed { .. })) => {
                 note(key, write(*expect, Some(*value), false, None));
                 self.oracle.history.note_refused(&text_of(*value))?;
             }
@@ -161,8 +161,8 @@ impl World {
                 self.oracle.history.note_acknowledged(key, None, revision);
                 self.oracle.deletes.note(key, revision)?;
             }
-            (Intent::Delete { key, .. }, Err(Refusal::NotFound)) => note(key, Action::Read(None)),
-            (Intent::Delete { key, expect }, Err(Refusal::PreconditionFailed { .. })) => note(key, write(*expect, None, false, None)),
+            (Intent::Delete { key, .. }, Err(CommandError::NotFound)) => note(key, Action::Read(None)),
+            (Intent::Delete { key, expect }, Err(CommandError::PreconditionFailed { .. })) => note(key, write(*expect, None, false, None)),
             (Intent::DeleteAll, Ok(Success::DeleteRange(DeleteRangeResult { deleted, .. }))) => {
                 (0..self.plan.keys + 2).for_each(|n| note(&key_name(n), write(Expect::Anything, None, true, None)));
                 self.oracle.deletes.note_all(*deleted, revision)?;
@@ -212,8 +212,8 @@ impl World {
             (Intent::PutLeased { key, text }, Ok(Success::Put(_))) => {
                 self.oracle.history.note_acknowledged(key, Some(text), revision);
             }
-            (Intent::PutLeased { text, .. }, Err(Refusal::LeaseNotFound { .. })) => self.oracle.history.note_refused(text)?,
-            (Intent::Leap { revision: wanted }, Ok(Success::Compact { .. })) => {
+            (Intent::PutLeased { text, .. }, Err(CommandError::LeaseNotFound { .. })) => self.oracle.history.note_refused(text)?,
+            (Intent::RevisionJump { revision: wanted }, Ok(Success::Compact { .. })) => {
                 if revision < *wanted {
                     return Err(format!("a jump to revision {wanted} returned revision {revision}"));
                 }

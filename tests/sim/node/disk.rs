@@ -1,7 +1,7 @@
 //! Simulated log, apply and checkpoint threads. Each job takes virtual time, and the process can crash between any two steps.
 
 use metcd::consensus::Persist;
-use metcd::replica::applier::Outcomes;
+use metcd::replica::applier::ApplyResults;
 use metcd::replica::{self, ApplyJob, Checkpoint, CheckpointJob, LogJob};
 use metcd::snapshot::SnapshotError;
 use metcd::state::{SnapshotView, StateError, run_length};
@@ -255,8 +255,8 @@ impl Process {
     }
 
     /// Returns the results to the clients. No other code acknowledges a write (rule 1).
-    fn answer(&mut self, world: &mut World, outcomes: Outcomes) {
-        let Outcomes { leases, answers, .. } = outcomes;
+    fn answer(&mut self, world: &mut World, outcomes: ApplyResults) {
+        let ApplyResults { leases, answers, .. } = outcomes;
         for &change in &leases {
             world.oracle.lease.note_change(world.now, change);
         }

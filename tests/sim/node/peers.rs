@@ -73,7 +73,7 @@ impl Process {
     /// Handles packets that need no admission. Returns `false` for other packets.
     fn receive_openly(&mut self, world: &mut World, packet: &Packet) -> bool {
         match &packet.body {
-            PacketBody::Removed => self.tell(world, replica::Event::ToldRemoved),
+            PacketBody::Removed => self.tell(world, replica::Event::RemovalNotice),
             PacketBody::AskMembers => {
                 let table = self.admissions.table(&self.reader, || self.view.clone(), false);
                 self.send_to_address(world, packet.from_member, PacketBody::Members(table));
@@ -99,7 +99,7 @@ impl Process {
         world.trace(|| format!("n{} is introduced to n{}: {introduction:?}", self.id, packet.from_member));
         match introduction {
             Introduction::Accepted => world.stats.introductions += 1,
-            Introduction::Removed => self.tell(world, replica::Event::ToldRemoved),
+            Introduction::Removed => self.tell(world, replica::Event::RemovalNotice),
             Introduction::Refused(_) => {}
         }
     }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use metcd::consensus::{self, Consensus};
-use metcd::datadir::advertised::{Advertised, Told};
+use metcd::datadir::advertised::{Advertised, AdvertisedInfo};
 use metcd::recovery::{reconcile, replay};
 use metcd::replica::admission::Admissions;
 use metcd::replica::applier::Applier;
@@ -131,7 +131,7 @@ impl Process {
             retain_history_ms: 3_600_000,
             retain_revisions: plan.retain_revisions,
             retain_idempotency_ms: plan.idempotency_retain_ms,
-            own: Told {
+            own: AdvertisedInfo {
                 name: format!("n{}", machine.member),
                 client_url: format!("http://machine-{}:3379", machine.member),
                 peer_url: Some(peer_url(machine.member)),

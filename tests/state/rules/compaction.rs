@@ -19,9 +19,12 @@ fn compaction_rejects_future_and_compacted_revisions() {
     let mut node = Node::new();
     (0..5).for_each(|_| drop(node.put(b"a", b"1")));
     let compact = |revision| Body::Compact(Compact { revision });
-    assert_eq!(refusal(&node.run(compact(9))), Some(&Refusal::FutureRevision { current: 6 }));
+    assert_eq!(refusal(&node.run(compact(9))), Some(&CommandError::FutureRevision { current: 6 }));
     assert_eq!(node.run(compact(4)).result, Ok(Success::Compact { compacted_revision: 4 }));
-    assert_eq!(refusal(&node.run(compact(4))), Some(&Refusal::Compacted { compacted_revision: 4 }));
+    assert_eq!(
+        refusal(&node.run(compact(4))),
+        Some(&CommandError::Compacted { compacted_revision: 4 })
+    );
     assert!(matches!(
         node.reader().get(b"a", Some(3)),
         Err(ReadError::Compacted { compacted_revision: 4 })

@@ -10,7 +10,7 @@ fn duplicate_command_is_applied_once_and_returns_its_first_result() {
     let again = node.apply(&payload(1, 1, 1, vec![command(1, Body::Put(put(b"a", b"1")))]));
     assert_eq!(
         again,
-        [Outcome {
+        [CommandResult {
             replayed: true,
             ..first[0].clone()
         }]
@@ -23,7 +23,7 @@ fn duplicate_command_without_a_stored_result_returns_already_applied() {
     let mut node = Node::new();
     let range = payload(1, 1, 1, vec![command(1, delete_prefix(b"x"))]);
     node.apply(&range);
-    assert_eq!(refusal(&node.apply(&range)[0]), Some(&Refusal::AlreadyApplied));
+    assert_eq!(refusal(&node.apply(&range)[0]), Some(&CommandError::AlreadyApplied));
 }
 
 /// After a leader change, a request is proposed again and its caller still needs the result.
@@ -76,7 +76,7 @@ fn duplicate_txn_returns_its_first_result_unless_it_contains_previous_values() {
         want_prev: true,
         ..put(b"k", b"3")
     })]));
-    assert_eq!(refusal(&replaced.1), Some(&Refusal::AlreadyApplied));
+    assert_eq!(refusal(&replaced.1), Some(&CommandError::AlreadyApplied));
 }
 
 #[test]

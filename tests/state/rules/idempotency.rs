@@ -8,10 +8,10 @@ fn idempotency_key_replays_the_first_result_without_changes() {
     let first = node.run_with(Body::Put(put(b"a", b"1")), idempotency("k", b"f", 10));
     node.put(b"a", b"2");
     let again = node.run_with(Body::Put(put(b"a", b"1")), idempotency("k", b"f", 10));
-    assert_eq!(again, Outcome { replayed: true, ..first });
+    assert_eq!(again, CommandResult { replayed: true, ..first });
     assert_eq!(node.value(b"a").as_deref(), Some(&b"2"[..]));
     let other = node.run_with(Body::Put(put(b"a", b"3")), idempotency("k", b"another request", 10));
-    assert_eq!(refusal(&other), Some(&Refusal::IdempotencyKeyReused));
+    assert_eq!(refusal(&other), Some(&CommandError::IdempotencyKeyReused));
 }
 
 #[test]
@@ -30,7 +30,7 @@ fn result_size_counts_towards_the_table_limit() {
     };
     assert!(node.run_with(with_prev(b"1"), bounded("1")).result.is_ok());
     let refused = node.run_with(with_prev(b"2"), bounded("2"));
-    assert_eq!(refusal(&refused), Some(&Refusal::IdempotencyTableFull));
+    assert_eq!(refusal(&refused), Some(&CommandError::IdempotencyTableFull));
     assert!(
         node.run_with(with_prev(b"1"), bounded("1")).replayed,
         "stored results are still replayed"
@@ -45,7 +45,7 @@ fn full_idempotency_table_rejects_new_keys_until_eviction() {
     let mut node = Node::new();
     node.run_with(delete(b"none"), idempotency("1", b"f", 1));
     let refused = node.run_with(Body::Put(put(b"a", b"1")), idempotency("2", b"f", 1));
-    assert_eq!(refusal(&refused), Some(&Refusal::IdempotencyTableFull));
+    assert_eq!(refusal(&refused), Some(&CommandError::IdempotencyTableFull));
     assert_eq!((node.value(b"a"), node.reader().idempotency_len()), (None, 1));
     let up_to_stamp = node.reader().oldest_idempotency_stamp().unwrap();
     node.run(Body::Evict(Evict {

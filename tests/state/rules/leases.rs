@@ -27,7 +27,7 @@ fn an_expiry_decided_in_another_term_is_void() {
     })));
     assert_eq!(
         refusal(&node.run(Body::LeaseExpire(LeaseExpire { id, term: TERM - 1 }))),
-        Some(&Refusal::Void)
+        Some(&CommandError::Void)
     );
     assert!(node.value(b"a").is_some());
     node.run(Body::LeaseExpire(LeaseExpire { id, term: TERM }));
@@ -79,7 +79,7 @@ fn rejected_put_with_ttl_creates_no_lease() {
         conditions,
         ..put(b"a", b"2")
     }));
-    assert_eq!(refusal(&outcome), Some(&Refusal::PreconditionFailed { current: Some(2) }));
+    assert_eq!(refusal(&outcome), Some(&CommandError::PreconditionFailed { current: Some(2) }));
     assert_eq!(node.reader().leases(), []);
 }
 
@@ -94,7 +94,7 @@ fn other_keys_cannot_attach_to_an_owned_lease() {
         lease: id,
         ..put(b"b", b"1")
     }));
-    assert_eq!(refusal(&outcome), Some(&Refusal::LeaseNotFound { id }));
+    assert_eq!(refusal(&outcome), Some(&CommandError::LeaseNotFound { id }));
 }
 
 #[test]
@@ -107,6 +107,6 @@ fn assigned_lease_ids_are_never_used_again() {
     assert!(second != first && second != 2);
     assert_eq!(
         refusal(&node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: second }))),
-        Some(&Refusal::LeaseExists { id: second })
+        Some(&CommandError::LeaseExists { id: second })
     );
 }

@@ -44,7 +44,7 @@ pub(super) fn change() -> MembershipChange {
 
 impl Node {
     /// Applies a change as Raft would. `after` is the resulting configuration.
-    pub(super) fn change(&mut self, change: &MembershipChange, after: ConfState) -> Result<Success, Refusal> {
+    pub(super) fn change(&mut self, change: &MembershipChange, after: ConfState) -> Result<Success, CommandError> {
         let entry = conf_entry(self.next_index(), change, ConfChangeTransition::Auto);
         let conf = match self.state.begin_conf(&entry).unwrap() {
             ConfDecision::Apply(_) => after,
@@ -58,9 +58,9 @@ impl Node {
     }
 }
 
-fn code_of(result: &Result<Success, Refusal>) -> Option<ConflictCode> {
+fn code_of(result: &Result<Success, CommandError>) -> Option<ConflictCode> {
     match result {
-        Err(Refusal::Conflict { code, .. }) => Some(*code),
+        Err(CommandError::Conflict { code, .. }) => Some(*code),
         _ => None,
     }
 }
@@ -151,7 +151,10 @@ fn invalid_changes_are_rejected_without_effect() {
         promote: vec![8],
         ..change()
     };
-    assert_eq!(node.change(&nobody, ConfState::default()), Err(Refusal::MemberNotFound { id: 8 }));
+    assert_eq!(
+        node.change(&nobody, ConfState::default()),
+        Err(CommandError::MemberNotFound { id: 8 })
+    );
     let leave = raw_conf_entry(node.next_index(), &ConfChangeV2::default());
     assert_eq!(node.state.begin_conf(&leave).unwrap(), ConfDecision::Refuse);
     let differs = |after: &metcd::state::Record| after.table != metcd::store::Table::Meta && !before.contains(after);
@@ -211,5 +214,5 @@ fn a_member_is_bound_to_its_first_data_directory() {
         id: 9,
         ..MemberUpdate::default()
     });
-    assert_eq!(refusal(&node.run(unknown)), Some(&Refusal::MemberNotFound { id: 9 }));
+    assert_eq!(refusal(&node.run(unknown)), Some(&CommandError::MemberNotFound { id: 9 }));
 }

@@ -19,7 +19,7 @@ use metcd::state::command::{
     LeaseGrant, LeaseRevoke, MemberRecord, MemberUpdate, MembershipChange, Put, RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
 use metcd::state::outcome::{
-    ConflictCode, DeleteRangeResult, KeyValue, LeaseGrantResult, Outcome, PutResult, Refusal, Success, TxnResponse, TxnResult,
+    CommandError, CommandResult, ConflictCode, DeleteRangeResult, KeyValue, LeaseGrantResult, PutResult, Success, TxnResponse, TxnResult,
 };
 use metcd::state::reader::{RangeQuery, ReadError};
 use metcd::state::{ConfDecision, LeaseChange, State, StateError};
@@ -39,7 +39,7 @@ fn txn_of(ops: Vec<TxnOpBody>) -> Body {
     })
 }
 
-fn lease_of(outcome: &Outcome) -> u64 {
+fn lease_of(outcome: &CommandResult) -> u64 {
     match &outcome.result {
         Ok(Success::Put(PutResult { lease, .. })) => *lease,
         Ok(Success::LeaseGrant(LeaseGrantResult { id, .. })) => *id,

@@ -16,7 +16,7 @@ fn an_empty_store_is_at_revision_1_and_each_request_that_changes_something_adds_
 fn commands_without_key_changes_keep_the_revision() {
     let mut node = Node::new();
     node.put(b"a", b"1");
-    assert_eq!(refusal(&node.run(delete(b"none"))), Some(&Refusal::NotFound));
+    assert_eq!(refusal(&node.run(delete(b"none"))), Some(&CommandError::NotFound));
     node.run(delete_prefix(b"none"));
     node.run(txn_of(Vec::new()));
     node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 1, id: 0 }));
@@ -45,7 +45,7 @@ fn put_returns_the_previous_value_from_the_same_entry() {
         })
     };
     let outcomes = node.apply(&payload(1, 1, 1, vec![command(1, want_prev(b"1")), command(2, want_prev(b"2"))]));
-    let prev_of = |outcome: &Outcome| match &outcome.result {
+    let prev_of = |outcome: &CommandResult| match &outcome.result {
         Ok(Success::Put(PutResult { prev, .. })) => prev.as_ref().map(|kv| kv.value.clone()),
         other => panic!("{other:?}"),
     };
@@ -64,8 +64,11 @@ fn put_can_keep_the_value_or_lease_of_an_existing_key() {
     };
     for (keep_value, keep_lease) in [(true, false), (false, true)] {
         let missing = keep(b"", keep_value, keep_lease);
-        assert_eq!(refusal(&node.run(Body::Put(missing.clone()))), Some(&Refusal::NotFound));
-        assert_eq!(refusal(&node.run(txn_of(vec![TxnOpBody::Put(missing)]))), Some(&Refusal::NotFound));
+        assert_eq!(refusal(&node.run(Body::Put(missing.clone()))), Some(&CommandError::NotFound));
+        assert_eq!(
+            refusal(&node.run(txn_of(vec![TxnOpBody::Put(missing)]))),
+            Some(&CommandError::NotFound)
+        );
     }
     node.run(Body::Put(Put { lease, ..put(b"a", b"1") }));
     let mut seen = |put: Put| {

@@ -60,7 +60,7 @@ fn txn_with_a_missing_lease_changes_nothing() {
             ..put(b"b", b"1")
         }),
     ]));
-    assert_eq!(refusal(&outcome), Some(&Refusal::LeaseNotFound { id: 99 }));
+    assert_eq!(refusal(&outcome), Some(&CommandError::LeaseNotFound { id: 99 }));
     assert_eq!((node.value(b"a"), node.reader().revision()), (None, 1));
 }
 
@@ -74,7 +74,7 @@ fn oversized_range_delete_changes_nothing() {
         max_keys: 1,
         ..DeleteRange::default()
     };
-    let expected = Refusal::RangeTooLarge { keys: 2, max: 1 };
+    let expected = CommandError::RangeTooLarge { keys: 2, max: 1 };
     assert_eq!(refusal(&node.run(Body::DeleteRange(too_many.clone()))), Some(&expected));
     assert_eq!(refusal(&node.run(txn_of(vec![TxnOpBody::Delete(too_many)]))), Some(&expected));
     assert_eq!(node.reader().revision(), 3);
@@ -98,26 +98,29 @@ fn txn_over_the_response_or_scan_limit_changes_nothing() {
     let mut run = |ops: Vec<TxnOpBody>| {
         let Body::Txn(txn) = txn_of(ops) else { panic!("a txn") };
         node.run(Body::Txn(Txn {
-            max_answer_bytes: 1000,
+            max_response_bytes: 1000,
             max_keys: 4,
             ..txn
         }))
         .result
     };
     let write = || TxnOpBody::Put(put(b"c", b"1"));
-    assert_eq!(run(vec![write(), get(false, false, 0)]), Err(Refusal::AnswerTooLarge { max: 1000 }));
+    assert_eq!(
+        run(vec![write(), get(false, false, 0)]),
+        Err(CommandError::ResponseTooLarge { max: 1000 })
+    );
     assert!(run(vec![get(false, false, 1)]).is_ok());
     assert!(run(vec![get(false, true, 0)]).is_ok());
     assert!(run(vec![get(true, false, 0), get(true, false, 0)]).is_ok());
     let three = vec![write(), get(true, false, 0), get(true, false, 0), get(true, false, 0)];
-    assert_eq!(run(three), Err(Refusal::TooManyKeys { max: 4 }));
+    assert_eq!(run(three), Err(CommandError::TooManyKeys { max: 4 }));
     let deletes = TxnOpBody::Delete(DeleteRange {
         span: KeySpan::prefix(b""),
         ..DeleteRange::default()
     });
     assert_eq!(
         run(vec![get(true, false, 0), get(true, false, 0), deletes]),
-        Err(Refusal::TooManyKeys { max: 4 })
+        Err(CommandError::TooManyKeys { max: 4 })
     );
     assert_eq!((node.value(b"c"), node.reader().revision()), (None, 3), "nothing was applied");
 }
@@ -214,7 +217,7 @@ fn get_filters_and_sorts_before_the_limit_and_reads_past_revisions() {
     let put_before = [TxnOpBody::Put(put(b"d", b"0"))];
     let ops: Vec<TxnOpBody> = put_before.into_iter().chain(gets.clone()).collect();
     // Run the gets in a write transaction, then in a read-only transaction.
-    let found = |result: &Result<Success, Refusal>| -> Vec<(String, u64, bool)> {
+    let found = |result: &Result<Success, CommandError>| -> Vec<(String, u64, bool)> {
         let Ok(Success::Txn(TxnResult { responses, .. })) = result else {
             panic!("{result:?}")
         };
@@ -244,8 +247,8 @@ fn get_filters_and_sorts_before_the_limit_and_reads_past_revisions() {
         expect(["c", "da", "a", "bc", "ac"], 4, [true, true, true, false, false])
     );
     for (revision, refused) in [
-        (7, Refusal::FutureRevision { current: 6 }),
-        (2, Refusal::Compacted { compacted_revision: 3 }),
+        (7, CommandError::FutureRevision { current: 6 }),
+        (2, CommandError::Compacted { compacted_revision: 3 }),
     ] {
         if revision == 2 {
             node.run(Body::Compact(Compact { revision: 3 }));
@@ -310,11 +313,11 @@ fn delete_and_put_return_previous_values() {
     };
     let values = |prev: &[KeyValue]| -> Vec<Vec<u8>> { prev.iter().map(|kv| kv.value.to_vec()).collect() };
     let small = DeleteRange {
-        max_answer_bytes: 100,
+        max_response_bytes: 100,
         ..all.clone()
     };
     let refused = node.run(Body::DeleteRange(small)).result;
-    assert_eq!(refused, Err(Refusal::AnswerTooLarge { max: 100 }));
+    assert_eq!(refused, Err(CommandError::ResponseTooLarge { max: 100 }));
     let replace = Put {
         want_prev: true,
         ..put(b"a", b"3")

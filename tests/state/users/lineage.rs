@@ -74,7 +74,7 @@ fn revocation_that_would_cascade_to_the_last_administrator_token_is_rejected() {
     done(&run_as(&mut node, ROOT, auth(AuthChange::DeleteToken(1))));
     assert_eq!(
         *refused(&run_as(&mut node, password, set_password("root", ""))),
-        AuthRefusal::LastAdmin
+        AuthError::LastAdmin
     );
     assert_eq!(token_ids(&node), [2, derived]);
 }
@@ -107,7 +107,7 @@ fn token_limit_never_evicts_an_ancestor_of_the_new_token() {
         last = issue(&mut node, alice_with(last), login("alice", false));
     }
     let full = run_as(&mut node, alice_with(last), create_token("alice"));
-    assert!(matches!(refused(&full), AuthRefusal::Invalid(_)));
+    assert!(matches!(refused(&full), AuthError::Invalid(_)));
     // An unrelated login evicts the oldest login, and the whole chain with it.
     let unrelated = issue(&mut node, ALICE, login("alice", false));
     assert_eq!(token_ids(&node), [1, 2, unrelated]);

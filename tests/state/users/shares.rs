@@ -29,7 +29,7 @@ fn fill(node: &mut Node, caller: CallerId, max_entries: u64, max_bytes: u64) -> 
             ..command(seq, Body::Txn(Txn::default()))
         };
         let result = node.apply(&payload(1, 1, seq, vec![command])).remove(0).result;
-        assert!(matches!(result, Ok(_) | Err(Refusal::IdempotencyTableFull)), "{result:?}");
+        assert!(matches!(result, Ok(_) | Err(CommandError::IdempotencyTableFull)), "{result:?}");
         result.is_ok()
     };
     (0..1000).take_while(is_accepted).count()

@@ -180,17 +180,17 @@ mod tests {
     use super::*;
 
     /// Connects to a mock server with fixed responses. With `dribble`, the server writes one byte at a time.
-    async fn connection(answers: &'static [&'static str], dribble: bool) -> Connection {
+    async fn connection(responses: &'static [&'static str], dribble: bool) -> Connection {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = [0; 1];
-            for answer in answers {
+            for answer in responses {
                 stream.read_exact(&mut request).await.unwrap();
                 let step = if dribble { 1 } else { answer.len() };
-                for piece in answer.as_bytes().chunks(step) {
-                    stream.write_all(piece).await.unwrap();
+                for chunk in answer.as_bytes().chunks(step) {
+                    stream.write_all(chunk).await.unwrap();
                     stream.flush().await.unwrap();
                 }
             }

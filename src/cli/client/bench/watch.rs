@@ -225,9 +225,9 @@ mod tests {
             seen.lock().await.push(text.split(' ').next().unwrap().parse().unwrap());
             sleep(pause).await;
             let revision = revision.fetch_add(1, Ordering::Relaxed) + 1;
-            let answer = format!("HTTP/1.1 204 No Content\r\nmetcd-revision: {revision}\r\n\r\n");
+            let response = format!("HTTP/1.1 204 No Content\r\nmetcd-revision: {revision}\r\n\r\n");
             // The client may have disconnected.
-            let _ = stream.write_all(answer.as_bytes()).await;
+            let _ = stream.write_all(response.as_bytes()).await;
         }
     }
 

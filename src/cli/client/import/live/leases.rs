@@ -35,10 +35,10 @@ pub(super) struct Ensured {
 
 /// The mirrored leases, shared between clones.
 #[derive(Clone, Default)]
-pub(super) struct Leases(Arc<Shared>);
+pub(super) struct Leases(Arc<LeasesShared>);
 
 #[derive(Default)]
-struct Shared {
+struct LeasesShared {
     held: Mutex<BTreeMap<i64, Held>>,
     /// A lease expired only in the target, which deleted its keys.
     is_lost: AtomicBool,

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::report::Report;
-use crate::etcd::client::{Answers, Code, Connection, Status, Trouble};
+use crate::etcd::client::{Code, Connection, ResponseStream, Status, Trouble};
 use crate::etcd::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::etcd::proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -175,8 +175,8 @@ impl Source {
             count_only: true,
             ..RangeRequest::default()
         };
-        let answer: RangeResponse = self.call("etcdserverpb.KV/Range", &request, MAX_ANSWER_BYTES).await?;
-        Ok((answer.count, self.revision_of(answer.header)?))
+        let response: RangeResponse = self.call("etcdserverpb.KV/Range", &request, MAX_ANSWER_BYTES).await?;
+        Ok((response.count, self.revision_of(response.header)?))
     }
 
     /// Reads the first page of a range at the current revision.
@@ -189,21 +189,21 @@ impl Source {
                 limit: self.page_keys as i64,
                 ..RangeRequest::default()
             };
-            let answer: RangeResponse = match self.call("etcdserverpb.KV/Range", &request, MAX_PAGE_BYTES).await {
+            let response: RangeResponse = match self.call("etcdserverpb.KV/Range", &request, MAX_PAGE_BYTES).await {
                 Err(Trouble::TooLarge(_)) if self.page_keys > 1 => {
                     self.page_keys = (self.page_keys / 8).max(1);
                     continue;
                 }
-                answer => answer?,
+                response => response?,
             };
-            let bytes: usize = answer.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 1).sum();
-            if let Some(average) = bytes.checked_div(answer.kvs.len()) {
+            let bytes: usize = response.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 1).sum();
+            if let Some(average) = bytes.checked_div(response.kvs.len()) {
                 let fitting = PAGE_BYTES / average.max(1);
                 self.page_keys = fitting.clamp(1, (self.page_keys * 4).min(MAX_PAGE_KEYS));
             }
-            let next = match (answer.kvs.first(), answer.kvs.last()) {
-                (Some(first), Some(last)) if answer.more => {
-                    if answer.count.cast_unsigned() > (answer.kvs.len() * PAGES_IN_A_PART) as u64 {
+            let next = match (response.kvs.first(), response.kvs.last()) {
+                (Some(first), Some(last)) if response.more => {
+                    if response.count.cast_unsigned() > (response.kvs.len() * PAGES_IN_A_PART) as u64 {
                         let shared = first.key.iter().zip(&last.key).take_while(|(a, b)| a == b).count();
                         self.shared = shared.max(self.shared + 1);
                     }
@@ -215,9 +215,9 @@ impl Source {
                 }
             };
             return Ok(Page {
-                revision: self.revision_of(answer.header)?,
+                revision: self.revision_of(response.header)?,
                 next,
-                kvs: answer.kvs,
+                kvs: response.kvs,
             });
         }
     }
@@ -230,8 +230,8 @@ impl Source {
                 let ask = |&id| async move {
                     let request = LeaseTimeToLiveRequest { id, keys: false };
                     let name = "etcdserverpb.Lease/LeaseTimeToLive";
-                    let answer: LeaseTimeToLiveResponse = connection.call(name, &request, MAX_ANSWER_BYTES).await?;
-                    Ok::<_, Trouble>(answer)
+                    let response: LeaseTimeToLiveResponse = connection.call(name, &request, MAX_ANSWER_BYTES).await?;
+                    Ok::<_, Trouble>(response)
                 };
                 let answers = stream::iter(ids).map(ask).buffered(LEASES_AT_ONCE);
                 answers.try_collect::<Vec<_>>().await
@@ -239,24 +239,24 @@ impl Source {
             times.extend(answers.await?);
         }
         let mut left = Vec::with_capacity(times.len());
-        for answer in times {
-            self.revision_of(answer.header)?;
-            let time = (answer.granted_ttl > 0).then(|| LeaseTime {
-                left: Duration::from_secs(answer.ttl.max(0).cast_unsigned()),
-                granted: Duration::from_secs(answer.granted_ttl.cast_unsigned()),
+        for response in times {
+            self.revision_of(response.header)?;
+            let time = (response.granted_ttl > 0).then(|| LeaseTime {
+                left: Duration::from_secs(response.ttl.max(0).cast_unsigned()),
+                granted: Duration::from_secs(response.granted_ttl.cast_unsigned()),
             });
-            left.push((answer.id, time));
+            left.push((response.id, time));
         }
         Ok(left)
     }
 
     /// The ids of all leases.
     pub(super) async fn leases(&mut self) -> Result<Vec<i64>, Trouble> {
-        let answer: LeaseLeasesResponse = self
+        let response: LeaseLeasesResponse = self
             .call("etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest {}, MAX_ANSWER_BYTES)
             .await?;
-        self.revision_of(answer.header)?;
-        Ok(answer.leases.iter().map(|lease| lease.id).collect())
+        self.revision_of(response.header)?;
+        Ok(response.leases.iter().map(|lease| lease.id).collect())
     }
 
     /// Watches a range from a revision, or from now for 0. If the revision is compacted, the call fails or the first message reports it.
@@ -322,11 +322,11 @@ impl Source {
                 timeout(limit, question(&connection)).await.map_err(silent)?
             };
             let trouble = match asked.await {
-                Ok(answer) => {
+                Ok(response) => {
                     if tries >= self.urls.len() && !self.is_quiet {
                         self.report.say("etcd is available again");
                     }
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Err(trouble) => trouble,
             };
@@ -370,7 +370,7 @@ impl Source {
             };
             let name = "etcdserverpb.Auth/Authenticate";
             match connection.call::<AuthenticateResponse>(name, &request, MAX_ANSWER_BYTES).await {
-                Ok(answer) => connection.sign_in(&answer.token)?,
+                Ok(response) => connection.log_in(&response.token)?,
                 Err(Trouble::Refused(status)) if status.message.ends_with("authentication is not enabled") => {}
                 Err(trouble) => return Err(named(trouble)),
             }
@@ -420,7 +420,7 @@ pub(super) enum WatchMessage {
 /// An open watch stream.
 pub(super) struct Watch {
     requests: mpsc::Sender<WatchRequest>,
-    answers: Answers,
+    answers: ResponseStream,
     /// Revision of the source when the watch was created.
     pub(super) revision: i64,
 }
@@ -428,19 +428,19 @@ pub(super) struct Watch {
 impl Watch {
     /// Returns the next message. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<WatchMessage, Trouble> {
-        let answer = next(&mut self.answers).await?;
-        if answer.canceled {
-            return match answer.compact_revision {
-                0 => Err(Trouble::Lost(answer.cancel_reason)),
+        let response = next(&mut self.answers).await?;
+        if response.canceled {
+            return match response.compact_revision {
+                0 => Err(Trouble::Lost(response.cancel_reason)),
                 _ => Ok(WatchMessage::Compacted),
             };
         }
-        if answer.events.is_empty() {
-            return Ok(WatchMessage::Progress(answer.header.unwrap_or_default().revision));
+        if response.events.is_empty() {
+            return Ok(WatchMessage::Progress(response.header.unwrap_or_default().revision));
         }
         Ok(WatchMessage::Changes {
-            events: answer.events,
-            is_part: answer.fragment,
+            events: response.events,
+            is_part: response.fragment,
         })
     }
 
@@ -462,9 +462,9 @@ pub(super) fn successor(key: &[u8]) -> Bytes {
     next.freeze()
 }
 
-async fn next(answers: &mut Answers) -> Result<WatchResponse, Trouble> {
-    let answer = answers.next().await?;
-    answer.ok_or_else(|| Trouble::Lost("the watch was closed".to_owned()))
+async fn next(answers: &mut ResponseStream) -> Result<WatchResponse, Trouble> {
+    let response = answers.next().await?;
+    response.ok_or_else(|| Trouble::Lost("the watch was closed".to_owned()))
 }
 
 #[cfg(test)]

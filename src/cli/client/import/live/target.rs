@@ -224,10 +224,10 @@ enum Refused {
     Size(String),
 }
 
-fn found<T>(answer: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
-    match answer {
+fn found<T>(response: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match response {
         Err(error) if error.code() == Some("lease_not_found") => Ok(None),
-        answer => answer.map(Some),
+        response => response.map(Some),
     }
 }
 

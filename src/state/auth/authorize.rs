@@ -5,15 +5,15 @@ use std::sync::Arc;
 use super::credentials::Proof;
 use super::{ANONYMOUS, Auth, AuthMeta, Credentials, User};
 use crate::state::log::auth_command::CallerId;
-use crate::state::log::auth_outcome::{AuthRefusal, Needed};
+use crate::state::log::auth_outcome::{AuthError, Needed};
 use crate::state::log::command::Body;
 use crate::state::log::facts;
 use crate::state::log::needs::{BuiltIn, Need};
-use crate::state::log::outcome::Refusal;
+use crate::state::log::outcome::CommandError;
 use crate::state::tables::lease::Leases;
 
 /// An authenticated caller.
-pub(super) enum Who<'a> {
+pub(super) enum Principal<'a> {
     /// A member, or the holder of its `admin-token`.
     Member,
     /// A user.
@@ -22,7 +22,7 @@ pub(super) enum Who<'a> {
 
 /// The result of an authentication. Valid until users, roles or tokens change.
 #[derive(Clone)]
-pub(super) struct SignedIn {
+pub(super) struct Authenticated {
     /// The state for which the result is valid.
     meta: AuthMeta,
     /// Expiry of the token, or 0 for none.
@@ -35,56 +35,62 @@ pub(super) struct SignedIn {
 
 impl Auth {
     /// Authorizes a command by the current state. Returns the caller's user ID, or 0 if the caller is not a user.
-    pub(in crate::state) fn judge(&self, caller: Option<&CallerId>, body: &Body, leases: &Leases, now_ms: u64) -> Result<u64, Refusal> {
+    pub(in crate::state) fn authorize(
+        &self,
+        caller: Option<&CallerId>,
+        body: &Body,
+        leases: &Leases,
+        now_ms: u64,
+    ) -> Result<u64, CommandError> {
         if !self.meta.enabled || (caller.is_none() && facts::is_internal(body)) {
             return Ok(0);
         }
         let who = self.who(caller.copied().unwrap_or_default(), now_ms)?;
         self.check_all(&who, leases, |need| facts::needs(body, need))?;
         Ok(match who {
-            Who::Member => 0,
-            Who::User(user) => user.record.id,
+            Principal::Member => 0,
+            Principal::User(user) => user.record.id,
         })
     }
 
     /// Authenticates credentials and caches the result in them.
-    pub(super) fn recognize(&self, credentials: &Credentials, now_ms: u64) -> Result<SignedIn, AuthRefusal> {
+    pub(super) fn recognize(&self, credentials: &Credentials, now_ms: u64) -> Result<Authenticated, AuthError> {
         let mut known = credentials.known.0.lock();
-        let is_valid = |known: &&SignedIn| known.meta == self.meta && (known.ends_ms == 0 || known.ends_ms > now_ms);
+        let is_valid = |known: &&Authenticated| known.meta == self.meta && (known.ends_ms == 0 || known.ends_ms > now_ms);
         if let Some(known) = known.as_ref().filter(is_valid) {
             return Ok(known.clone());
         }
-        let caller = self.sign_in(Some(credentials), now_ms)?;
-        let Who::User(user) = self.who(caller, now_ms)? else {
-            return Err(AuthRefusal::WrongCredentials);
+        let caller = self.authenticate_caller(Some(credentials), now_ms)?;
+        let Principal::User(user) = self.who(caller, now_ms)? else {
+            return Err(AuthError::WrongCredentials);
         };
         let token = self.tokens.get(&caller.token);
-        let signed_in = SignedIn {
+        let authenticated = Authenticated {
             meta: self.meta,
             ends_ms: token.map_or(0, |token| token.ends_ms),
             is_renewed: token.is_some_and(|token| token.is_renewed),
             caller,
             user: user.clone(),
         };
-        *known = Some(signed_in.clone());
-        Ok(signed_in)
+        *known = Some(authenticated.clone());
+        Ok(authenticated)
     }
 
     /// Authenticates credentials without the cache.
-    pub(super) fn sign_in(&self, credentials: Option<&Credentials>, now_ms: u64) -> Result<CallerId, AuthRefusal> {
+    pub(super) fn authenticate_caller(&self, credentials: Option<&Credentials>, now_ms: u64) -> Result<CallerId, AuthError> {
         let Some(credentials) = credentials else {
             return Ok(CallerId::default());
         };
         let (id, hash) = match &credentials.proof {
             Proof::Token(id, hash) => (*id, *hash),
             Proof::Compared(password) => return self.know_password(credentials, *password),
-            Proof::Nothing | Proof::Password(_) => return Err(AuthRefusal::WrongCredentials),
+            Proof::Nothing | Proof::Password(_) => return Err(AuthError::WrongCredentials),
         };
         let token = self.tokens.get(&id).filter(|token| !token.is_over(now_ms));
         let token = token.filter(|token| blake3::Hash::from_slice(&token.hash).is_ok_and(|kept| kept == hash));
-        let user = token.ok_or(AuthRefusal::WrongCredentials)?.user;
+        let user = token.ok_or(AuthError::WrongCredentials)?.user;
         if credentials.user.as_deref().is_some_and(|name| self.name(user) != Some(name)) {
-            return Err(AuthRefusal::WrongCredentials);
+            return Err(AuthError::WrongCredentials);
         }
         Ok(CallerId {
             user,
@@ -94,42 +100,42 @@ impl Auth {
     }
 
     /// Authenticates a verified password, unless it has changed since.
-    fn know_password(&self, credentials: &Credentials, password: u64) -> Result<CallerId, AuthRefusal> {
+    fn know_password(&self, credentials: &Credentials, password: u64) -> Result<CallerId, AuthError> {
         let user = credentials.user.as_ref().and_then(|name| self.users.get(name));
         let user = user.filter(|user| user.record.password_id == password && password != 0);
         Ok(CallerId {
-            user: user.ok_or(AuthRefusal::WrongCredentials)?.record.id,
+            user: user.ok_or(AuthError::WrongCredentials)?.record.id,
             token: password,
             is_local: false,
         })
     }
 
     /// Resolves a caller's IDs if the user and its credentials are still valid.
-    pub(super) fn who(&self, caller: CallerId, now_ms: u64) -> Result<Who<'_>, AuthRefusal> {
+    pub(super) fn who(&self, caller: CallerId, now_ms: u64) -> Result<Principal<'_>, AuthError> {
         if caller.is_local {
-            return Ok(Who::Member);
+            return Ok(Principal::Member);
         }
         if caller.user == 0 {
             let anonymous = self.users.get(ANONYMOUS);
-            return anonymous.map(Who::User).ok_or(AuthRefusal::NoCredentials);
+            return anonymous.map(Principal::User).ok_or(AuthError::NoCredentials);
         }
         let token = self.tokens.get(&caller.token);
         let is_valid = token.is_some_and(|token| token.user == caller.user && !token.is_over(now_ms));
         let user = self.name(caller.user).and_then(|name| self.users.get(name));
         let has_password = |user: &User| caller.token != 0 && user.record.password_id == caller.token;
         user.filter(|user| is_valid || has_password(user))
-            .map(Who::User)
-            .ok_or(AuthRefusal::WrongCredentials)
+            .map(Principal::User)
+            .ok_or(AuthError::WrongCredentials)
     }
 
     /// Checks all requirements. An inaccessible lease must be indistinguishable from a missing one. Lease errors therefore come last, and
     /// name the first lease that is missing or inaccessible.
     pub(super) fn check_all(
         &self,
-        who: &Who<'_>,
+        who: &Principal<'_>,
         leases: &Leases,
-        needs: impl FnOnce(&mut dyn FnMut(Need<'_>) -> Result<(), Refusal>) -> Result<(), Refusal>,
-    ) -> Result<(), Refusal> {
+        needs: impl FnOnce(&mut dyn FnMut(Need<'_>) -> Result<(), CommandError>) -> Result<(), CommandError>,
+    ) -> Result<(), CommandError> {
         let (mut first, mut is_hidden) = (None, false);
         needs(&mut |need| {
             let checked = self.check(who, need, leases);
@@ -141,22 +147,22 @@ impl Auth {
             Ok(())
         })?;
         match first {
-            Some(id) if is_hidden => Err(Refusal::LeaseNotFound { id }),
+            Some(id) if is_hidden => Err(CommandError::LeaseNotFound { id }),
             Some(_) | None => Ok(()),
         }
     }
 
     /// Checks one requirement.
-    fn check(&self, who: &Who<'_>, need: Need<'_>, leases: &Leases) -> Result<(), Refusal> {
+    fn check(&self, who: &Principal<'_>, need: Need<'_>, leases: &Leases) -> Result<(), CommandError> {
         let user = match who {
-            Who::Member => return Ok(()),
-            Who::User(user) => *user,
+            Principal::Member => return Ok(()),
+            Principal::User(user) => *user,
         };
         if user.has(BuiltIn::Root) {
             return Ok(());
         }
         let may = match need {
-            Need::SignedIn => true,
+            Need::Authenticated => true,
             Need::Keys(access, span) => user.rights.allow(access, &span),
             Need::Role(role) => user.has(role),
             Need::Account(name) => self.name(user.record.id) == Some(name) && name != ANONYMOUS,
@@ -166,13 +172,13 @@ impl Auth {
                 let is_there = leases.get(id).is_some();
                 let may = !is_there || leases.allow(id, user.record.id, |key| user.rights.reach(access, key));
                 // An inaccessible lease is reported as missing.
-                return if may { Ok(()) } else { Err(Refusal::LeaseNotFound { id }) };
+                return if may { Ok(()) } else { Err(CommandError::LeaseNotFound { id }) };
             }
         };
         if may {
             Ok(())
         } else {
-            Err(AuthRefusal::Denied(Needed::from(need)).into())
+            Err(AuthError::Denied(Needed::from(need)).into())
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::state::log::auth_command::{Access, Permission};
+use crate::state::log::auth_command::{Permission, PermissionType};
 use crate::state::log::command::KeySpan;
 use crate::state::log::needs::{End, Span};
 
@@ -11,25 +11,25 @@ const FIRST_KEY: &[u8] = b"\0";
 
 /// The union of the permissions of a user's roles.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Rights {
+pub(super) struct PermissionSet {
     read: Ranges,
     write: Ranges,
 }
 
-impl Rights {
-    pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> Rights {
+impl PermissionSet {
+    pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> PermissionSet {
         let (mut read, mut write) = (Vec::new(), Vec::new());
         for permission in permissions {
             match permission.access() {
-                Access::Read => read.push(&permission.span),
-                Access::Write => write.push(&permission.span),
-                Access::ReadWrite => {
+                PermissionType::Read => read.push(&permission.span),
+                PermissionType::Write => write.push(&permission.span),
+                PermissionType::ReadWrite => {
                     read.push(&permission.span);
                     write.push(&permission.span);
                 }
             }
         }
-        Rights {
+        PermissionSet {
             read: Ranges::union(read),
             write: Ranges::union(write),
         }
@@ -39,20 +39,20 @@ impl Rights {
         self.read.0.is_empty() && self.write.0.is_empty()
     }
 
-    pub(super) fn allow(&self, access: Access, span: &Span<'_>) -> bool {
+    pub(super) fn allow(&self, access: PermissionType, span: &Span<'_>) -> bool {
         match access {
-            Access::Read => self.read.cover(span),
-            Access::Write => self.write.cover(span),
-            Access::ReadWrite => self.read.cover(span) && self.write.cover(span),
+            PermissionType::Read => self.read.cover(span),
+            PermissionType::Write => self.write.cover(span),
+            PermissionType::ReadWrite => self.read.cover(span) && self.write.cover(span),
         }
     }
 
     /// Returns the end of the permitted range that contains `key`, if any.
-    pub(super) fn reach(&self, access: Access, key: &[u8]) -> Option<Reach<'_>> {
+    pub(super) fn reach(&self, access: PermissionType, key: &[u8]) -> Option<Reach<'_>> {
         match access {
-            Access::Read => self.read.reach(key),
-            Access::Write => self.write.reach(key),
-            Access::ReadWrite => Some(self.read.reach(key)?.min(self.write.reach(key)?)),
+            PermissionType::Read => self.read.reach(key),
+            PermissionType::Write => self.write.reach(key),
+            PermissionType::ReadWrite => Some(self.read.reach(key)?.min(self.write.reach(key)?)),
         }
     }
 }

@@ -10,18 +10,18 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::access::Request;
 use super::context::{Caller, Context};
+use super::error::{FailedRequest, RequestError};
 use super::passwords::MAX_PASSWORD_BYTES;
-use super::refusal::{Refusal, Refused};
 use super::{Api, AuthDone, CommandError, Consistency, NewToken, Stages, Unavailable};
 use crate::state::auth::command::{AuthChange, ChangePassword, CreateToken};
-use crate::state::auth::{AuthRefusal, Credentials};
+use crate::state::auth::{AuthError, Credentials};
 
 /// Interval at which an open stream checks whether its token needs renewal.
 const STREAM_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The lifetime of a login token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lasting {
+pub enum LoginLifetime {
     /// Twelve hours.
     HalfADay,
     /// Ten minutes, renewed by use. For etcd clients, which log in again automatically. Logins with the same password share one token for
@@ -29,12 +29,12 @@ pub enum Lasting {
     WhileUsed,
 }
 
-impl Lasting {
+impl LoginLifetime {
     /// Returns the initial TTL.
     pub fn ttl(self) -> Duration {
         Duration::from_secs(match self {
-            Lasting::HalfADay => 12 * 3600,
-            Lasting::WhileUsed => 600,
+            LoginLifetime::HalfADay => 12 * 3600,
+            LoginLifetime::WhileUsed => 600,
         })
     }
 }
@@ -88,20 +88,20 @@ impl Renewals {
 
 impl Api {
     /// Authenticates a request and returns the verified caller. Called first on all routes that require credentials.
-    pub async fn sign_in(&self, context: &Context<'_>) -> Result<Caller, Refused> {
+    pub async fn authenticate_caller(&self, context: &Context<'_>) -> Result<Caller, FailedRequest> {
         let access = &self.0.access;
         let mut context = context.clone();
         context.caller = access.compared(&context).await?;
         if context.consistency.serializable {
-            access.look(&context.caller, Request::Oneself)?;
+            access.look(&context.caller, Request::Identity)?;
         } else {
-            access.admit(&context, Request::Oneself).await?;
+            access.admit(&context, Request::Identity).await?;
         }
         self.note_use(&context.caller);
         Ok(context.caller)
     }
 
-    /// Fast path of [`sign_in`](Self::sign_in) for a token that is valid in the local state.
+    /// Fast path of [`authenticate_caller`](Self::authenticate_caller) for a token that is valid in the local state.
     pub fn knows_token(&self, caller: &Caller) -> bool {
         let is_known = caller.token().is_some() && self.knows(caller);
         if is_known {
@@ -112,17 +112,23 @@ impl Api {
 
     /// Returns whether the local state contains this user. The result must not be revealed to clients.
     pub fn user_exists(&self, name: &str) -> bool {
-        let node = self.0.access.look(&Caller::Local, Request::Oneself);
+        let node = self.0.access.look(&Caller::Local, Request::Identity);
         node.is_ok_and(|node| node.reader().user(name).is_some())
     }
 
     /// Returns a login token for a user's password or token. Ignores the caller in `context`.
-    pub async fn login(&self, context: &Context<'_>, user: &str, password: &str, lasting: Lasting) -> Result<NewToken, Refused> {
+    pub async fn login(
+        &self,
+        context: &Context<'_>,
+        user: &str,
+        password: &str,
+        lasting: LoginLifetime,
+    ) -> Result<NewToken, FailedRequest> {
         let mut context = context.clone();
         context.caller = Caller::Known(Arc::new(Credentials::new(Some(user), password)));
         context.caller = self.0.access.compared(&context).await?;
         let known = context.caller.credentials().and_then(Credentials::password_id);
-        let shared = known.filter(|_| lasting == Lasting::WhileUsed);
+        let shared = known.filter(|_| lasting == LoginLifetime::WhileUsed);
         let shared = shared.and_then(|password| self.0.logins.of(password, Instant::now()));
         if shared.is_some() || self.name_of(&context.caller).is_none() {
             // The local state may lack a new token, or the revocation of the cached token.
@@ -132,7 +138,7 @@ impl Api {
             return self.new_login(&context, lasting).await;
         };
         // A concurrent login with a later deadline may hold the lock.
-        let late = |_elapsed| Refusal::Unavailable(Unavailable::NoLeader);
+        let late = |_elapsed| RequestError::Unavailable(Unavailable::NoLeader);
         let mut shared = timeout_at(context.deadline, shared.lock()).await.map_err(late)?;
         let is_valid = |token: &&NewToken| self.name_of(&Caller::with_token(&token.text)).is_some();
         if let Some(token) = shared.get(Instant::now()).filter(is_valid) {
@@ -143,18 +149,18 @@ impl Api {
         Ok(token)
     }
 
-    async fn new_login(&self, context: &Context<'_>, lasting: Lasting) -> Result<NewToken, Refused> {
+    async fn new_login(&self, context: &Context<'_>, lasting: LoginLifetime) -> Result<NewToken, FailedRequest> {
         let name = self.name_of(&context.caller);
         let create = CreateToken {
-            user: name.ok_or(Refusal::State(CommandError::Auth(AuthRefusal::WrongCredentials)))?,
+            user: name.ok_or(RequestError::State(CommandError::Auth(AuthError::WrongCredentials)))?,
             label: "login".to_owned(),
             ttl_ms: lasting.ttl().as_millis() as u64,
             is_login: true,
-            is_renewed: lasting == Lasting::WhileUsed,
+            is_renewed: lasting == LoginLifetime::WhileUsed,
             ..CreateToken::default()
         };
         let token = self.make_token(context, create).await?;
-        if lasting == Lasting::WhileUsed {
+        if lasting == LoginLifetime::WhileUsed {
             self.0.renewals.note(token.id, Instant::now());
         }
         Ok(token)
@@ -163,7 +169,7 @@ impl Api {
     // ---- passwords
 
     /// Validates and hashes a new password.
-    pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, Refused> {
+    pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, FailedRequest> {
         let min = self.0.config.auth.min_password;
         let wrong = match password.len() {
             length if length < min => format!("a password must have at least {min} bytes (`auth.min_password`)"),
@@ -171,17 +177,17 @@ impl Api {
             _ if Credentials::new(None, password).is_token() => "a password must not look like a token".to_owned(),
             _ => return self.0.access.hash_password(context, password).await,
         };
-        Err(Refusal::Invalid(wrong).into())
+        Err(RequestError::Invalid(wrong).into())
     }
 
     /// Changes a user's own password. Requires the old password and no permission.
-    pub async fn change_password(&self, context: &Context<'_>, user: &str, old: &str, new: &str) -> Result<AuthDone, Refused> {
+    pub async fn change_password(&self, context: &Context<'_>, user: &str, old: &str, new: &str) -> Result<AuthDone, FailedRequest> {
         let access = &self.0.access;
         // Prevents guessing the passwords of other users through this route.
         access.admit(context, Request::Account(user)).await?;
         access.catch_up(context.deadline).await?;
         let Some(known) = access.check_password(context, user, old).await? else {
-            return Err(Refusal::Invalid("`old_password` is not this user's password".to_owned()).into());
+            return Err(RequestError::Invalid("`old_password` is not this user's password".to_owned()).into());
         };
         let change = ChangePassword {
             user: user.to_owned(),
@@ -221,7 +227,7 @@ impl Api {
     }
 
     /// Keeps renewing the token of a stream until the receiver is dropped. Returns `None` if the token is not renewable.
-    pub fn stay_signed_in(&self, caller: &Caller) -> Option<oneshot::Receiver<()>> {
+    pub fn keep_token_alive(&self, caller: &Caller) -> Option<oneshot::Receiver<()>> {
         self.0.access.renewed_token(caller.credentials()?)?;
         let (mut open, stream) = oneshot::channel();
         let (api, caller) = (self.clone(), caller.clone());

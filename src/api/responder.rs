@@ -11,7 +11,7 @@ const ELECTIONS: u32 = 3;
 
 /// Identity and Raft status of the responding member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+pub struct ResponderInfo {
     /// The cluster ID.
     pub cluster_id: u64,
     /// The member ID.
@@ -24,9 +24,9 @@ pub struct Standing {
 
 impl Api {
     /// Returns the current values. Cheap enough to call for every response.
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> ResponderInfo {
         let leader = self.0.access.leader();
-        Standing {
+        ResponderInfo {
             cluster_id: self.0.access.cluster_id(),
             member: self.id(),
             term: self.term(),

@@ -6,13 +6,13 @@ use std::time::Instant;
 use super::Api;
 use super::access::Request;
 use super::context::Caller;
-use super::refusal::Refused;
+use super::error::FailedRequest;
 use crate::node::{HistogramView, WalShare};
 use crate::transport::PeerMetrics;
 
 /// Metrics that are not part of [`super::Status`].
 #[derive(Debug, Clone)]
-pub struct Figures {
+pub struct MemberMetrics {
     /// Duration of log appends, including the sync.
     pub wal_appends: HistogramView,
     /// Duration of log syncs.
@@ -47,11 +47,11 @@ pub struct Figures {
 
 impl Api {
     /// Returns the current metrics.
-    pub fn figures(&self, caller: &Caller) -> Result<Figures, Refused> {
+    pub fn metrics(&self, caller: &Caller) -> Result<MemberMetrics, FailedRequest> {
         let node = self.0.access.look(caller, Request::Figures)?;
         let shared = node.shared();
-        let (wal, metrics) = (&shared.figures.wal, &shared.figures);
-        Ok(Figures {
+        let (wal, metrics) = (&shared.metrics.wal, &shared.metrics);
+        Ok(MemberMetrics {
             wal_appends: wal.appends.view(),
             wal_syncs: wal.syncs.view(),
             wal_entries: wal.entries.load(Ordering::Relaxed),

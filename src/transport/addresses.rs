@@ -9,33 +9,33 @@ use super::outbound::url_of;
 pub(super) const WRONG_SERVER_CODES: [&str; 2] = ["wrong_receiver", "cluster_mismatch"];
 
 /// The addresses of one peer. The current address is used until it fails.
-pub(super) struct Places(Mutex<Inner>);
+pub(super) struct PeerAddresses(Mutex<Inner>);
 
 struct Inner {
     /// Address in the member table.
-    known: Place,
+    known: PeerAddress,
     /// Address that the peer advertises.
-    named: Option<Place>,
+    named: Option<PeerAddress>,
     /// Address in the configuration.
-    listed: Option<Place>,
+    listed: Option<PeerAddress>,
     /// Current address.
-    now: Place,
+    now: PeerAddress,
     /// Number of address changes. Used to ignore failures at an earlier address.
     turn: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct PeerAddress {
     base: String,
     /// URL of the `/raft` route.
     url: Url,
 }
 
-impl Place {
+impl PeerAddress {
     /// Returns `None` if `base` is not a URL.
-    fn new(base: &str) -> Option<Place> {
+    fn new(base: &str) -> Option<PeerAddress> {
         let url = url_of(base, "raft").ok()?;
-        Some(Place {
+        Some(PeerAddress {
             base: base.to_owned(),
             url,
         })
@@ -48,22 +48,22 @@ pub(super) struct Turn(u64);
 
 impl Inner {
     /// Returns the address after the current one, wrapping around to the registered address.
-    fn next(&self) -> &Place {
+    fn next(&self) -> &PeerAddress {
         let all = [Some(&self.known), self.named.as_ref(), self.listed.as_ref()];
         let mut others = all.into_iter().flatten().skip_while(|place| **place != self.now);
         others.find(|place| **place != self.now).unwrap_or(&self.known)
     }
 }
 
-impl Places {
+impl PeerAddresses {
     /// Creates the list from the registered URL `known` and the configured URL `listed`. Returns `None` if `known` is invalid.
-    pub(super) fn new(known: &str, listed: Option<&str>) -> Option<Places> {
-        let known = Place::new(known)?;
-        Some(Places(Mutex::new(Inner {
+    pub(super) fn new(known: &str, listed: Option<&str>) -> Option<PeerAddresses> {
+        let known = PeerAddress::new(known)?;
+        Some(PeerAddresses(Mutex::new(Inner {
             now: known.clone(),
             known,
             named: None,
-            listed: listed.and_then(Place::new),
+            listed: listed.and_then(PeerAddress::new),
             turn: 0,
         })))
     }
@@ -110,7 +110,7 @@ impl Places {
     pub(super) fn note_named(&self, base: &str) {
         let mut inner = self.0.lock();
         if inner.named.as_ref().is_none_or(|named| named.base != base)
-            && let Some(named) = Place::new(base)
+            && let Some(named) = PeerAddress::new(base)
         {
             inner.named = Some(named);
         }
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn addresses_are_tried_in_order_on_failure() {
-        let places = Places::new("http://a:1", Some("http://c:1")).unwrap();
+        let places = PeerAddresses::new("http://a:1", Some("http://c:1")).unwrap();
         places.note_named("no URL");
         places.note_named("http://b:1");
         let (first, url) = places.now();
@@ -144,16 +144,16 @@ mod tests {
 
     #[test]
     fn single_address_is_retried() {
-        let places = Places::new("http://a:1", Some("http://a:1")).unwrap();
+        let places = PeerAddresses::new("http://a:1", Some("http://a:1")).unwrap();
         places.note_named("http://a:1");
         assert!(places.is_single() && !places.leave(places.now().0));
         assert_eq!(places.base(), "http://a:1");
-        assert!(Places::new("no URL", None).is_none());
+        assert!(PeerAddresses::new("no URL", None).is_none());
     }
 
     #[test]
     fn newly_registered_address_stays_in_use() {
-        let places = Places::new("http://a:1", None).unwrap();
+        let places = PeerAddresses::new("http://a:1", None).unwrap();
         places.note_named("http://b:1");
         places.leave(places.now().0);
         assert!(!places.is_known_as("http://c:1") && places.is_known_as("http://a:1"));
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn previously_advertised_address_is_used_until_it_fails() {
-        let places = Places::new("http://a:1", None).unwrap();
+        let places = PeerAddresses::new("http://a:1", None).unwrap();
         places.note_named("http://b:1");
         places.leave(places.now().0);
         places.note_named("http://c:1");

@@ -31,8 +31,8 @@ impl App {
     ///
     /// If authentication is enabled, valid credentials replace the host check, because a page that uses DNS rebinding has none. A login
     /// ignores `Authorization`, so its host is always checked.
-    pub(super) async fn check_origin(&self, route: Route, parts: &Parts, has_users: bool) -> Result<Option<HeaderValue>, ApiError> {
-        let checks_credentials = has_users && parts.headers.contains_key(AUTHORIZATION) && !is_login(route, parts);
+    pub(super) async fn check_origin(&self, route: Route, parts: &Parts, is_auth_enabled: bool) -> Result<Option<HeaderValue>, ApiError> {
+        let checks_credentials = is_auth_enabled && parts.headers.contains_key(AUTHORIZATION) && !is_login(route, parts);
         let is_open = || route.is_open(&parts.method) || route == Route::Etcd && Kind::of(parts.uri.path()).is_open();
         // All other routes verify the credentials later.
         let checked = self.guard.check(parts, checks_credentials && !is_open());
@@ -57,7 +57,7 @@ impl App {
             },
             stages: &Stages::default(),
         };
-        self.api.sign_in(&context).await.is_ok()
+        self.api.authenticate_caller(&context).await.is_ok()
     }
 
     /// Returns the claimed identity, using etcd's header syntax on etcd routes.
@@ -101,7 +101,7 @@ impl App {
 
     /// Returns whether the credentials are valid in the local state. Always true while authentication is disabled.
     pub(super) fn knows_caller(&self, parts: &Parts) -> bool {
-        !self.api.has_users() || self.api.knows(&self.caller_of(parts))
+        !self.api.is_auth_enabled() || self.api.knows(&self.caller_of(parts))
     }
 
     /// Returns whether a request comes directly from this machine. A local proxy also connects from a local address.
@@ -141,7 +141,7 @@ impl Given<'_> {
     /// A malformed header counts as invalid credentials, never as an anonymous request.
     fn into_caller(self) -> Caller {
         Caller::Known(Arc::new(match self {
-            Given::Nothing => return Caller::Anybody,
+            Given::Nothing => return Caller::Anonymous,
             Given::Token(user, token) => Credentials::new(user.as_deref(), &token),
             Given::Unreadable => Credentials::unreadable(),
         }))
@@ -210,7 +210,7 @@ mod tests {
         // alice:mct_7_aa
         assert_eq!(caller(&["Basic YWxpY2U6bWN0XzdfYWE="]), known(Some("alice"), "mct_7_aa"));
         assert_ne!(caller(&["Basic YWxpY2U6bWN0XzdfYWE="]), known(Some("bob"), "mct_7_aa"));
-        assert_eq!(caller(&[]), Caller::Anybody);
+        assert_eq!(caller(&[]), Caller::Anonymous);
     }
 
     #[test]

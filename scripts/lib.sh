@@ -26,16 +26,15 @@ metcd_binary() {
         printf '%s\n' "$METCD_BIN"
         return
     fi
-    local release=$target_dir/release/metcd debug=$target_dir/debug/metcd
-    if [ ! -x "$release" ] && [ ! -x "$debug" ]; then
+    local newest='' binary
+    for binary in "$target_dir"/{debug,release,dist}/metcd; do
+        if [ -x "$binary" ] && [ "$binary" -nt "$newest" ]; then newest=$binary; fi
+    done
+    if [ -z "$newest" ]; then
         say "building metcd (the first build takes several minutes)"
         (cd "$root" && cargo build --release --bin metcd >&2) || die "the build failed"
     fi
-    if [ -x "$release" ] && { [ ! -x "$debug" ] || [ "$release" -nt "$debug" ]; }; then
-        printf '%s\n' "$release"
-    else
-        printf '%s\n' "$debug"
-    fi
+    printf '%s\n' "${newest:-$target_dir/release/metcd}"
 }
 
 # Exports CHROMIUM, the browser, and TOOLS, the directory of the npm packages for browser tests. Installs missing packages.

@@ -128,7 +128,7 @@ configuration! {
             { id = 2, peer_url = "http://127.0.0.1:4380" },
             { id = 3, peer_url = "http://127.0.0.1:5380" }
         ], Members;
-        /// Client URLs of a running cluster to join instead of creating a new cluster. Used only if the data directory is empty.
+        /// Client URLs of a running cluster to join instead of creating a new cluster. Only an empty data directory can join.
         join: Vec<String>, default [], TextList(texts::join_url);
         /// CA certificate (PEM) of the cluster to join. Required for https URLs if the CA is not in the system trust store.
         join_ca: Option<PathBuf>, example "ca.pem", File;
@@ -208,7 +208,7 @@ configuration! {
         request_timeout: Duration, default "5s", Duration(ms(10), mins(10));
         /// Maximum value of `?timeout=`.
         max_timeout: Duration, default "60s", Duration(ms(10), mins(10));
-        /// Timeout for receiving the request headers, measured from connection setup or the end of the previous response.
+        /// Timeout for receiving the request headers, measured from connection setup or the first byte of a later request.
         header_timeout: Duration, default "30s", Duration(ms(100), mins(10));
         /// Timeout for idle connections. Set it above the idle timeout of the load balancer (commonly 600 s), so that the load balancer
         /// never sends a request on a connection that is being closed.

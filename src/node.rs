@@ -275,7 +275,8 @@ impl Node {
 
     /// Fails if this member must not serve requests, because it is quarantined, installing a snapshot or not in the cluster.
     pub fn ensure_serving(&self) -> Result<(), Unavailable> {
-        self.shared.serving()
+        self.shared.serving()?;
+        self.shared.ensure_caught_up()
     }
 
     /// Executes a request on the leader, locally or through the peer transport.

@@ -5,11 +5,13 @@ use super::authentication::NewPassword;
 use super::context::{Caller, Context, WriteResult};
 use super::error::{FailedRequest, RequestError};
 use super::{Api, CommandError};
+use crate::node::Unavailable;
 use crate::state::StateReader;
 use crate::state::auth::command::{
     AuthChange, AuthCommand, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,
 };
 use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
+use crate::state::auth::share::Tier;
 use crate::state::auth::{ANONYMOUS, AuthDone, AuthError, hash_of, new_secret, token_text};
 use crate::state::command::{Body, Conditions};
 use crate::state::outcome::Success;
@@ -73,9 +75,26 @@ impl Api {
         self.0.access.look(caller, Request::Identity).is_ok()
     }
 
-    /// Checks the permission to read or change the log filter.
+    /// Checks the permission to read or change the log filter. A member that is loading its state may lack the current users.
     pub fn authorize_log_filter(&self, caller: &Caller) -> Result<(), FailedRequest> {
-        self.0.access.look(caller, Request::Log).map(drop)
+        let node = self.0.access.look(caller, Request::Log)?;
+        match node.ensure_serving() {
+            Err(error @ Unavailable::NotReady(_)) if *caller != Caller::Local && node.reader().applied_index() > 0 => Err(error.into()),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Returns whether authentication is enabled and the caller is an administrator.
+    pub fn is_administrator(&self, caller: &Caller) -> bool {
+        self.0.access.consumer(caller).is_some_and(|consumer| consumer.tier == Tier::Admin)
+    }
+
+    /// Returns whether the caller is a user without any key permission.
+    pub fn is_unprivileged(&self, caller: &Caller) -> bool {
+        self.0
+            .access
+            .consumer(caller)
+            .is_some_and(|consumer| consumer.tier == Tier::Unprivileged)
     }
 
     /// Returns whether a request can skip [`wait_for_auth_state`](Self::wait_for_auth_state).

@@ -75,6 +75,9 @@ impl NewWatch {
             consistency: self.consistency,
             stages,
         };
+        if self.consistency.serializable && self.caller != Caller::Local {
+            self.permit.access().wait_for_auth_state(deadline, false).await?;
+        }
         self.permit.access().read(&context, Request::Range(&self.filter.span)).await?;
         Ok(())
     }

@@ -72,8 +72,8 @@ impl Etcd {
         // Exactly one slash, as in `Kind::of`. Otherwise a call could bypass the audit log.
         let name = parts.uri.path().strip_prefix('/').unwrap_or_default();
         let front = &self.front;
-        // Unauthenticated callers get no read-ahead memory and keep the write timeout.
-        let is_accepted = || front.accepts(&caller_of(&parts.headers));
+        // Callers without permissions get no read-ahead memory and keep the write timeout.
+        let is_accepted = || front.may_buffer_for(&caller_of(&parts.headers));
         if has_request_stream(name) && is_accepted() {
             body = front.shared.read_ahead.wrap(body);
         }

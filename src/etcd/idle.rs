@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::status::{Code, Status};
 use super::{Front, error};
+use crate::api::Caller;
 
 const MAX_UNAUTHENTICATED: usize = 1024;
 /// Limit of the other owners, unless `limits.max_connections` is larger.
@@ -71,6 +72,11 @@ impl Drop for Entry<'_> {
 }
 
 impl Front {
+    /// Returns whether the streams of a caller may hold memory while the client does not read.
+    pub(super) fn may_buffer_for(&self, caller: &Caller) -> bool {
+        self.accepts(caller) && !self.api.is_unprivileged(caller)
+    }
+
     /// Counts the call as idle from the first poll until the future is dropped. Resolves if the call must end.
     pub(super) async fn idle(&self) -> Status {
         let owner = if self.accepts(&self.caller) {

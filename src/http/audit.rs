@@ -31,6 +31,7 @@ struct Subject {
     user: Option<String>,
     claimed_user: Option<String>,
     token: Option<u64>,
+    is_administrator: bool,
 }
 
 impl Subject {
@@ -51,12 +52,13 @@ impl Subject {
             claimed_user: claimed_user.filter(|name| user.is_none() && !name.contains("mct_")),
             user,
             token: caller.token(),
+            is_administrator: app.api.is_administrator(&caller),
         }
     }
 
-    /// Applies the rate limit to a failed request. A user's request that may still be applied is always logged.
+    /// Applies the rate limit to a failed request. An administrator's request that may still be applied is always logged.
     fn admit_failure(&self, app: &App, may_be_applied: bool) -> bool {
-        if may_be_applied && self.user.is_some() {
+        if may_be_applied && self.is_administrator {
             return true;
         }
         let claimed_user = self.claimed_user.as_deref().filter(|name| app.api.user_exists(name));

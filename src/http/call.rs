@@ -91,8 +91,8 @@ impl<'a> HttpCall<'a> {
     pub(super) async fn wait_for_auth_state(&mut self) -> Result<(), ApiError> {
         let is_serializable = self.params.is("consistency", b"serializable");
         let is_public = self.route.is_open(&self.parts.method) && !matches!(self.route, Route::Auth | Route::Login);
-        // A linearizable watch is authorized after its read barrier. A browser does not reconnect an event stream after a 503.
-        if is_public || (self.route == Route::Watch && !is_serializable) {
+        // A watch waits in `NewWatch::ready`, because a browser does not reconnect an event stream after a 503.
+        if is_public || self.route == Route::Watch {
             return Ok(());
         }
         let mut context = self.context()?;

@@ -89,7 +89,7 @@ pub(super) fn respond_with(form: Form, body: Body) -> Response {
     let mut response = respond::stream(content_type, body);
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
     response.extensions_mut().insert(Background);
-    // A stalled watcher occupies only its socket buffers, and catches up from history later.
+    // A stalled watcher occupies only its socket buffers, and catches up from history if it reads again within the TCP timeout.
     response.extensions_mut().insert(WriteTimeout(None));
     response
 }

@@ -18,9 +18,22 @@ pub struct AuthBarrier {
 }
 
 impl AuthBarrier {
-    /// Returns the position of the last authentication change in `entries`.
-    pub(super) fn last_in<'a>(mut entries: impl DoubleEndedIterator<Item = &'a Entry>) -> Option<AuthBarrier> {
-        entries.rfind(|entry| changes_auth(entry)).map(|entry| AuthBarrier {
+    /// Returns the last authentication change in the log that was recovered at startup.
+    pub(super) fn recovered<'a>(entries: impl DoubleEndedIterator<Item = &'a Entry>) -> Option<AuthBarrier> {
+        AuthBarrier::last_in(entries, is_login_activity)
+    }
+
+    /// Returns the last authentication change in new entries.
+    ///
+    /// Token expiry does not count. A leader can propose it just after a quorum loss, which would block its monitoring.
+    pub(super) fn appended(entries: &[Entry]) -> Option<AuthBarrier> {
+        AuthBarrier::last_in(entries.iter(), |command| {
+            is_login_activity(command) || matches!(command.change, Some(AuthChange::EndTokens(_)))
+        })
+    }
+
+    fn last_in<'a>(mut entries: impl DoubleEndedIterator<Item = &'a Entry>, is_exempt: fn(&AuthCommand) -> bool) -> Option<AuthBarrier> {
+        entries.rfind(|entry| changes_auth(entry, is_exempt)).map(|entry| AuthBarrier {
             index: entry.index,
             term: entry.term,
         })
@@ -48,10 +61,10 @@ struct MergedCommands {
     auth: Vec<AuthCommand>,
 }
 
-fn changes_auth(entry: &Entry) -> bool {
+fn changes_auth(entry: &Entry, is_exempt: fn(&AuthCommand) -> bool) -> bool {
     // The state machine reports an entry that cannot be decoded.
     let commands = || AuthProbe::decode(&entry.data[..]).ok()?.commands;
-    entry.get_entry_type() == EntryType::EntryNormal && commands().is_some_and(|commands| !commands.auth.iter().all(is_login_activity))
+    entry.get_entry_type() == EntryType::EntryNormal && commands().is_some_and(|commands| !commands.auth.iter().all(is_exempt))
 }
 
 /// Logins and their renewals are frequent and change no permission.
@@ -98,9 +111,11 @@ mod tests {
             entry(6, vec![put(), auth(AuthChange::DeleteToken(1)), login(), put()]),
             entry(7, vec![login(), auth(AuthChange::RenewToken(2)), put()]),
             entry(8, vec![]),
+            entry(9, vec![auth(AuthChange::EndTokens(1))]),
         ];
-        assert_eq!(AuthBarrier::last_in(log[..1].iter()), Some(AuthBarrier { index: 5, term: 2 }));
-        assert_eq!(AuthBarrier::last_in(log.iter()), Some(AuthBarrier { index: 6, term: 2 }));
-        assert_eq!(AuthBarrier::last_in(log[2..].iter()), None);
+        assert_eq!(AuthBarrier::appended(&log[..1]), Some(AuthBarrier { index: 5, term: 2 }));
+        assert_eq!(AuthBarrier::appended(&log), Some(AuthBarrier { index: 6, term: 2 }));
+        assert_eq!(AuthBarrier::appended(&log[2..]), None);
+        assert_eq!(AuthBarrier::recovered(log.iter()), Some(AuthBarrier { index: 9, term: 2 }));
     }
 }

@@ -335,7 +335,7 @@ impl<F> Replica<F> {
         self.is_commit_unannounced = commit_unannounced;
         self.send(messages);
         for unit in persist {
-            let barrier = AuthBarrier::last_in(unit.entries.iter()).filter(|_| !mutant!(NoAuthBarrierAtAppend));
+            let barrier = AuthBarrier::appended(&unit.entries).filter(|_| !mutant!(NoAuthBarrierAtAppend));
             self.jobs.extend(barrier.map(Job::SetAuthBarrier));
             self.persist(unit);
         }
@@ -383,7 +383,7 @@ impl<F> Replica<F> {
 
     /// Returns the last authentication change in the recovered log that is not applied. [`Job::SetAuthBarrier`] reports later changes.
     pub fn initial_auth_barrier(&self) -> AuthBarrier {
-        let barrier = AuthBarrier::last_in(self.core.unapplied_entries());
+        let barrier = AuthBarrier::recovered(self.core.unapplied_entries());
         barrier.filter(|_| !mutant!(NoAuthBarrierAtStart)).unwrap_or_default()
     }
 

@@ -15,8 +15,9 @@ use crate::replica::AuthBarrier;
 const LEADERLESS_WAIT: Duration = Duration::from_secs(1);
 /// A restarted member stops waiting after this number of election timeouts if it has no leader.
 const ELECTIONS_TO_FIND_LEADER: u32 = 2;
-/// A restarted member stops waiting after this number of election timeouts even if it has a leader.
+/// After this number of election timeouts, a member that is still catching up serves its status and metrics.
 const ELECTIONS_TO_CATCH_UP: u32 = 10;
+const CATCHING_UP: &str = "this member has restarted and is catching up with the leader";
 
 #[derive(Default)]
 pub(super) struct AuthGate {
@@ -25,9 +26,17 @@ pub(super) struct AuthGate {
     index: AtomicU64,
     is_catching_up: AtomicBool,
     caught_up: Notify,
+    /// Set if the catch-up continues after the delay of requests has ended.
+    is_lagging: AtomicBool,
 }
 
 impl AuthGate {
+    fn end_delay(&self, is_lagging: bool) {
+        self.is_lagging.store(is_lagging, Ordering::Release);
+        self.is_catching_up.store(false, Ordering::Release);
+        self.caught_up.notify_waiters();
+    }
+
     pub(super) fn set_barrier(&self, barrier: AuthBarrier) {
         *self.barrier.lock() = barrier;
         self.index.store(barrier.index, Ordering::Release);
@@ -51,9 +60,7 @@ impl NodeShared {
         match timeout_at(deadline, caught_up).await {
             Ok(()) => self.pass_auth_barrier(deadline, needs_quorum).await,
             Err(_) if self.leader().is_none() => Err(Unavailable::NoLeader),
-            Err(_) => Err(Unavailable::NotReady(
-                "this member has restarted and is catching up with the leader".into(),
-            )),
+            Err(_) => Err(Unavailable::NotReady(CATCHING_UP.into())),
         }
     }
 
@@ -75,20 +82,29 @@ impl NodeShared {
         Ok(())
     }
 
+    /// Fails while a restarted member knows that it lacks committed entries.
+    pub(crate) fn ensure_caught_up(&self) -> Result<(), Unavailable> {
+        if self.auth_gate.is_lagging.load(Ordering::Acquire) {
+            return Err(Unavailable::NotReady(CATCHING_UP.into()));
+        }
+        Ok(())
+    }
+
     /// Delays requests until this member has applied the entries that were committed while it was stopped.
     ///
-    /// The delay is limited because status, metrics and serializable reads must be available after a quorum loss.
+    /// Without a leader the delay ends, because status, metrics and serializable reads must be available after a quorum loss.
     pub(crate) fn catch_up_after_restart(self: Arc<Self>, election_timeout: Duration) {
         self.auth_gate.is_catching_up.store(true, Ordering::Release);
         tokio::spawn(async move {
-            for elapsed in 1..=ELECTIONS_TO_CATCH_UP {
-                let is_current = self.read_barrier(Instant::now() + election_timeout).await.is_ok();
-                if is_current || (elapsed >= ELECTIONS_TO_FIND_LEADER && self.leader().is_none()) {
-                    break;
+            for elapsed in 1.. {
+                match self.read_barrier(Instant::now() + election_timeout).await {
+                    Ok(()) | Err(Unavailable::ShuttingDown | Unavailable::Quarantined(_)) => break,
+                    Err(_) if elapsed >= ELECTIONS_TO_FIND_LEADER && !self.is_led() => break,
+                    Err(_) if elapsed == ELECTIONS_TO_CATCH_UP => self.auth_gate.end_delay(true),
+                    Err(_) => {}
                 }
             }
-            self.auth_gate.is_catching_up.store(false, Ordering::Release);
-            self.auth_gate.caught_up.notify_waiters();
+            self.auth_gate.end_delay(false);
         });
     }
 }

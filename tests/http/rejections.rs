@@ -136,6 +136,20 @@ fn rejected_requests_are_summarized_and_hide_no_other_events() {
 }
 
 #[test]
+fn timeouts_of_forbidden_requests_are_summarized() {
+    let mut fixture = Fixture::start();
+    let login = fixture
+        .server
+        .post("/v1/auth/login", &json!({"user": "alice", "password": PASSWORD}))
+        .json();
+    let headers = [("Authorization", login["token"].as_str().unwrap()), ("Grpc-Timeout", "1n")];
+    for _ in 0..400 {
+        assert!(fixture.server.send("POST", "/v3/kv/compaction", &headers, b"{}").status >= 400);
+    }
+    assert!(fixture.audit().len() < 200);
+}
+
+#[test]
 fn rejections_within_one_watch_stream_are_summarized() {
     let mut fixture = Fixture::start();
     let login = fixture

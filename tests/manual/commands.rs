@@ -71,7 +71,7 @@ fn console_steps(first_line: usize, text: &str) -> Vec<Step> {
 
 /// Writes to stderr directly, because the test harness hides the output of passing tests.
 fn report_not_tested(page: &Page, line: usize, reason: &str) {
-    writeln!(std::io::stderr(), "!!! NOT TESTED: the commands at {}:{line}: {reason}", page.name).unwrap();
+    let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: the commands at {}:{line}: {reason}", page.name);
 }
 
 fn steps(page: &Page) -> Vec<Step> {

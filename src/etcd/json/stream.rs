@@ -55,7 +55,7 @@ pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Bod
     let mut response = document(StatusCode::OK, Body::from_stream(lines));
     // As in `/v1/watch`, a slow watcher catches up from the history.
     response.extensions_mut().insert(Background);
-    if etcd.front.accepts(&caller_of(head.headers)) {
+    if etcd.front.may_buffer_for(&caller_of(head.headers)) {
         response.extensions_mut().insert(WriteTimeout(None));
     }
     response

@@ -14,6 +14,8 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 /// Opens a watch on the local state, starting at `from` or now. Also returns the current revision.
 pub(super) async fn open(front: &Front, filter: WatchFilter, from: Option<u64>) -> Result<(Watch, u64), FailedRequest> {
     let call = front.call_now();
+    // The stream can be older than a pending authentication change.
+    front.api.wait_for_auth_state(&call.read(true)).await?;
     // A lagging member may not have the user yet.
     let is_auth_enabled = front.api.is_auth_enabled();
     let context = call.read(!is_auth_enabled);

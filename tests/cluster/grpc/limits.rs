@@ -122,3 +122,24 @@ async fn one_client_cannot_hold_all_connections() {
         events.extend(http_watch.chunk().await.unwrap().unwrap());
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rule_31_an_open_stream_creates_no_watch_while_an_authentication_change_is_pending() {
+    let (mut cluster, mut client) = start(Setup::of(2)).await;
+    let stream = client.open(WATCH);
+    client.send(stream, WATCH_A);
+    client.expect_messages(stream, 1);
+    crate::harness::eventually("a change that member 1 cannot commit", crate::harness::SOON, async || {
+        cluster.node(2).resume();
+        cluster.have_lead(1, 1).await;
+        cluster.node(2).pause();
+        cluster
+            .call(Method::PUT, 1, "/v1/auth/roles/pending?timeout=500ms", Some(json!({})))
+            .await;
+        (cluster.call(Method::GET, 1, "/status", None).await.0 == 503).then_some(())
+    })
+    .await;
+    client.send(stream, WATCH_A);
+    let response = client.wait(stream, |response| response.has_ended || response.messages.len() > 1);
+    assert_eq!((response.status, response.messages.len()), (UNAVAILABLE, 1));
+}

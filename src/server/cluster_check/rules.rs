@@ -53,8 +53,8 @@ impl Local<'_> {
             .map(|(id, remote)| format!("cluster {:016x} at the address of member {id}", remote.cluster_id));
         let endpoints = seen
             .foreign_endpoints
-            .iter()
-            .map(|(_, id)| format!("cluster {id:016x} at a --join URL"));
+            .values()
+            .map(|id| format!("cluster {id:016x} at a --join URL"));
         let found: BTreeSet<String> = peers.chain(endpoints).collect();
         if found.is_empty() {
             return Some((action, remedy));

@@ -180,7 +180,7 @@ const STATE_GROUPS: &[&str] = &[
 /// The files of `src/state` that import a higher group.
 const STATE_UPWARD_IMPORTS: &[(&str, &str)] = &[
     // The permission for a lease depends on its attached keys.
-    ("auth/judge.rs", "tables"),
+    ("auth/authorize.rs", "tables"),
     // Users are loaded like the other tables.
     ("auth/mod.rs", "tables"),
     // These methods of `StateReader` need private fields of `auth`.

@@ -8,6 +8,7 @@ use metcd::state::auth::command::{
 };
 use metcd::state::auth::{AuthError, hash_of};
 use metcd::state::command::{Body, Command, Conditions, KeySpan, Put};
+use metcd::state::level::THIRD;
 use metcd::state::outcome::{CommandError, CommandResult, Success};
 
 use crate::calls::{Answer, Request};
@@ -153,7 +154,8 @@ impl World {
     fn change_auth_randomly(&mut self) {
         let name = "temporary".to_owned();
         let change = match self.rng.range(0, 7) {
-            0 => AuthChange::Enable(self.rng.chance(500)),
+            // Below level 3, only the API layer recognizes a retry after authentication was disabled.
+            0 => AuthChange::Enable(self.rng.chance(500) || self.oracle.state.feature_level < THIRD),
             1 => AuthChange::PutUser(PutUser {
                 name,
                 ..PutUser::default()

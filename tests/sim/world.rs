@@ -350,6 +350,7 @@ impl World {
                 machine.process = Some(Box::new(process));
                 let level = machine.level(self.plan.initial_members);
                 self.trace(|| format!("n{member} starts, boot {boot}, feature level {level}"));
+                self.with_process(slot, Process::audit);
                 self.schedule(self.now + 1, Event::Wake { slot, boot });
                 let at = self.now + self.rng.range(1, TICK);
                 self.schedule(at, Event::Tick { slot, boot });

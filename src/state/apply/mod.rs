@@ -18,7 +18,7 @@ use super::auth::share::Tier;
 use super::core::Core;
 use super::error::StateError;
 use super::log::auth_command::CallerId;
-use super::log::command::{Body, Command, Conditions, Delete, DeleteRange, EntryPayload, LeaseGrant, Put, Stamp, hold_at};
+use super::log::command::{Body, Command, Conditions, Delete, DeleteRange, EntryPayload, Idempotency, LeaseGrant, Put, Stamp, hold_at};
 use super::log::level::THIRD;
 use super::log::needs::Need;
 use super::log::outcome::{CommandError, CommandResult, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Success};
@@ -144,11 +144,23 @@ impl<'a> Batch<'a> {
         Ok(())
     }
 
+    /// Returns the user under which an earlier attempt was recorded. Authentication may have been disabled since that attempt.
+    fn record_owner(&self, command: &Command, wanted: &Idempotency) -> Option<CallerId> {
+        match self.owner_of(command) {
+            None if self.core.meta.feature_level >= THIRD => self.core.idempotency.find_owner(wanted),
+            owner => owner,
+        }
+    }
+
     /// Returns the result of a duplicate command from the session, or else from its idempotency record.
     fn again(&self, command: &Command, known: CommandResult) -> Result<CommandResult, StateError> {
         match &command.idempotency {
             Some(wanted) if known.result == Err(CommandError::AlreadyApplied) => {
-                match self.core.idempotency.answer(wanted, self.owner_of(command), None, known.revision)? {
+                match self
+                    .core
+                    .idempotency
+                    .answer(wanted, self.record_owner(command, wanted), None, known.revision)?
+                {
                     Some(recorded) if recorded.replayed => Ok(recorded),
                     Some(_) | None => Ok(known),
                 }
@@ -185,10 +197,12 @@ impl<'a> Batch<'a> {
         if let Some(wanted) = &command.idempotency
             && !(mutant!(DeleteAgain) && matches!(body, Body::Delete(_)))
             && !(mutant!(TxnAgain) && matches!(body, Body::Txn(_)))
-            && let Some(answer) =
-                self.core
-                    .idempotency
-                    .answer(wanted, self.owner_of(command), self.tier_of(command), self.core.meta.revision)?
+            && let Some(answer) = self.core.idempotency.answer(
+                wanted,
+                self.record_owner(command, wanted),
+                self.tier_of(command),
+                self.core.meta.revision,
+            )?
             && (answer.replayed || missing.is_none())
         {
             return Ok(answer);

@@ -114,6 +114,19 @@ impl IdempotencyTable {
         Ok(Some(CommandResult { replayed: true, ..outcome }))
     }
 
+    /// Returns the user that has a record of an identical request.
+    pub(in crate::state) fn find_owner(&self, wanted: &Idempotency) -> Option<CallerId> {
+        let mut owners = self.by_user.keys().map(|&user| CallerId {
+            user,
+            token: 0,
+            is_local: user == LOCAL_NAMESPACE,
+        });
+        owners.find(|&owner| {
+            let record = self.by_key.get(&*own_key(&wanted.key, Some(owner)));
+            record.is_some_and(|record| is_answer_to(&wanted.fingerprint, record))
+        })
+    }
+
     /// Returns whether the owner may add a record. Without a tier, only the totals count.
     fn has_capacity(&self, wanted: &Idempotency, owner: Option<CallerId>, tier: Option<Tier>) -> bool {
         let namespace = owner.map(|owner| if owner.is_local { LOCAL_NAMESPACE } else { owner.user });

@@ -321,7 +321,7 @@ impl Process {
     }
 
     /// Reports all key changes to the oracles.
-    fn audit(&mut self, world: &mut World) {
+    pub fn audit(&mut self, world: &mut World) {
         if let Err(fault) = world.oracle.history.follow(&mut self.auditor, &self.reader) {
             world.violation(format!("n{}: {fault}", self.id));
         }

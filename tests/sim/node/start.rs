@@ -84,6 +84,8 @@ impl Process {
         }
         state.set_member(machine.member);
         let found = state.applied();
+        // The replay can be the first apply of a revision on any member.
+        let auditor = Auditor::open(&state.reader());
         // A long log is replayed before consensus starts. Every second boot uses a low threshold to cover that path.
         let held_bytes = if machine.boot.is_multiple_of(2) { LONG_LOG } else { u64::MAX };
         let mut apply = |entries: Vec<Entry>| replay(&mut state, &entries, &mut |_| {});
@@ -181,7 +183,7 @@ impl Process {
             waiting: Vec::new(),
             serve_from,
             is_installing: false,
-            auditor: Auditor::open(&reader),
+            auditor,
             failed: None,
         })
     }

@@ -91,3 +91,30 @@ fn lease_count_follows_grants_revocations_expiry_and_restarts() {
     node.run(Body::LeaseExpire(LeaseExpire { id: 8, term: TERM }));
     assert_eq!(node.reader().leases_of(ALICE.user), 1);
 }
+
+#[test]
+fn rule_14_a_retry_after_auth_disable_returns_the_first_result_from_level_3() {
+    for (level, is_replayed) in [(2, false), (3, true)] {
+        let mut node = guarded_at(level);
+        let attempt = |node: &mut Node, fingerprint: &'static [u8]| {
+            let seq = node.seq;
+            node.seq += 1;
+            let command = Command {
+                caller: Some(ALICE),
+                idempotency: Some(idempotency("retried", fingerprint, 100)),
+                ..command(seq, Body::Txn(Txn::default()))
+            };
+            node.apply(&payload(1, 1, seq, vec![command])).remove(0).replayed
+        };
+        assert!(!attempt(&mut node, b"request"));
+        done(&run_as(
+            &mut node,
+            ROOT,
+            Body::Auth(AuthCommand {
+                change: Some(AuthChange::Enable(false)),
+            }),
+        ));
+        assert_eq!(attempt(&mut node, b"request"), is_replayed, "level {level}");
+        assert!(!attempt(&mut node, b"another request"));
+    }
+}

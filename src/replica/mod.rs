@@ -277,7 +277,7 @@ impl<F> Replica<F> {
             Event::View {
                 view,
                 for_checkpoint: true,
-            } => self.jobs.push(Job::Checkpoint(CheckpointJob::Make(view))),
+            } => self.write_checkpoint(view),
             Event::View {
                 view,
                 for_checkpoint: false,

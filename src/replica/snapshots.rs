@@ -267,6 +267,15 @@ impl<F> Replica<F> {
         }
     }
 
+    /// Skips the checkpoint if the removal of this member has raised the feature level above its own. The member could not restart from
+    /// such a snapshot, and the old configuration may still need its vote.
+    pub(super) fn write_checkpoint(&mut self, view: Box<SnapshotView>) {
+        if self.reader.feature_level() > self.options.feature_level && self.reader.removed().contains(&self.options.id) {
+            return self.handle_checkpoint(None);
+        }
+        self.jobs.push(Job::Checkpoint(CheckpointJob::Make(view)));
+    }
+
     /// Records the result of a checkpoint and compacts the log on success.
     pub(super) fn handle_checkpoint(&mut self, checkpoint: Option<Checkpoint>) {
         let bytes = checkpoint.map(|checkpoint| checkpoint.bytes);

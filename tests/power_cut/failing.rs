@@ -46,7 +46,7 @@ pub fn run(task: &Task) -> i32 {
 /// Runs one round and returns the final disk image and its verdict. Updates `floor`, the last acknowledged operation.
 fn round(task: &Task, content: Vec<u8>, floor: &mut u64, random: &mut Random, tally: &mut Tally) -> std::io::Result<(Vec<u8>, String)> {
     let disk = Arc::new(Disk::new(content));
-    let mounted = disk::mount(&disk, &task.dir)?;
+    let mut mounted = disk::mount(&disk, &task.dir)?;
     let log = mounted.dir.join("log");
     let mut appender = Appender::start(task, &log);
     appender.wait_for(*floor + 1);
@@ -57,7 +57,13 @@ fn round(task: &Task, content: Vec<u8>, floor: &mut u64, random: &mut Random, ta
     assert!(ended, "the process did not exit after a write error");
     assert!(refused > 0, "no write failed");
     let before = appender.end_and_count();
-    let verdict = verify(task, &log, before, tally);
+    let mut verdict = verify(task, &log, before, tally);
+    // Some kernels fail reads of the affected pages until the next mount. The log must report the error and stay complete.
+    if verdict.starts_with("refused") && verdict.contains("Input/output error") {
+        drop(mounted);
+        mounted = disk::mount(&disk, &task.dir)?;
+        verdict = verify(task, &mounted.dir.join("log"), before, tally);
+    }
     if !verdict.starts_with("whole") {
         return Ok((Vec::new(), verdict));
     }

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::{
     Wal, WalError, fence,
-    files::{evict_page_cache, io_error, read_format},
+    files::{io_error, read_format, reload_from_disk},
 };
 use crate::config::WalEngine;
 use crate::disk::Locked;
@@ -84,7 +84,7 @@ fn in_place_of(error: WalError, copy: &Path, dir: &Path) -> WalError {
 pub fn inspect(dir: &Path) -> Result<Inspected, WalError> {
     let format = read_format(&dir.join("FORMAT"), None)?;
     let _lock = lock_shared(&dir.join("LOCK"))?;
-    evict_page_cache(dir, false)?;
+    reload_from_disk(dir, false)?;
     let copy = copy_of(dir)?;
     let fence = fence::read(&dir.join("fence"))
         .map_err(|e| e.to_string())

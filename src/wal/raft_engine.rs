@@ -21,7 +21,7 @@ use super::{
     WalError, WalStats,
     checked::{Backend, Visit},
     fence::DurabilityRecord,
-    files::{Claim, DirBytes, io_error, sync_tree},
+    files::{Claim, DirBytes, sync_tree},
     record::{Meta, Remove, Unit},
 };
 
@@ -58,18 +58,6 @@ pub(crate) struct RaftEngineBackend {
     _claim: Claim,
 }
 
-/// Reads all log files. raft-engine treats a read error as a torn write and would truncate acknowledged entries.
-fn ensure_readable(dir: &Path) -> Result<(), WalError> {
-    for entry in std::fs::read_dir(dir).map_err(io_error("list", dir))? {
-        let path = entry.map_err(io_error("list", dir))?.path();
-        if path.is_file() && path.extension().is_some_and(|suffix| suffix == "raftlog" || suffix == "rewrite") {
-            let read = std::fs::File::open(&path).and_then(|mut file| std::io::copy(&mut file, &mut std::io::sink()));
-            read.map_err(io_error("read", &path))?;
-        }
-    }
-    Ok(())
-}
-
 impl RaftEngineBackend {
     /// Opens or creates the log.
     pub(crate) fn open(dir: &Path, sync: bool) -> Result<Self, WalError> {
@@ -90,9 +78,6 @@ impl RaftEngineBackend {
             enable_log_recycle: false,
             ..Config::default()
         };
-        if files.is_dir() {
-            ensure_readable(&files)?;
-        }
         let engine = Engine::open(config).map_err(engine_error)?;
         if sync {
             sync_tree(&files)?;

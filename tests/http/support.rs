@@ -203,7 +203,8 @@ impl Server {
         if !has("host") {
             head.push_str(&format!("Host: {}\r\n", self.address));
         }
-        if !has("transfer-encoding") && !has("content-length") && !matches!(method, "GET" | "HEAD" | "OPTIONS") {
+        let has_body = !body.is_empty() || !matches!(method, "GET" | "HEAD" | "OPTIONS");
+        if has_body && !has("transfer-encoding") && !has("content-length") {
             head.push_str(&format!("Content-Length: {}\r\n", body.len()));
         }
         for (name, value) in headers {
@@ -213,8 +214,8 @@ impl Server {
         let mut stream = TcpStream::connect(&self.address).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.set_nodelay(true).unwrap();
-        stream.write_all(head.as_bytes()).unwrap();
-        stream.write_all(body).unwrap();
+        // If the body arrives after the server has responded, the kernel resets the connection and discards the rest of the response.
+        stream.write_all(&[head.as_bytes(), body].concat()).unwrap();
         Exchange {
             reader: BufReader::new(stream),
         }

@@ -8,10 +8,10 @@
 //! | [`cli`] | command line: server, client commands and tools |
 //! | [`config`], [`datadir`], [`telemetry`] | configuration, data directory and logging |
 //! | [`server`] | member lifecycle: recovery, listeners, wiring and shutdown |
-//! | [`serve`], [`http`] | connection handling and the HTTP API |
-//! | [`etcd`] | etcd v3 API |
-//! | [`api`] | protocol-independent requests and authorization |
-//! | [`node`] | handle for proposals, read barriers and requests to the leader |
+//! | [`serve`] | connection handling |
+//! | [`front`] | host checks, tracing, logs, audit and metrics of all client requests |
+//! | [`http`], [`etcd`] | the HTTP API and the etcd v3 API |
+//! | [`api`] | protocol-independent requests, authorization and the handle to the running member |
 //! | [`runtime`] | executes the replica's jobs, with threads for the log, state machine and checkpoints |
 //! | [`replica`] | PURE. Sans-I/O replica that turns events into jobs |
 //! | [`consensus`] | PURE. Sans-I/O Raft protocol based on raft-rs |
@@ -41,12 +41,12 @@ pub mod datadir;
 pub mod disk;
 mod engines;
 pub mod etcd;
+pub mod front;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod http;
 pub mod member_url;
-pub mod node;
 pub mod recovery;
 pub mod replica;
 pub mod runtime;

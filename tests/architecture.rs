@@ -53,10 +53,10 @@ const MODULES: &[&str] = &[
     "serve",
     "transport",
     "runtime",
-    "node",
     "api",
     "etcd",
     "http",
+    "front",
     "client",
     "server",
     "cli",
@@ -215,24 +215,38 @@ fn state_groups_import_only_lower_layers() {
     assert_eq!(upward, STATE_UPWARD_IMPORTS);
 }
 
-/// The HTTP layer only parses requests and formats responses. It accesses the member through `api`.
+/// The API layers only parse requests and format responses. They access the member through the permission checks of `api`.
 #[test]
-fn http_accesses_the_member_only_through_the_api() {
+fn api_layers_access_the_member_only_through_the_api() {
     let imports = imports();
-    for inside in [
-        "store",
-        "state",
-        "wal",
-        "snapshot",
-        "consensus",
-        "recovery",
-        "replica",
-        "transport",
-        "runtime",
-        "node",
-    ] {
-        assert!(!imports["http"].contains(inside), "http imports {inside}");
+    for layer in ["front", "http", "etcd"] {
+        for inside in [
+            "store",
+            "state",
+            "wal",
+            "snapshot",
+            "consensus",
+            "recovery",
+            "replica",
+            "transport",
+            "runtime",
+        ] {
+            assert!(!imports[layer].contains(inside), "{layer} imports {inside}");
+        }
+        for (path, code) in shipped_files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(layer)) {
+            assert!(
+                !imported_modules(&code, "api::").contains("node"),
+                "{} imports api::node",
+                path.display()
+            );
+        }
     }
+}
+
+#[test]
+fn http_and_etcd_do_not_import_each_other() {
+    let imports = imports();
+    assert!(!imports["http"].contains("etcd") && !imports["etcd"].contains("http"));
 }
 
 /// raft-rs and the engines panic on unrecoverable errors. Unwinding would expose partial updates to other threads (rule 5).

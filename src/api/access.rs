@@ -18,11 +18,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::context::{Caller, Context, IdempotencyKey, WriteResult};
 use super::error::{FailedRequest, RequestError};
+use super::node::Node;
 use super::passwords::Passwords;
 use super::permits::{Permit, Permits};
 use super::{CommandError, TimeoutCause, Unavailable, permissions};
-use crate::node::{LeaderReply, LeaderRequest};
-use crate::node::{Node, ProposeError, WalShare};
+use crate::replica::{LeaderReply, LeaderRequest};
+use crate::runtime::{ProposeError, WalShare};
 use crate::state::auth::command::CallerId;
 use crate::state::auth::reader::KnownPassword;
 use crate::state::auth::share::{Consumer, MIN_SHARE, Tier};

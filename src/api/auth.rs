@@ -5,7 +5,7 @@ use super::authentication::NewPassword;
 use super::context::{Caller, Context, WriteResult};
 use super::error::{FailedRequest, RequestError};
 use super::{Api, CommandError};
-use crate::node::Unavailable;
+use crate::runtime::Unavailable;
 use crate::state::StateReader;
 use crate::state::auth::command::{
     AuthChange, AuthCommand, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser, RoleNames,

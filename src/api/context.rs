@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::error::{FailedRequest, RequestError};
-use crate::node::Stages;
+use crate::runtime::Stages;
 use crate::state::auth::Credentials;
 use crate::state::outcome::Success;
 

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 
 use super::txn::TxnList;
-use crate::node::{LeaderError, ProposeError, TimeoutCause, Unavailable};
+use crate::replica::LeaderError;
+use crate::runtime::{ProposeError, TimeoutCause, Unavailable};
 use crate::state::StateError;
 use crate::state::outcome::CommandError;
 use crate::state::reader::ReadError;

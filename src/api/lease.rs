@@ -9,7 +9,7 @@ use super::context::{Context, IdempotencyKey, WriteResult};
 use super::error::{FailedRequest, RequestError};
 use super::member::odd_reply;
 use super::{Api, CommandError};
-use crate::node::{LeaderReply, LeaderRequest};
+use crate::replica::{LeaderReply, LeaderRequest};
 use crate::state::StateReader;
 use crate::state::auth::share::Tier;
 use crate::state::command::{Body, LeaseGrant, LeaseRevoke};

@@ -5,10 +5,11 @@ use tokio::time::Instant;
 use super::access::Request;
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
+use super::node::Node;
 use super::{Api, TimeoutCause, Unavailable};
 use crate::config::PlainHttp;
-use crate::node::{LeaderReply, LeaderRequest, NewMember};
-use crate::node::{Node, PeerProgress};
+use crate::consensus::PeerProgress;
+use crate::replica::{LeaderReply, LeaderRequest, NewMember};
 use crate::state::LogPosition;
 use crate::state::command::{Body, MemberRecord, MemberRole, MemberUpdate};
 

@@ -7,7 +7,7 @@ use super::Api;
 use super::access::Request;
 use super::context::Caller;
 use super::error::FailedRequest;
-use crate::node::{HistogramView, WalShare};
+use crate::runtime::{HistogramView, WalShare};
 use crate::transport::PeerMetrics;
 
 /// Metrics that are not part of [`super::Status`].

@@ -1,4 +1,6 @@
-//! [`Node`], the API layer's handle to a running member. It accepts proposals, read barriers and leader requests.
+//! [`Node`], the handle to a running member. It accepts proposals, read barriers and leader requests.
+//!
+//! A node checks no permissions. Client requests reach it only through `access`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -6,21 +8,15 @@ use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::consensus::View;
 use crate::consensus::proposals::{Gate, Proposal};
-use crate::runtime::{Event, Reply};
+use crate::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, Role, View};
+use crate::replica::{LeaderError, LeaderReply, LeaderRequest};
+use crate::runtime::{ApplyTimes, Event, NodeShared, Phase, ProposeError, Reply, Stages, TimeoutCause, Unavailable};
 use crate::state::auth::command::CallerId;
 use crate::state::command::{Body, Command, Idempotency};
 use crate::state::outcome::{CommandError, CommandResult};
 use crate::state::{SnapshotView, StateReader, facts};
 use crate::transport::{PeerMetrics, Transport};
-
-pub use crate::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, Role};
-pub use crate::replica::{LeaderError, LeaderReply, LeaderRequest, NewMember};
-pub use crate::runtime::{
-    ApplyTimes, Histogram, HistogramView, NodeMetrics, NodeShared, Phase, ProposeError, StageTimes, Stages, TimeoutCause, Unavailable,
-    WalMetrics, WalShare,
-};
 
 /// Member status for `/status`, `/readyz`, `/members` and metrics. Cheap to read because the replica task publishes it.
 #[derive(Debug, Clone, serde::Serialize)]

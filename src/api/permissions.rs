@@ -2,7 +2,7 @@
 //! requirements.
 
 use super::access::Request;
-use crate::node::{LeaderRequest, NewMember};
+use crate::replica::{LeaderRequest, NewMember};
 use crate::state::auth::command::PermissionType;
 use crate::state::auth::needs::{BuiltIn, Need, Span};
 use crate::state::facts;

@@ -7,8 +7,8 @@ use tokio::time::{Instant, sleep_until};
 use super::access::Request;
 use super::context::{Caller, Context, IdempotencyKey, WriteResult};
 use super::error::{FailedRequest, RequestError};
+use super::node::NodeStatus;
 use super::{Api, TimeoutCause, Unavailable, blocking};
-use crate::node::NodeStatus;
 use crate::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump};
 use crate::state::outcome::Success;
 

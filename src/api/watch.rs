@@ -10,7 +10,7 @@ use super::access::Request;
 use super::context::{Caller, Consistency, Context};
 use super::error::FailedRequest;
 use super::{Api, Unavailable, WatchPermit};
-use crate::node::Stages;
+use crate::runtime::Stages;
 use crate::state::command::KeySpan;
 use crate::state::watch::{Changes, WatchFilter, WatchMark, Watcher};
 

@@ -23,7 +23,7 @@ pub(super) fn is_page(path: &str) -> bool {
 }
 
 /// Calls `serve` and compresses the response if the client accepts gzip.
-pub(super) async fn answer<F>(request: Request<Body>, serve: impl FnMut(Request<Body>) -> F) -> Response
+pub(super) async fn respond<F>(request: Request<Body>, serve: impl FnMut(Request<Body>) -> F) -> Response
 where
     F: Future<Output = Result<Response, Infallible>>,
 {
@@ -65,8 +65,8 @@ mod tests {
             response.headers_mut().insert("vary", HeaderValue::from_static("Accept"));
             Ok(response)
         };
-        let answer = answer(request.body(Body::empty()).unwrap(), serve).await;
-        let (head, body) = answer.into_parts();
+        let response = respond(request.body(Body::empty()).unwrap(), serve).await;
+        let (head, body) = response.into_parts();
         (head.headers, to_bytes(body, 1 << 20).await.unwrap().to_vec())
     }
 

@@ -7,8 +7,8 @@ use http::header::{HeaderMap, HeaderName, HeaderValue, ORIGIN};
 use http::request::Parts;
 use http::{Method, Version, header};
 
-use super::error::{ApiError, Problem};
 use crate::config::Config;
+use crate::http::error::{ApiError, Problem};
 use crate::serve::OverTls;
 
 static SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");

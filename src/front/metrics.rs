@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
@@ -15,10 +15,14 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
-use super::App;
-use super::route::Route;
-use crate::api::{Histogram, HistogramView, MemberMetrics, PeerMetrics, PeerProgress, Role, Status, StreamMetrics};
+use super::Frontend;
+use crate::api::{Histogram, HistogramView, MemberMetrics, PeerMetrics, PeerProgress, RequestError, Role, Status, StreamMetrics};
+use crate::http::call::{HttpCall, Reply};
+use crate::http::respond;
+use crate::http::route::Route;
 
+const PROMETHEUS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+const OPENMETRICS: HeaderValue = HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
 const ROUTES: usize = Route::ALL.len();
 /// The statuses that have a counter. All other statuses are counted as 0.
 const STATUSES: [u16; 24] = [
@@ -52,16 +56,36 @@ impl Metrics {
     }
 }
 
+/// `GET /metrics`
+pub(super) fn get(front: &Arc<Frontend>, call: &mut HttpCall<'_>) -> Reply {
+    call.context()?;
+    call.params.finish()?;
+    let (api, caller) = (&front.api, &call.caller);
+    match scrape(front, api.status(caller)?, api.metrics(caller)?) {
+        Ok(page) if wants_openmetrics(call) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
+        Ok(page) => Ok(respond::with_body(StatusCode::OK, PROMETHEUS, plain(&page))),
+        Err(cause) => {
+            tracing::error!(target: "metcd::http::ops", %cause, "failed to encode metrics");
+            Err(RequestError::Internal.into())
+        }
+    }
+}
+
+fn wants_openmetrics(call: &HttpCall<'_>) -> bool {
+    let accepted = call.headers().get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
+    accepted.is_some_and(|accepted| accepted.contains("application/openmetrics-text"))
+}
+
 /// Encodes all metrics in the OpenMetrics format.
-pub(super) fn scrape(app: &Arc<App>, status: Status, metrics: MemberMetrics) -> Result<String, fmt::Error> {
+fn scrape(front: &Arc<Frontend>, status: Status, metrics: MemberMetrics) -> Result<String, fmt::Error> {
     let mut named_otherwise = Registry::default();
-    named_otherwise.register_collector(app.etcd.metrics(status.clone(), metrics.clone()));
+    named_otherwise.register_collector(front.etcd.metrics(status.clone(), metrics.clone()));
     // `etcdctl check datascale` requires the standard name.
     let memory = ConstGauge::new(i64::try_from(resident_bytes()).unwrap_or(i64::MAX));
     named_otherwise.register("process_resident_memory_bytes", "Resident memory of the process in bytes", memory);
     let mut registry = Registry::with_prefix("metcd");
     registry.register_collector(Box::new(Scrape {
-        app: app.clone(),
+        front: front.clone(),
         status,
         metrics,
     }));
@@ -72,7 +96,7 @@ pub(super) fn scrape(app: &Arc<App>, status: Status, metrics: MemberMetrics) -> 
 }
 
 /// Converts OpenMetrics to the Prometheus text format: adds `_total` to the `# HELP` and `# TYPE` lines of counters and removes `# EOF`.
-pub(super) fn plain(page: &str) -> String {
+fn plain(page: &str) -> String {
     let is_counter = |name: &str| page.contains(&format!("# TYPE {name} counter\n"));
     let mut text = String::with_capacity(page.len() + 256);
     for line in page.lines().filter(|line| *line != "# EOF") {
@@ -88,7 +112,7 @@ pub(super) fn plain(page: &str) -> String {
 }
 
 struct Scrape {
-    app: Arc<App>,
+    front: Arc<Frontend>,
     status: Status,
     metrics: MemberMetrics,
 }
@@ -101,14 +125,14 @@ impl fmt::Debug for Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let Scrape { app, status, metrics } = self;
-        encode_build(app, &mut encoder)?;
-        encode_requests(&app.metrics, &mut encoder)?;
-        encode_durations(&app.metrics, &mut encoder)?;
+        let Scrape { front, status, metrics } = self;
+        encode_build(front, &mut encoder)?;
+        encode_requests(&front.metrics, &mut encoder)?;
+        encode_durations(&front.metrics, &mut encoder)?;
         encode_node(metrics, &mut encoder)?;
         encode_peers(status, &mut encoder)?;
         encode_queues(&metrics.peers, &mut encoder)?;
-        if let Some(seconds) = app.connections.view().certificate_seconds {
+        if let Some(seconds) = front.connections.view().certificate_seconds {
             let help = "Seconds until the certificate of the client listener expires, negative after expiry";
             ConstGauge::new(seconds).encode(encoder.encode_descriptor("tls_expiry_seconds", help, None, MetricType::Gauge)?)?;
         }
@@ -126,12 +150,12 @@ fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
-fn encode_build(app: &App, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
+fn encode_build(front: &Frontend, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
     let help = "Always 1, with the version and the storage engines as labels";
     let labels = [
         ("version", env!("CARGO_PKG_VERSION")),
-        ("wal", app.config.wal.engine.name()),
-        ("store", app.config.store.backend.name()),
+        ("wal", front.config.wal.engine.name()),
+        ("store", front.config.store.backend.name()),
     ];
     let mut family = encoder.encode_descriptor("build_info", help, None, MetricType::Gauge)?;
     ConstGauge::new(1i64).encode(family.encode_family(&labels)?)
@@ -282,12 +306,12 @@ impl Scrape {
             (
                 "connections",
                 "Number of open client connections",
-                self.app.connections.view().open as u64,
+                self.front.connections.view().open as u64,
             ),
             (
                 "connections_plain",
                 "Number of open plaintext client connections while tls.client is set",
-                self.app.connections.view().plain as u64,
+                self.front.connections.view().plain as u64,
             ),
             (
                 "peer_plain_connections",
@@ -358,24 +382,24 @@ impl Scrape {
             (
                 "idempotency_limit_entries",
                 "Limit of stored idempotency keys (idempotency.max_entries) at which new keys fail with 429",
-                self.app.config.idempotency.max_entries,
+                self.front.config.idempotency.max_entries,
             ),
         ]
     }
 
     fn counters(&self) -> Vec<Row> {
-        let (app, metrics) = (&self.app, &self.metrics);
-        let connections = app.connections.view();
+        let (front, metrics) = (&self.front, &self.metrics);
+        let connections = front.connections.view();
         vec![
             (
                 "http_slow_requests",
                 "Number of requests slower than 100 ms, excluding long polls and streams",
-                app.slow.total(),
+                front.slow.total(),
             ),
             (
                 "anonymous_requests",
                 "Number of anonymous requests served while authentication is enabled",
-                app.anonymous.load(Ordering::Relaxed),
+                front.anonymous.load(Ordering::Relaxed),
             ),
             (
                 "raft_leader_changes",
@@ -396,7 +420,7 @@ impl Scrape {
             (
                 "log_lines_dropped",
                 "Number of log lines dropped because the log disk or pipe was too slow",
-                app.log.as_ref().map_or(0, |log| log.dropped_lines() as u64),
+                front.http.log.as_ref().map_or(0, |log| log.dropped_lines() as u64),
             ),
             (
                 "connections_accepted",

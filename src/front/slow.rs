@@ -8,12 +8,14 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use http::request::Parts;
 
-use super::App;
+use super::Frontend;
 use super::audit::truncated;
-use super::route::Route;
 use super::trace::TraceContext;
 use crate::api::{StageTimes, WalShare};
+use crate::http::route::Route;
 
+/// Log filters depend on this name.
+const TARGET: &str = "metcd::http::slow";
 /// Latency above which a request is logged.
 const SLOW: Duration = Duration::from_millis(100);
 /// Limits warnings under overload. The metric still counts all slow requests.
@@ -50,8 +52,16 @@ impl SlowRequests {
 }
 
 /// Logs a warning if the request was slow.
-pub(super) fn check(app: &App, route: Route, parts: &Parts, status: StatusCode, took: Duration, times: &StageTimes, trace: &TraceContext) {
-    if took <= SLOW || !is_slow(route, took, times) || !app.slow.admit(app.started.elapsed().as_secs(), status) {
+pub(super) fn check(
+    front: &Frontend,
+    route: Route,
+    parts: &Parts,
+    status: StatusCode,
+    took: Duration,
+    times: &StageTimes,
+    trace: &TraceContext,
+) {
+    if took <= SLOW || !is_slow(route, took, times) || !front.slow.admit(front.started.elapsed().as_secs(), status) {
         return;
     }
     let (now, target) = (Instant::now(), parts.uri.to_string());
@@ -60,10 +70,11 @@ pub(super) fn check(app: &App, route: Route, parts: &Parts, status: StatusCode, 
     let wal = if times.replicate.is_zero() {
         WalShare::default()
     } else {
-        app.api.wal_share(since, now)
+        front.api.wal_share(since, now)
     };
     let ms = |duration: Duration| duration.as_millis() as u64;
     tracing::warn!(
+        target: TARGET,
         trace_id = %trace.trace,
         method = %truncated(parts.method.as_str()),
         target = %truncated(&target),

@@ -21,16 +21,16 @@ use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout};
 use tower::Service as _;
 
-use super::accept::{Form, negotiate};
-use super::error::ApiError;
 use super::guard::{self, Guard};
-use super::params::Params;
-use super::respond;
-use super::route::{self, Route};
-use super::{Arrived, Service, probes, watch};
+use super::{Arrived, Service};
 use crate::api::{RequestError, Unavailable};
 use crate::config::Config;
 use crate::etcd;
+use crate::http::accept::{Form, negotiate};
+use crate::http::error::ApiError;
+use crate::http::params::Params;
+use crate::http::route::{self, Route};
+use crate::http::{probes, respond, watch};
 
 /// Interval of the comments in a waiting event stream.
 const COMMENT_EVERY: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@ use http::header::{ACCEPT, HeaderMap};
 
 /// The media type of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(crate) enum Form {
     /// `application/octet-stream`
     Raw,
     /// `application/json`
@@ -31,7 +31,7 @@ type Rank = (u16, u8, std::cmp::Reverse<usize>);
 
 /// Returns the preferred representation. The default wins ties, and is used instead of a 406 if the client accepts neither. An exact type
 /// beats a wildcard of the same quality, so `application/json, */*` selects JSON.
-pub(super) fn negotiate(headers: &HeaderMap, default: Form, other: Form) -> Form {
+pub(crate) fn negotiate(headers: &HeaderMap, default: Form, other: Form) -> Form {
     if !headers.contains_key(ACCEPT) {
         return default;
     }

@@ -17,7 +17,7 @@ const DRAIN_TIME: Duration = Duration::from_secs(5);
 const DRAIN_BYTES: usize = 64 << 20;
 
 /// The body of one request.
-pub(super) struct RequestBody {
+pub(crate) struct RequestBody {
     /// Never locked, only accessed through `&mut`. The mutex makes the type `Sync`.
     body: Mutex<Body>,
     /// The request has `Expect: 100-continue` and was not read, so the client has not started sending.
@@ -38,7 +38,7 @@ pub(super) struct BodyLimits {
 
 impl RequestBody {
     /// `expects_continue`: the request has `Expect: 100-continue`.
-    pub(super) fn new(body: Body, expects_continue: bool) -> RequestBody {
+    pub(crate) fn new(body: Body, expects_continue: bool) -> RequestBody {
         RequestBody {
             body: Mutex::new(body),
             awaits_continue: expects_continue,
@@ -48,12 +48,12 @@ impl RequestBody {
     }
 
     /// Returns the number of bytes read.
-    pub(super) fn received(&self) -> u64 {
+    pub(crate) fn received(&self) -> u64 {
         self.received
     }
 
     /// Takes the body for a handler that reads it directly.
-    pub(super) fn take(&mut self) -> Body {
+    pub(crate) fn take(&mut self) -> Body {
         (self.awaits_continue, self.done) = (false, true);
         std::mem::take(self.body.get_mut())
     }
@@ -112,7 +112,7 @@ impl RequestBody {
     /// client's kernel would discard the response.
     ///
     /// Returns whether data was left unread. In that case an HTTP/1 connection may not be reusable.
-    pub(super) fn discard(self) -> bool {
+    pub(crate) fn discard(self) -> bool {
         let mut body = self.body.into_inner();
         if self.done || body.is_end_stream() {
             return false;

@@ -1,7 +1,6 @@
 //! [`HttpCall`]: the request as handlers see it, with common parsing helpers.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use axum::response::Response;
 use bytes::Bytes;
@@ -27,25 +26,25 @@ const MAX_LOGIN_BYTES: u64 = 16 << 10;
 const MAX_IDEMPOTENCY_KEY: usize = 64;
 
 /// The result of a handler.
-pub(super) type Reply = Result<Response, ApiError>;
+pub(crate) type Reply = Result<Response, ApiError>;
 
 /// A request with its route and query parsed.
-pub(super) struct HttpCall<'a> {
-    pub(super) app: &'a Arc<App>,
-    pub(super) parts: &'a Parts,
-    pub(super) body: &'a mut RequestBody,
-    pub(super) route: Route,
+pub(crate) struct HttpCall<'a> {
+    pub(crate) app: &'a App,
+    pub(crate) parts: &'a Parts,
+    pub(crate) body: &'a mut RequestBody,
+    pub(crate) route: Route,
     /// The key or ID in the path.
-    pub(super) argument: Bytes,
-    pub(super) params: Params,
+    pub(crate) argument: Bytes,
+    pub(crate) params: Params,
     /// Collects the duration of each stage.
-    pub(super) stages: &'a Stages,
-    pub(super) arrived: Instant,
-    pub(super) caller: Caller,
+    pub(crate) stages: &'a Stages,
+    pub(crate) arrived: Instant,
+    pub(crate) caller: Caller,
 }
 
 impl<'a> HttpCall<'a> {
-    pub(super) fn headers(&self) -> &HeaderMap {
+    pub(crate) fn headers(&self) -> &HeaderMap {
         &self.parts.headers
     }
 
@@ -54,7 +53,7 @@ impl<'a> HttpCall<'a> {
     }
 
     /// Returns the context of a write: the caller, and the deadline from `?timeout=`.
-    pub(super) fn context(&mut self) -> Result<Context<'a>, ApiError> {
+    pub(crate) fn context(&mut self) -> Result<Context<'a>, ApiError> {
         let timeout = self.params.duration("timeout", false, self.app.config.limits.max_timeout)?;
         Ok(Context {
             caller: self.caller.clone(),
@@ -66,7 +65,7 @@ impl<'a> HttpCall<'a> {
     }
 
     /// Authenticates the caller. Runs before the handler, so unauthenticated requests are not parsed further.
-    pub(super) async fn authenticate_caller(&mut self) -> Result<(), ApiError> {
+    pub(crate) async fn authenticate_caller(&mut self) -> Result<(), ApiError> {
         if self.app.api.knows_token(&self.caller) {
             return Ok(());
         }
@@ -88,7 +87,7 @@ impl<'a> HttpCall<'a> {
     }
 
     /// Waits for pending authentication changes if the response depends on them.
-    pub(super) async fn wait_for_auth_state(&mut self) -> Result<(), ApiError> {
+    pub(crate) async fn wait_for_auth_state(&mut self) -> Result<(), ApiError> {
         let is_serializable = self.params.is("consistency", b"serializable");
         let is_public = self.route.is_open(&self.parts.method) && !matches!(self.route, Route::Auth | Route::Login);
         // A watch waits in `NewWatch::ready`, because a browser does not reconnect an event stream after a 503.

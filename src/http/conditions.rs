@@ -19,7 +19,7 @@ pub(super) enum Tags {
 
 /// The entity tag of a revision: `"7"` or `"7-json"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Tag {
+pub(crate) struct Tag {
     /// The mod_revision.
     pub(super) revision: u64,
     /// The tag belongs to the JSON representation.

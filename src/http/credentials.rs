@@ -7,13 +7,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{AUTHORIZATION, HeaderMap, HeaderValue, USER_AGENT, WWW_AUTHENTICATE};
 use http::request::Parts;
-use tokio::time::Instant;
 
 use super::App;
-use super::error::{ApiError, Problem};
-use super::route::Route;
-use crate::api::{Caller, Consistency, Context, Credentials, Stages};
-use crate::etcd::{self, Kind};
+use crate::api::{Caller, Credentials};
 use crate::serve::Remote;
 
 /// Headers that show that a proxy forwarded the request.
@@ -27,50 +23,8 @@ const PROXY_HEADERS: [&str; 6] = [
 ];
 
 impl App {
-    /// Checks the host and origin of a request. Returns the origin for the CORS headers.
-    ///
-    /// If authentication is enabled, valid credentials replace the host check, because a page that uses DNS rebinding has none. A login
-    /// ignores `Authorization`, so its host is always checked.
-    pub(super) async fn check_origin(&self, route: Route, parts: &Parts, is_auth_enabled: bool) -> Result<Option<HeaderValue>, ApiError> {
-        let checks_credentials = is_auth_enabled && parts.headers.contains_key(AUTHORIZATION) && !is_login(route, parts);
-        let is_open = || route.is_open(&parts.method) || route == Route::Etcd && Kind::of(parts.uri.path()).is_open();
-        // All other routes verify the credentials later.
-        let checked = self.guard.check(parts, checks_credentials && !is_open());
-        let is_unknown_host = checked
-            .as_ref()
-            .is_err_and(|error| matches!(error.problem, Problem::UnknownHost(_)));
-        if is_unknown_host && checks_credentials && Box::pin(self.has_valid_credentials(route, parts)).await {
-            return self.guard.check(parts, true);
-        }
-        checked
-    }
-
-    /// Verifies credentials against the local state, because probes must work without a quorum.
-    async fn has_valid_credentials(&self, route: Route, parts: &Parts) -> bool {
-        let context = Context {
-            caller: self.caller_at(route, parts),
-            address: parts.extensions.get::<Remote>().map(|remote| remote.addr.ip()),
-            deadline: self.api.deadline(Instant::now(), None),
-            consistency: Consistency {
-                serializable: true,
-                min_revision: 0,
-            },
-            stages: &Stages::default(),
-        };
-        self.api.authenticate_caller(&context).await.is_ok()
-    }
-
-    /// Returns the claimed identity, using etcd's header syntax on etcd routes.
-    pub(super) fn caller_at(&self, route: Route, parts: &Parts) -> Caller {
-        if route == Route::Etcd {
-            etcd::caller_of_json(&parts.headers)
-        } else {
-            self.caller_of(parts)
-        }
-    }
-
     /// Returns the claimed identity.
-    pub(super) fn caller_of(&self, parts: &Parts) -> Caller {
+    pub(crate) fn caller_of(&self, parts: &Parts) -> Caller {
         let remembers = parts.extensions.get::<Remote>().zip(only(&parts.headers));
         if let Some(credentials) = remembers.and_then(|(remote, header)| remote.token.get(header)) {
             return Caller::Known(credentials);
@@ -100,7 +54,7 @@ impl App {
     }
 
     /// Returns whether the credentials are valid in the local state. Always true while authentication is disabled.
-    pub(super) fn knows_caller(&self, parts: &Parts) -> bool {
+    pub(crate) fn knows_caller(&self, parts: &Parts) -> bool {
         !self.api.is_auth_enabled() || self.api.knows(&self.caller_of(parts))
     }
 
@@ -163,13 +117,8 @@ fn read(header: &HeaderValue) -> Option<(Option<String>, Cow<'_, str>)> {
 }
 
 /// Returns the unverified user name of Basic credentials.
-pub(super) fn basic_user(headers: &HeaderMap) -> Option<String> {
+pub(crate) fn basic_user(headers: &HeaderMap) -> Option<String> {
     only(headers).and_then(read)?.0
-}
-
-/// Returns whether the request is a login through the HTTP API or the JSON gateway.
-pub(super) fn is_login(route: Route, parts: &Parts) -> bool {
-    route == Route::Login || route == Route::Etcd && Kind::of(parts.uri.path()) == Kind::SignIn
 }
 
 /// Returns whether `Authorization` lacks the scheme or the credentials.
@@ -179,7 +128,7 @@ pub(super) fn is_one_word(headers: &HeaderMap) -> bool {
 }
 
 /// Adds `WWW-Authenticate`. Browsers are not offered `Basic`, because they would open a dialog and cache the password.
-pub(super) fn add_challenge(headers: &mut HeaderMap, request: &HeaderMap) {
+pub(crate) fn add_challenge(headers: &mut HeaderMap, request: &HeaderMap) {
     let agent = request.get(USER_AGENT).map(HeaderValue::as_bytes).unwrap_or_default();
     if !agent.starts_with(b"Mozilla/") {
         headers.append(

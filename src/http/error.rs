@@ -15,7 +15,7 @@ use crate::api::{AuthError, CommandError, ConflictCode, FailedRequest, Outcome, 
 
 /// An error from the member or from the HTTP layer.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Problem {
+pub(crate) enum Problem {
     /// A protocol-independent error.
     Refused(RequestError),
     /// 400: malformed request. The detail names the field.
@@ -136,7 +136,7 @@ fn conflict_code(code: ConflictCode) -> &'static str {
 
 impl Problem {
     /// Returns the stable problem code.
-    pub(super) fn code(&self) -> &'static str {
+    pub(crate) fn code(&self) -> &'static str {
         self.status_and_code().1
     }
 
@@ -183,14 +183,14 @@ impl Problem {
 
 /// A problem with the metadata of its response.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct ApiError {
-    pub(super) problem: Problem,
+pub(crate) struct ApiError {
+    pub(crate) problem: Problem,
     /// The revision at which the request failed. Defaults to the current revision of the member.
-    pub(super) revision: Option<u64>,
+    pub(crate) revision: Option<u64>,
     /// Adds the fields `health` and `reason`, for `GET /health`.
-    pub(super) health: bool,
+    pub(crate) health: bool,
     /// The error is the stored result of an earlier request with the same idempotency key.
-    pub(super) replayed: bool,
+    pub(crate) replayed: bool,
 }
 
 impl From<RequestError> for ApiError {
@@ -242,7 +242,7 @@ impl ApiError {
     }
 
     /// Builds the response. If `mutation` is set, the body includes `outcome`.
-    pub(super) fn into_response(self, mutation: bool) -> Response {
+    pub(crate) fn into_response(self, mutation: bool) -> Response {
         let mut response = Response::new(Body::from(self.body(mutation)));
         *response.status_mut() = self.problem.status();
         let headers = response.headers_mut();

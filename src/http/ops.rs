@@ -1,6 +1,6 @@
 //! Operational endpoints for operators and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
 
-use http::{HeaderValue, StatusCode};
+use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -8,16 +8,13 @@ use super::call::{HttpCall, Reply};
 use super::error::{ApiError, Problem};
 use super::json::invalid;
 use super::member::cluster_id;
-use super::metrics as scrape_metrics;
 use super::respond;
-use crate::api::{RequestError, Role};
+use crate::api::Role;
 use crate::config::{StoreBackend, Ui};
 use crate::telemetry::LogHandle;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const OPENAPI: &str = include_str!("openapi.json");
-const PROMETHEUS: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-const OPENMETRICS: HeaderValue = HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
 
 /// `GET /`
 pub(super) fn welcome(call: &mut HttpCall<'_>) -> Reply {
@@ -98,35 +95,6 @@ fn backend(backend: StoreBackend) -> &'static str {
         StoreBackend::Sled => "sled",
         StoreBackend::RocksDb => "rocksdb",
     }
-}
-
-/// `GET /version`
-pub(super) fn version(call: &mut HttpCall<'_>) -> Reply {
-    call.context()?;
-    call.params.finish()?;
-    let etcd = crate::etcd::VERSION;
-    let body = json!({"version": VERSION, "api": "v1", "etcdserver": etcd, "etcdcluster": etcd});
-    Ok(respond::json(StatusCode::OK, &body))
-}
-
-/// `GET /metrics`
-pub(super) fn metrics(call: &mut HttpCall<'_>) -> Reply {
-    call.context()?;
-    call.params.finish()?;
-    let (api, caller) = (&call.app.api, &call.caller);
-    match scrape_metrics::scrape(call.app, api.status(caller)?, api.metrics(caller)?) {
-        Ok(page) if wants_openmetrics(call) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
-        Ok(page) => Ok(respond::with_body(StatusCode::OK, PROMETHEUS, scrape_metrics::plain(&page))),
-        Err(cause) => {
-            tracing::error!(%cause, "failed to encode metrics");
-            Err(RequestError::Internal.into())
-        }
-    }
-}
-
-fn wants_openmetrics(call: &HttpCall<'_>) -> bool {
-    let accepted = call.headers().get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
-    accepted.is_some_and(|accepted| accepted.contains("application/openmetrics-text"))
 }
 
 /// `GET /openapi.json`

@@ -11,7 +11,7 @@ const EXCLUDE: &str = "exclude";
 
 /// The parameters of a request. A handler reads the supported parameters and calls [`finish`](Self::finish) before it has any effect.
 #[derive(Debug, Default)]
-pub(super) struct Params {
+pub(crate) struct Params {
     pairs: Vec<Pair>,
     /// The names that the handler read, used for suggestions.
     known: Vec<&'static str>,
@@ -28,7 +28,7 @@ struct Pair {
 
 impl Params {
     /// Splits and decodes a query string.
-    pub(super) fn parse(query: Option<&str>) -> Result<Params, ApiError> {
+    pub(crate) fn parse(query: Option<&str>) -> Result<Params, ApiError> {
         let mut pairs: Vec<Pair> = Vec::new();
         for part in query.unwrap_or_default().split('&').filter(|part| !part.is_empty()) {
             let (name, value, bare) = part.split_once('=').map_or((part, "", true), |(name, value)| (name, value, false));
@@ -123,7 +123,7 @@ impl Params {
     /// Reads a duration in `1ms..=max`. If `zero` is set, 0 is valid too.
     ///
     /// Released clients match the start of the message for a value above `max`.
-    pub(super) fn duration(&mut self, name: &'static str, zero: bool, max: Duration) -> Result<Option<Duration>, ApiError> {
+    pub(crate) fn duration(&mut self, name: &'static str, zero: bool, max: Duration) -> Result<Option<Duration>, ApiError> {
         let Some(value) = self.text(name)? else { return Ok(None) };
         let Some(duration) = parse_duration(&value) else {
             return Err(invalid(format!("`{name}` must be a duration such as `2s`, `500ms` or `1m`")));
@@ -138,7 +138,7 @@ impl Params {
     }
 
     /// Rejects unread parameters, so that a typo cannot silently change the meaning of a request.
-    pub(super) fn finish(&self) -> Result<(), ApiError> {
+    pub(crate) fn finish(&self) -> Result<(), ApiError> {
         let Some(unknown) = self.pairs.iter().find(|pair| !pair.taken) else {
             return Ok(());
         };

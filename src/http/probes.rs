@@ -76,7 +76,7 @@ impl Options {
 }
 
 /// Responds to a liveness probe before the member has started. Returns `None` for all other requests.
-pub(super) fn during_startup(route: Route, query: Option<&str>) -> Option<Response> {
+pub(crate) fn during_startup(route: Route, query: Option<&str>) -> Option<Response> {
     if matches!(route, Route::Livez | Route::LivezCheck) {
         return Some(ok());
     }

@@ -8,9 +8,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use crate::api::WriteResult;
 
 /// The ID of the responding member.
-pub(super) static METCD_MEMBER: HeaderName = HeaderName::from_static("metcd-member");
+pub(crate) static METCD_MEMBER: HeaderName = HeaderName::from_static("metcd-member");
 /// The revision of the response.
-pub(super) static METCD_REVISION: HeaderName = HeaderName::from_static("metcd-revision");
+pub(crate) static METCD_REVISION: HeaderName = HeaderName::from_static("metcd-revision");
 /// Marks a stored response to a repeated request.
 pub(super) static IDEMPOTENT_REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 /// The estimated size of a backup, for progress bars.
@@ -39,14 +39,14 @@ pub(super) fn etag(mod_revision: u64, json: bool) -> HeaderValue {
 }
 
 /// Builds a response without a body.
-pub(super) fn empty(status: StatusCode) -> Response {
+pub(crate) fn empty(status: StatusCode) -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response
 }
 
 /// Builds a response with a body.
-pub(super) fn with_body(status: StatusCode, content_type: HeaderValue, body: impl Into<Body>) -> Response {
+pub(crate) fn with_body(status: StatusCode, content_type: HeaderValue, body: impl Into<Body>) -> Response {
     let mut response = Response::new(body.into());
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
@@ -61,13 +61,13 @@ pub(super) fn stream(content_type: HeaderValue, body: Body) -> Response {
 }
 
 /// Disables content sniffing, and disables caching unless the handler has set `Cache-Control`.
-pub(super) fn seal(headers: &mut HeaderMap) {
+pub(crate) fn seal(headers: &mut HeaderMap) {
     headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.entry(header::CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
 }
 
 /// Builds a JSON response.
-pub(super) fn json(status: StatusCode, value: &serde_json::Value) -> Response {
+pub(crate) fn json(status: StatusCode, value: &serde_json::Value) -> Response {
     with_body(status, JSON, value.to_string())
 }
 

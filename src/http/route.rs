@@ -8,12 +8,11 @@ use bytes::Bytes;
 use super::error::{ApiError, Problem};
 use super::percent;
 use super::probes::Check;
-use crate::etcd;
 
 /// An endpoint. Metrics are listed in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[repr(usize)]
-pub(super) enum Route {
+pub(crate) enum Route {
     /// `/{key}`
     ShortKey,
     /// `/v1/kv/{key}`
@@ -90,7 +89,7 @@ pub(super) enum Route {
     OpenApi,
     /// `/debug/log`
     DebugLog,
-    /// `/v3/…`: the JSON gateway of the etcd API.
+    /// `/v3/…`: the JSON gateway of the etcd API. `front` detects it before [`resolve`].
     Etcd,
     /// `/ui`
     Ui,
@@ -102,7 +101,7 @@ pub(super) enum Route {
 
 impl Route {
     /// All routes, indexed by discriminant.
-    pub(super) const ALL: [Route; 42] = [
+    pub(crate) const ALL: [Route; 42] = [
         Route::ShortKey,
         Route::Key,
         Route::Range,
@@ -148,7 +147,7 @@ impl Route {
     ];
 
     /// Returns the path template used in OpenAPI and metrics.
-    pub(super) fn template(self) -> &'static str {
+    pub(crate) fn template(self) -> &'static str {
         match self {
             Route::ShortKey => "/{key}",
             Route::Key => "/v1/kv/{key}",
@@ -196,7 +195,7 @@ impl Route {
     }
 
     /// Returns the `Allow` header. `GET` implies `HEAD`, and all routes support `OPTIONS`.
-    pub(super) fn allow(self) -> &'static str {
+    pub(crate) fn allow(self) -> &'static str {
         match self {
             Route::ShortKey | Route::Key => "GET, HEAD, PUT, DELETE, OPTIONS",
             Route::Range | Route::Lease => "GET, HEAD, DELETE, OPTIONS",
@@ -238,12 +237,12 @@ impl Route {
     }
 
     /// Returns whether the route supports a method.
-    pub(super) fn allows(self, method: &http::Method) -> bool {
+    pub(crate) fn allows(self, method: &http::Method) -> bool {
         self.allow().split(", ").any(|allowed| allowed == method.as_str())
     }
 
     /// Returns whether the route needs no credentials while authentication is enabled. New routes need credentials by default.
-    pub(super) fn is_open(self, method: &http::Method) -> bool {
+    pub(crate) fn is_open(self, method: &http::Method) -> bool {
         let reads = method == http::Method::GET || method == http::Method::HEAD;
         matches!(
             self,
@@ -262,22 +261,22 @@ impl Route {
     }
 
     /// Returns whether the route accesses the store. Its responses then have `Metcd-Revision`.
-    pub(super) fn is_data(self) -> bool {
+    pub(crate) fn is_data(self) -> bool {
         (self as usize) <= (Route::Snapshot as usize)
     }
 }
 
 /// A route with its path parameter.
 #[derive(Debug, PartialEq)]
-pub(super) struct Target {
-    pub(super) route: Route,
+pub(crate) struct Target {
+    pub(crate) route: Route,
     /// The path parameter, or empty. For [`Route::Unknown`], the path without the leading `/`.
-    pub(super) argument: Bytes,
+    pub(crate) argument: Bytes,
 }
 
 impl Target {
     /// Creates a target without a path parameter.
-    pub(super) fn whole(route: Route) -> Target {
+    pub(crate) fn whole(route: Route) -> Target {
         Target {
             route,
             argument: Bytes::new(),
@@ -286,7 +285,7 @@ impl Target {
 }
 
 /// Finds the target of a raw path.
-pub(super) fn resolve(raw_path: &str) -> Result<Target, ApiError> {
+pub(crate) fn resolve(raw_path: &str) -> Result<Target, ApiError> {
     // `*` is not a path. The target of CONNECT has an empty path.
     let Some(raw) = raw_path.strip_prefix('/').or(raw_path.is_empty().then_some("")) else {
         return Err(Problem::InvalidRequest("the request target must begin with `/`".to_owned()).into());
@@ -315,7 +314,6 @@ pub(super) fn resolve(raw_path: &str) -> Result<Target, ApiError> {
         b"metrics" if first.len() == path.len() => whole(Route::Metrics),
         b"openapi.json" if first.len() == path.len() => whole(Route::OpenApi),
         b"debug" if &path[..] == b"debug/log" => whole(Route::DebugLog),
-        b"v3" if etcd::is_call(raw_path) => whole(Route::Etcd),
         b"ui" if first.len() == path.len() => whole(Route::Ui),
         b"ui" if !path[3..].contains(&b'/') => Target {
             route: Route::UiFile,
@@ -429,7 +427,7 @@ fn by_id(rest: &Bytes, suffix: &[u8], plain: Route, suffixed: Route) -> Option<T
 }
 
 /// Returns the error for an unsupported method, with the `Allow` list and the correct URL if one exists.
-pub(super) fn reject_method(target: &Target, method: &http::Method, raw_path: &str) -> ApiError {
+pub(crate) fn reject_method(target: &Target, method: &http::Method, raw_path: &str) -> ApiError {
     let allow = target.route.allow();
     let writes = method == http::Method::PUT || method == http::Method::DELETE;
     let route = target.route;

@@ -26,7 +26,7 @@ use http::{HeaderValue, header};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-pub(super) use self::patient::comment;
+pub(crate) use self::patient::comment;
 use super::accept::{Form, negotiate};
 use super::call::{HttpCall, Reply};
 use super::error::{ApiError, Problem};
@@ -39,7 +39,7 @@ use crate::serve::{Background, WriteTimeout};
 
 static LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// An event stream sends its headers within this time, even without a leader.
-pub(super) const HEAD_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const HEAD_WITHIN: Duration = Duration::from_secs(1);
 /// Idle time before a progress notification.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 /// A change with up to this number of events is encoded once for all watchers. Larger changes are encoded in chunks for each watcher.
@@ -80,7 +80,7 @@ pub(super) async fn watch(call: &mut HttpCall<'_>) -> Reply {
 }
 
 /// Builds a watch response.
-pub(super) fn respond_with(form: Form, body: Body) -> Response {
+pub(crate) fn respond_with(form: Form, body: Body) -> Response {
     let content_type = if form == Form::Ndjson {
         respond::NDJSON
     } else {

@@ -355,7 +355,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::node::Role;
+    use crate::consensus::Role;
     use crate::state::State;
     use crate::store::MemoryStore;
     use crate::wal::LogStart;

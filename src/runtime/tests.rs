@@ -15,9 +15,9 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::{Event, NodeShared, Options, Phase, ProposeError, SharedParts, Stages, Threads, TimeoutCause, Unavailable, start};
+use crate::api::node::Node;
 use crate::consensus::{self, Consensus};
 use crate::datadir::advertised::{Advertised, AdvertisedInfo};
-use crate::node::Node;
 use crate::recovery;
 use crate::replica::admission::Admissions;
 use crate::replica::{self, Replica};

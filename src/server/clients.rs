@@ -1,4 +1,4 @@
-//! The client listener. It accepts requests during startup and reports a failed start: see [`http::Starting`].
+//! The client listener. It accepts requests during startup and reports a failed start: see [`front::Starting`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use super::{Descriptors, ServerError, bind, certificate, serve_limits};
 use crate::config::Config;
-use crate::http;
+use crate::front;
 use crate::runtime::{NodeShared, Phase};
 use crate::serve::{self, ServeLimits, ServeStats};
 
@@ -19,7 +19,7 @@ const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 
 /// Serves clients while the member starts.
 pub(super) struct Clients {
-    api: http::Starting,
+    api: front::Starting,
     member: Arc<AtomicU64>,
     stats: Arc<ServeStats>,
     running: oneshot::Sender<Arc<NodeShared>>,
@@ -31,7 +31,7 @@ impl Clients {
     pub async fn listen(config: &Config, id: Option<u64>) -> Result<Clients, ServerError> {
         let listener = bind("clients", "--listen-client", config.listen.client).await?;
         let member = Arc::new(AtomicU64::new(id.unwrap_or(0)));
-        let api = http::Starting::new(config, member.clone());
+        let api = front::Starting::new(config, member.clone());
         let stats = Arc::new(ServeStats::default());
         let (running, is_running) = oneshot::channel();
         let server = tokio::spawn(serve::serve_with(
@@ -70,7 +70,7 @@ impl Clients {
     }
 
     /// Routes requests to the member. The returned task ends when the last connection closes during shutdown.
-    pub fn started(self, api: http::Service, shared: Arc<NodeShared>) -> JoinHandle<()> {
+    pub fn started(self, api: front::Service, shared: Arc<NodeShared>) -> JoinHandle<()> {
         tokio::spawn(expose_addresses(self.stats.clone(), shared.clone()));
         self.api.started(api);
         // Fails only if the listener has stopped.

@@ -11,11 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
+use crate::api::node::Node;
 use crate::config::AuthConfig;
 use crate::datadir::{ADMIN_TOKEN, origin};
 use crate::disk::{NewFile, temporary_name};
-use crate::node::{Node, Stages};
-use crate::runtime::Phase;
+use crate::runtime::{Phase, Stages};
 use crate::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, PutUser, RoleNames};
 use crate::state::auth::needs::BuiltIn;
 use crate::state::auth::{hash_of, hash_of_first_token, local_token_text, new_secret};

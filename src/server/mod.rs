@@ -32,13 +32,13 @@ use join::Settled;
 use peer_thread::PeerThread;
 use stop::Running;
 
+use crate::api::node::Node;
 use crate::api::{Administration, Api};
 use crate::config::Config;
 use crate::consensus::{self, Consensus};
 use crate::datadir::advertised::{Advertised, AdvertisedInfo};
 use crate::datadir::{DataDir, DataDirError, origin};
-use crate::http::{self, AppState};
-use crate::node::Node;
+use crate::front;
 use crate::recovery::{self, RecoveryError};
 use crate::replica::admission::Admissions;
 use crate::replica::{self, Fatal, Replica, Verdict};
@@ -182,7 +182,7 @@ async fn start(
     data_dir: &mut DataDir,
     settled: Settled,
     clients: &Clients,
-) -> Result<(Running, http::Service), ServerError> {
+) -> Result<(Running, front::Service), ServerError> {
     let config = Arc::new(config);
     let id = settled.id;
     clients.set_member(id);
@@ -263,12 +263,12 @@ async fn start(
     .await;
     tracing::info!(id, client = %config.advertise.client_url, peer = %config.advertise.peer_url, "serving");
     let administration = administration(&config, data_dir.path(), first_token, &node);
-    let api = http::service(AppState::new(
+    let api = front::Service::new(
         Api::new(node.clone(), config.clone(), administration),
         config,
         clients.stats(),
         Some(Arc::new(log)),
-    ));
+    );
     let running = Running {
         shared,
         node,

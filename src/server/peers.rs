@@ -12,7 +12,7 @@ use serde::Deserialize as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::node::Node;
+use crate::api::node::Node;
 use crate::replica::admission::{Introduction, MemberTable, REINCARNATED};
 use crate::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
 use crate::runtime::{Event, NodeShared, Phase, Queued};

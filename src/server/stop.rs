@@ -16,10 +16,10 @@ use tokio::time::{Instant, timeout};
 
 use super::failed;
 use super::peer_thread::PeerThread;
-use crate::node::{LeaderRequest, Node};
-use crate::replica::Fatal;
+use crate::api::node::Node;
 use crate::replica::admission::MemberTable;
 use crate::replica::reconcile::sound_successor;
+use crate::replica::{Fatal, LeaderRequest};
 use crate::runtime::{self, Event, NodeShared};
 use crate::transport::Transport;
 

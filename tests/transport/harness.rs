@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use metcd::{
-    node::{LeaderError, LeaderReply, LeaderRequest},
+    replica::{LeaderError, LeaderReply, LeaderRequest},
     serve::{Acceptor, ServeLimits, serve_with},
     tls::Security,
     transport::{

@@ -13,7 +13,7 @@ use std::{
 
 use harness::*;
 use metcd::{
-    node::{LeaderError, LeaderReply, LeaderRequest},
+    replica::{LeaderError, LeaderReply, LeaderRequest},
     tls::Security,
     transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport, TransportLimits},
 };

@@ -92,7 +92,7 @@ fn reason_to_wait(rejection: &RequestError) -> Option<String> {
 }
 
 /// Encodes an SSE comment, which clients ignore.
-pub(in crate::http) fn comment(text: &str) -> Bytes {
+pub(crate) fn comment(text: &str) -> Bytes {
     format!(": {}\n\n", text.replace(['\r', '\n'], " ")).into()
 }
 

@@ -18,7 +18,7 @@ pub type Target = (&'static str, fn(&[u8]));
 pub const TARGETS: &[Target] = &[
     ("peer_messages", peer_messages),
     ("wal_records", crate::wal::fuzzing::wal_records),
-    ("snapshot_stream", crate::snapshot::fuzzing::snapshot_stream),
+    ("snapshot_stream", snapshot_stream),
     ("commands", crate::state::fuzzing::commands),
     ("urls", crate::http::fuzzing::urls),
     ("json_bodies", json_bodies),
@@ -41,6 +41,12 @@ pub fn run(name: &str, data: &[u8]) -> bool {
 fn peer_messages(data: &[u8]) {
     let Some((&role, body)) = data.split_first() else { return };
     crate::consensus::fuzzing::step_all(role, crate::transport::fuzzing::received(body));
+}
+
+/// Reads a snapshot of metcd, and a snapshot or database of etcd.
+fn snapshot_stream(data: &[u8]) {
+    crate::snapshot::fuzzing::snapshot_stream(data);
+    crate::etcd_snapshot::fuzzing::etcd_file(data);
 }
 
 /// Parses client request bodies, leader requests and responses, and member tables.

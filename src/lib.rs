@@ -21,6 +21,7 @@
 //! | [`state`] | PURE. Replicated state machine with revisions, leases, sessions, idempotency, members and watches |
 //! | [`store`] | ordered storage engines (memory, sled, RocksDB) |
 //! | [`snapshot`] | checksummed snapshot streams and files |
+//! | [`etcd_snapshot`] | snapshots in the format of etcd: export and import |
 //! | [`disk`] | durable file operations |
 //! | [`client`] | Rust client, used by the command line |
 //! | [`tls`] | certificates and outgoing TLS connections |
@@ -41,6 +42,7 @@ pub mod datadir;
 pub mod disk;
 mod engines;
 pub mod etcd;
+pub mod etcd_snapshot;
 pub mod front;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 #[doc(hidden)]

@@ -47,6 +47,7 @@ const MODULES: &[&str] = &[
     "wal",
     "datadir",
     "snapshot",
+    "etcd_snapshot",
     "consensus",
     "recovery",
     "replica",
@@ -187,7 +188,8 @@ const STATE_UPWARD_IMPORTS: &[(&str, &str)] = &[
     ("auth/reader.rs", "read"),
     ("auth/reader.rs", "tables"),
     ("auth/share.rs", "read"),
-    // Adds methods to `State`.
+    // These files create the `State` of a new cluster.
+    ("snapshot/import.rs", "mod"),
     ("snapshot/new_cluster.rs", "mod"),
     // A watcher reads the published state, which owns the hub.
     ("watch/mod.rs", "shared"),

@@ -563,6 +563,7 @@ const OTHER: &[(&str, &str)] = &[
     ("idempotency.max_entries", "7"),
     ("auth.root_token_file", PATH),
     ("auth.min_password", "7"),
+    ("auth.store_bcrypt", "true"),
     ("http.allowed_origins", "http://other"),
     ("http.allowed_hosts", "other"),
     ("http.ui", "off"),

@@ -10,6 +10,7 @@ use std::process::Command as Program;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use metcd::etcd_snapshot::bbolt;
 use metcd::snapshot::SnapshotWriter;
 use metcd::state::State;
 use metcd::state::command::{
@@ -184,6 +185,7 @@ fn write_seed_corpora() {
     peer_messages();
     wal_records();
     snapshot_stream();
+    etcd_file();
     commands();
     texts();
 }
@@ -461,6 +463,47 @@ fn snapshot_stream() {
     bare.extend_from_slice(header);
     bare.extend_from_slice(chunk);
     write("snapshot_stream", "bare", &bare);
+}
+
+/// Uses the smallest page size, so that each file fits the input limit of the fuzzer.
+fn etcd_file() {
+    let at = |revision: u8, mark: &[u8]| [&[0, 0, 0, 0, 0, 0, 0, revision, b'_'][..], &[0; 8], mark].concat();
+    let version = |revision: u8, version: u8| vec![10, 1, b'k', 16, 2, 24, revision, 32, version, 42, 1, b'v', 48, 7];
+    let pair = |key: &[u8], value: &[u8]| (key.to_vec(), value.to_vec());
+    let mut history: Vec<_> = (2..7)
+        .map(|revision| (at(revision, b""), version(revision, revision - 1)))
+        .collect();
+    history.push(pair(&at(7, b"t"), b"\n\x01k"));
+    let keys = vec![
+        ("key", history),
+        ("lease", vec![pair(&7_u64.to_be_bytes(), &[8, 7, 16, 60])]),
+        (
+            "meta",
+            vec![pair(b"scheduledCompactRev", &at(3, b"")), pair(b"storageVersion", b"3.6.0")],
+        ),
+    ];
+    let user = [&b"\n\x01u\x12\x3c$2a$04$"[..], &[b'a'; 53], b"\x1a\x01r\x1a\x04root"].concat();
+    let users = vec![
+        ("key", Vec::new()),
+        (
+            "auth",
+            vec![pair(b"authEnabled", &[1]), pair(b"authRevision", &5_u64.to_be_bytes())],
+        ),
+        ("authUsers", vec![pair(b"u", &user)]),
+        ("authRoles", vec![pair(b"r", b"\n\x01r\x12\x08\x08\x02\x12\x01a\x1a\x01b")]),
+    ];
+    for (name, buckets) in [("etcd-keys", keys), ("etcd-users", users)] {
+        let mut writer = bbolt::Writer::new(128);
+        for (bucket, records) in buckets {
+            records.iter().for_each(|(key, value)| writer.put(key, value));
+            writer.end_bucket(bucket);
+        }
+        write(
+            "snapshot_stream",
+            name,
+            &[writer.finish().meta_pages(), writer.take_pages()].concat(),
+        );
+    }
 }
 
 fn texts() {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use super::context::{Caller, Context, IdempotencyKey, WriteResult};
 use super::error::{FailedRequest, RequestError};
 use super::node::Node;
-use super::passwords::Passwords;
+use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
 use super::{CommandError, TimeoutCause, Unavailable, permissions};
 use crate::replica::{LeaderReply, LeaderRequest};
@@ -515,8 +515,8 @@ impl AuthorizedNode {
     }
 
     /// Hashes a new password for storage.
-    pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str) -> Result<String, FailedRequest> {
-        self.passwords.hash(password, context).await
+    pub(super) async fn hash_password(&self, context: &Context<'_>, password: &str, algorithm: Algorithm) -> Result<String, FailedRequest> {
+        self.passwords.hash(password, algorithm, context).await
     }
 }
 

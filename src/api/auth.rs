@@ -206,7 +206,9 @@ impl Api {
             NewPassword::Text(text) => {
                 // Hashing is expensive, so check permissions first.
                 self.0.access.admit(context, Request::Accounts).await?;
-                Some(self.hash_password(context, text).await?)
+                let hash = self.hash_password(context, text).await?;
+                put.bcrypt = self.bcrypt_hash(context, text).await?;
+                Some(hash)
             }
         };
         Ok(self.change(context, AuthChange::PutUser(put)).await?.result)

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::access::Request;
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
-use super::passwords::MAX_PASSWORD_BYTES;
+use super::passwords::{Algorithm, MAX_PASSWORD_BYTES};
 use super::{Api, AuthDone, CommandError, Consistency, NewToken, Stages, Unavailable};
 use crate::state::auth::command::{AuthChange, ChangePassword, CreateToken};
 use crate::state::auth::{AuthError, Credentials};
@@ -127,6 +127,7 @@ impl Api {
         let mut context = context.clone();
         context.caller = Caller::Known(Arc::new(Credentials::new(Some(user), password)));
         context.caller = self.0.access.compared(&context).await?;
+        self.add_bcrypt_hash(&context, user, password).await;
         let known = context.caller.credentials().and_then(Credentials::password_id);
         let shared = known.filter(|_| lasting == LoginLifetime::WhileUsed);
         let shared = shared.and_then(|password| self.0.logins.of(password, Instant::now()));
@@ -175,7 +176,7 @@ impl Api {
             length if length < min => format!("a password must have at least {min} bytes (`auth.min_password`)"),
             length if length > MAX_PASSWORD_BYTES => format!("a password must have at most {MAX_PASSWORD_BYTES} bytes"),
             _ if Credentials::new(None, password).is_token() => "a password must not look like a token".to_owned(),
-            _ => return self.0.access.hash_password(context, password).await,
+            _ => return self.0.access.hash_password(context, password, Algorithm::Argon2id).await,
         };
         Err(RequestError::Invalid(wrong).into())
     }
@@ -193,6 +194,7 @@ impl Api {
             user: user.to_owned(),
             old: known.id,
             password: self.hash_password(context, new).await?,
+            bcrypt: self.bcrypt_hash(context, new).await?,
         };
         Ok(self.change(context, AuthChange::ChangePassword(change)).await?.result)
     }

@@ -1,6 +1,7 @@
 //! Password hashing and verification. Argon2 is slow by design, so it runs on one low-priority thread behind a [`FairQueue`]. Concurrent
 //! checks of the same credentials share one hash, because the connections of a client often authenticate at the same time.
 
+mod bcrypt;
 mod queue;
 
 use std::collections::HashMap;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, timeout_at};
 use self::queue::{FairQueue, Source};
 use super::context::Context;
 use super::error::{FailedRequest, RequestError};
+use crate::state::auth::is_bcrypt;
 use crate::state::auth::reader::KnownPassword;
 
 /// Longer passwords add cost and no security.
@@ -31,6 +33,14 @@ const PRIORITY: i32 = 10;
 /// Resolves to whether a password is correct.
 type Verdict = oneshot::Receiver<bool>;
 
+/// The algorithm of a new hash.
+#[derive(Clone, Copy)]
+pub(super) enum Algorithm {
+    Argon2id,
+    /// For snapshots in the format of etcd.
+    Bcrypt,
+}
+
 /// Work for the hashing thread.
 enum Job {
     Verify {
@@ -40,6 +50,7 @@ enum Job {
     },
     Hash {
         password: String,
+        algorithm: Algorithm,
         result: oneshot::Sender<Option<String>>,
     },
 }
@@ -59,8 +70,15 @@ impl Job {
             Job::Verify { password, hash, result } => {
                 let _ = result.send(is_right(&password, hash.as_deref()));
             }
-            Job::Hash { password, result } => {
-                let _ = result.send(hashed(&password, rand::random()));
+            Job::Hash {
+                password,
+                algorithm,
+                result,
+            } => {
+                let _ = result.send(match algorithm {
+                    Algorithm::Argon2id => hashed(&password, rand::random()),
+                    Algorithm::Bcrypt => bcrypt::hashed(&password, rand::random()),
+                });
             }
         }
     }
@@ -150,10 +168,17 @@ impl Passwords {
     }
 
     /// Hashes a new password for storage.
-    pub(super) async fn hash(&self, password: &str, context: &Context<'_>) -> Result<String, FailedRequest> {
+    pub(super) async fn hash(&self, password: &str, algorithm: Algorithm, context: &Context<'_>) -> Result<String, FailedRequest> {
         let password = password.to_owned();
         let (result, hashed) = oneshot::channel();
-        self.submit(Source::new(context.address, ""), Job::Hash { password, result })?;
+        self.submit(
+            Source::new(context.address, ""),
+            Job::Hash {
+                password,
+                algorithm,
+                result,
+            },
+        )?;
         wait(hashed, context.deadline).await?.ok_or_else(|| RequestError::Internal.into())
     }
 
@@ -199,6 +224,9 @@ async fn wait<T>(result: impl Future<Output = Result<T, oneshot::error::RecvErro
 }
 
 fn is_right(given: &str, hash: Option<&str>) -> bool {
+    if let Some(hash) = hash.filter(|hash| is_bcrypt(hash)) {
+        return bcrypt::is_right(given, hash);
+    }
     match hash.and_then(|hash| PasswordHash::new(hash).ok()) {
         Some(hash) => Argon2::default().verify_password(given.as_bytes(), &hash).is_ok(),
         None => {
@@ -237,9 +265,14 @@ mod tests {
     async fn a_verified_password_is_cached_until_it_changes() {
         let (passwords, stages) = (Passwords::new(), Stages::default());
         let context = &context(&stages);
-        let hash = passwords.hash("correct horse", context).await.unwrap();
+        let hash = passwords.hash("correct horse", Algorithm::Argon2id, context).await.unwrap();
         assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
-        let mut known = KnownPassword { user: 1, id: 7, hash };
+        let mut known = KnownPassword {
+            user: 1,
+            id: 7,
+            hash,
+            has_bcrypt: false,
+        };
         let compare = async |given: &str, known: Option<&KnownPassword>| passwords.compare("alice", given, known, context).await.unwrap();
         assert!(!passwords.remember("correct horse", &known));
         assert!(!compare("battery staple", Some(&known)).await);

@@ -12,7 +12,8 @@ use super::serve::ConfigArgs;
 use super::{CliError, print};
 use crate::config::{self, Flag, FlagValue, Loaded, Sources};
 use crate::datadir::DataDir;
-use crate::recovery::{self, Restored};
+use crate::etcd_snapshot::{EtcdFileError, is_etcd_file};
+use crate::recovery::{self, RecoveryError, Restored};
 use crate::snapshot::{SnapshotError, verify_file};
 
 pub use spool::SnapshotInput;
@@ -20,15 +21,17 @@ pub use spool::SnapshotInput;
 /// `metcd snapshot restore`
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd snapshot restore backup.snap --data-dir metcd-data\n  \
+                        metcd snapshot restore /var/lib/etcd --data-dir metcd-data\n  \
                         # Member 1 of three; repeat for each member\n  \
                         metcd snapshot restore backup.snap --config config/node1.toml\n  \
                         metcd snapshot restore backup.snap --id 1 --data-dir d1 --listen-peer 127.0.0.1:3380 \\\n      \
                         --member 1=http://127.0.0.1:3380 --member 2=http://127.0.0.1:4380 \\\n      \
                         --member 3=http://127.0.0.1:5380\n\n\
                         Run the command for each member with the same file and member list, then start the members. The result is a new \
-    cluster: the revision jumps by 1,000,000,000, and watches and paginated reads of the old cluster fail with 410.")]
+    cluster: the revision jumps by 1,000,000,000, and watches and paginated reads of the old cluster fail with 410. A file of \
+    etcd keeps its revisions and its history.")]
 pub struct RestoreArgs {
-    /// The snapshot file, or - for standard input.
+    /// A snapshot of metcd or etcd, the data directory of a stopped etcd, or - for standard input.
     file: PathBuf,
     /// Omit all tokens, which may have been revoked since the backup. Create a new one with `metcd --local token new root`.
     #[arg(long)]
@@ -58,11 +61,24 @@ pub struct RecoverArgs {
 /// Creates a data directory from a snapshot. Returns its path and the new cluster.
 pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
     let input = SnapshotInput::open(&args.file)?;
-    // An invalid snapshot is reported before any configuration error.
-    verify_file(&input.path).map_err(|error| unusable(&input, &error))?;
+    let is_from_etcd = is_etcd_file(&input.path);
+    if !is_from_etcd {
+        // An invalid snapshot is reported before any configuration error.
+        verify_file(&input.path).map_err(|error| unusable(&input, &error))?;
+    }
     let Loaded { config, .. } = args.config.load()?;
-    let restored = recovery::restore(&input.path, &config, args.drop_tokens).map_err(failed)?;
-    if restored.is_auth_enabled && !args.drop_tokens {
+    let restored = match is_from_etcd {
+        true => recovery::restore_from_etcd(&input.path, &config),
+        false => recovery::restore(&input.path, &config, args.drop_tokens),
+    };
+    let restored = restored.map_err(|error| {
+        if let RecoveryError::EtcdFile { source, .. } = &error {
+            return unusable_etcd_file(&input, source);
+        }
+        failed(error)
+    })?;
+    restored.warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
+    if restored.is_auth_enabled && !args.drop_tokens && !is_from_etcd {
         warn(
             "warning: the backup contains credentials: passwords and tokens that were revoked after the backup are valid again. \
              Use --drop-tokens to omit all tokens",
@@ -93,6 +109,11 @@ pub fn unusable(input: &SnapshotInput, error: &SnapshotError) -> CliError {
         SnapshotError::State(_) | SnapshotError::Store(_) => return failed(error),
     };
     CliError::Failed(format!("{}: {error}: {advice}", input.name))
+}
+
+/// Describes an unusable file of etcd and the remedy.
+pub fn unusable_etcd_file(input: &SnapshotInput, error: &EtcdFileError) -> CliError {
+    CliError::Failed(format!("{}: {error}", input.name))
 }
 
 /// Turns the surviving member into a new single-member cluster.

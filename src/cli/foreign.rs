@@ -18,8 +18,8 @@ pub struct Foreign {
 
 const ETCD: Foreign = Foreign {
     what: "an etcd database (bolt)",
-    way: "copy a running etcd with `metcd import --from-etcd URL`. To start etcd from this file, run `etcdutl snapshot restore FILE \
-     --data-dir old && etcd --data-dir old`",
+    way: "restore it as a new cluster with `metcd snapshot restore FILE --data-dir DIR`, or copy a running etcd with `metcd import \
+     --from-etcd URL`",
 };
 const REDIS: Foreign = Foreign {
     what: "a Redis file (RDB or AOF)",

@@ -229,6 +229,9 @@ configuration! {
         root_token_file: Option<PathBuf>, example "root.token", File;
         /// Minimum password length, in bytes.
         min_password: usize, default 8, Integer(1, 128);
+        /// Also stores a bcrypt hash of each password, at the next password change or login. etcd verifies only these hashes, so users need
+        /// them after `etcdctl snapshot save` and a restore in etcd. bcrypt is weaker than Argon2id against a stolen backup.
+        store_bcrypt: bool, default false, Bool;
     }
     http: HttpConfig in "http" {
         /// Additional origins that can call the API from a browser (CORS), such as `https://console.example.com`.

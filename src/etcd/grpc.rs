@@ -20,7 +20,6 @@ use super::message::{self, ReadOptions, ResponseFrames, Stream};
 use super::services::{MAX_OPEN_BYTES, has_request_stream};
 use super::status::{Status, write_ok};
 use super::{Etcd, error, health};
-use crate::serve::WriteTimeout;
 
 static GRPC_ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 static GRPC_ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
@@ -98,7 +97,7 @@ impl Etcd {
         }
         if is_stream && is_accepted() {
             // The stream of a paused client stays open. Messages are produced only when the client reads.
-            response.extensions_mut().insert(WriteTimeout(None));
+            response.extensions_mut().insert(front.stream_write_timeout(name));
         }
         response
     }

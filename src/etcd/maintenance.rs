@@ -1,14 +1,23 @@
 //! The `Maintenance` service.
 
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
 use super::call::RpcCall;
 use super::header::signed;
+use super::message::Stream;
 use super::proto::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, HashRequest,
-    HashResponse, MoveLeaderRequest, MoveLeaderResponse, StatusRequest, StatusResponse, alarm_request::AlarmAction,
+    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+    alarm_request::AlarmAction,
 };
 use super::status::{Code, Status};
 use super::{Front, VERSION, error, range};
-use crate::api::{CommandError, RequestError, Role};
+use crate::api::{CommandError, EtcdBackup, EtcdBackupError, RequestError, Role};
+use crate::serve::WriteTimeout;
+
+/// Maximum size of the blob in a snapshot message, as in etcd.
+const BLOB_BYTES: usize = 32 << 10;
 
 impl Front {
     pub(super) async fn alarm(&self, call: &RpcCall, request: AlarmRequest) -> Result<AlarmResponse, Status> {
@@ -89,6 +98,23 @@ impl Front {
         })
     }
 
+    pub(super) async fn snapshot(&self, call: &RpcCall, _request: SnapshotRequest) -> Result<Stream<SnapshotResponse>, Status> {
+        let backup = self.api.etcd_backup(&call.context()).await.map_err(|error| match error {
+            EtcdBackupError::Failed(failed) => error::refused(failed),
+            EtcdBackupError::NoAdministrator(cause) => error::known(Code::FailedPrecondition, &cause.to_string()),
+        })?;
+        let chunks = stream::try_unfold(backup, |mut backup| async move {
+            let chunk = backup.next().await.map_err(error::refused)?;
+            Ok::<_, Status>(chunk.map(|chunk| (stream::iter(blobs(chunk.bytes, chunk.remaining_bytes).map(Ok)), backup)))
+        });
+        Ok(chunks.try_flatten().boxed())
+    }
+
+    /// Returns the write timeout of a stream. A stalled snapshot prevents the deletion of compacted history, so it is aborted.
+    pub(super) fn stream_write_timeout(&self, name: &str) -> WriteTimeout {
+        WriteTimeout((name == "etcdserverpb.Maintenance/Snapshot").then_some(self.config.limits.max_stream))
+    }
+
     pub(super) async fn move_leader(&self, call: &RpcCall, request: MoveLeaderRequest) -> Result<MoveLeaderResponse, Status> {
         let moved = self.api.transfer_leadership(&call.context(), request.target_id).await;
         moved.map_err(|refused| {
@@ -116,6 +142,19 @@ impl Front {
         let is_corrupt = status.node.quarantined.is_some().then(|| alarm(AlarmType::Corrupt));
         Ok(is_full.into_iter().chain(is_corrupt).collect())
     }
+}
+
+/// Splits a chunk of a snapshot into messages. `remaining_bytes` follow the chunk.
+fn blobs(mut chunk: Bytes, remaining_bytes: u64) -> impl Iterator<Item = SnapshotResponse> {
+    std::iter::from_fn(move || {
+        let blob = chunk.split_to(chunk.len().min(BLOB_BYTES));
+        (!blob.is_empty()).then(|| SnapshotResponse {
+            header: None,
+            remaining_bytes: remaining_bytes + chunk.len() as u64,
+            blob,
+            version: EtcdBackup::VERSION.to_owned(),
+        })
+    })
 }
 
 /// Folds the state hash to 32 bits. The result is equal on all members but differs from etcd's hash.

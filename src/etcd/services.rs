@@ -184,9 +184,7 @@ impl Front {
             "etcdserverpb.Maintenance/Hash" => one(messages, |request| front.hash(call, request)).await,
             "etcdserverpb.Maintenance/HashKV" => one(messages, |request| front.hash_kv(call, request)).await,
             "etcdserverpb.Maintenance/MoveLeader" => one(messages, |request| front.move_leader(call, request)).await,
-            "etcdserverpb.Maintenance/Snapshot" => Err(Status::unimplemented(
-                "etcdserver: metcd's store is no bbolt file: `metcd snapshot save` makes a backup",
-            )),
+            "etcdserverpb.Maintenance/Snapshot" => Ok(encode_all(front.snapshot(call, first(messages).await?).await?)),
             "etcdserverpb.Maintenance/Downgrade" => Err(Status::unimplemented(
                 "etcdserver: metcd has no downgrade mode: until every member has the new release, each can go back to the old one",
             )),

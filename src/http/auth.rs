@@ -230,6 +230,7 @@ pub(super) async fn put_user(call: &mut HttpCall<'_>) -> Reply {
         must_exist: is_patch,
         conditions,
         password: None,
+        bcrypt: String::new(),
     };
     let created = call.app.api.put_user(&context, put, password).await?.created;
     answer_changed(call, context, &name, created).await

@@ -2,10 +2,12 @@
 //!
 //! - [`open`] opens the log and the store at startup, and rebuilds the store from a snapshot if necessary.
 //! - [`restore`] creates a member of a new cluster from a backup.
+//! - [`restore_from_etcd`] does the same from a snapshot or a data directory of etcd.
 //! - [`force_new_cluster`] creates a new cluster from the state and the log of one member after quorum loss.
 //!
 //! [`reconcile`] is PURE, and the simulation also uses it.
 
+mod from_etcd;
 mod log;
 mod new_cluster;
 mod offline;
@@ -15,12 +17,14 @@ mod start;
 use std::io;
 use std::path::PathBuf;
 
+pub use from_etcd::restore_from_etcd;
 pub use log::reconcile;
 pub use new_cluster::{REVISION_JUMP, Restored, force_new_cluster, restore};
 pub use replay::replay;
 pub use start::{RecoveredMember, check_formats, open};
 
 use crate::datadir::{DataDirError, WAY_OUT};
+use crate::etcd_snapshot::EtcdFileError;
 use crate::snapshot::SnapshotError;
 use crate::state::StateError;
 use crate::store::StoreError;
@@ -48,6 +52,10 @@ pub enum RecoveryError {
     #[error("{}: {source}: put an intact copy of this file there, or {WAY_OUT}", file.display())]
     #[expect(missing_docs, reason = "the message describes the fields")]
     StateFile { file: PathBuf, source: SnapshotError },
+    /// A snapshot or a data directory of etcd.
+    #[error("{}: {source}", file.display())]
+    #[expect(missing_docs, reason = "the message describes the fields")]
+    EtcdFile { file: PathBuf, source: EtcdFileError },
     /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),

@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::datadir::DataDir;
 use crate::datadir::origin::{self, Origin};
 use crate::disk::create_dir_durably;
-use crate::snapshot::{self, RecordSource, SnapshotError, SnapshotMeta, SnapshotReader, files};
+use crate::snapshot::{self, RecordSource, SnapshotError, SnapshotReader, files};
 use crate::state::command::MemberRecord;
 use crate::state::{LiveVersions, Record, State};
 use crate::store::{KvStore as _, MemoryStore, Table, WriteBatch};
@@ -41,6 +41,8 @@ pub struct Restored {
     pub is_auth_enabled: bool,
     /// The path of the previous content after a recovery.
     pub kept: Option<PathBuf>,
+    /// Content of an etcd file that is missing or has another meaning in metcd. The caller reports it to the operator.
+    pub warnings: Vec<String>,
 }
 
 /// Restores `file` into `config.node.data_dir` as one member of a new cluster. All members must use the same file, `cluster.members` and
@@ -50,11 +52,7 @@ pub struct Restored {
 /// See [`RecoveryError`].
 pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Restored, RecoveryError> {
     let meta = snapshot::verify_file(file)?;
-    if config.cluster.members.is_empty() {
-        return Err(RecoveryError::Refused(
-            "a restore creates a new cluster: list its members with --member instead of --join".into(),
-        ));
-    }
+    require_members(config)?;
     let data_dir = new_directory(config)?;
     let (mut state, live) = read_small(file)?;
     if drops_tokens {
@@ -67,7 +65,13 @@ pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Resto
         reader: snapshot::open_reader(file)?,
         live,
     };
-    begin(state, Some(more), data_dir, new_cluster_id(&meta, config, drops_tokens), config)
+    begin(
+        state,
+        Some(more),
+        data_dir,
+        new_cluster_id(&meta.digest, config, drops_tokens),
+        config,
+    )
 }
 
 /// Reads the small tables and the last revision row, which has the totals. Also determines the key versions to keep.
@@ -123,8 +127,17 @@ impl RecordSource for Kept {
     }
 }
 
+pub(super) fn require_members(config: &Config) -> Result<(), RecoveryError> {
+    if config.cluster.members.is_empty() {
+        return Err(RecoveryError::Refused(
+            "a restore creates a new cluster: list its members with --member instead of --join".into(),
+        ));
+    }
+    Ok(())
+}
+
 /// Opens a data directory that has no owner yet.
-fn new_directory(config: &Config) -> Result<DataDir, RecoveryError> {
+pub(super) fn new_directory(config: &Config) -> Result<DataDir, RecoveryError> {
     let data_dir = DataDir::open_to_restore(config)?;
     if !data_dir.is_new() {
         let path = data_dir.path().display();
@@ -135,9 +148,9 @@ fn new_directory(config: &Config) -> Result<DataDir, RecoveryError> {
     Ok(data_dir)
 }
 
-fn new_cluster_id(meta: &SnapshotMeta, config: &Config, drops_tokens: bool) -> u64 {
+pub(super) fn new_cluster_id(digest: &[u8; 32], config: &Config, drops_tokens: bool) -> u64 {
     let mut hasher = blake3::Hasher::new();
-    hasher.update(&meta.digest);
+    hasher.update(digest);
     for member in &config.cluster.members {
         hasher.update(&member.id.to_le_bytes());
         hasher.update(&(member.peer_url.len() as u64).to_le_bytes());
@@ -154,18 +167,31 @@ fn new_cluster_id(meta: &SnapshotMeta, config: &Config, drops_tokens: bool) -> u
 }
 
 /// `more` supplies the keys if `state` has only the small tables.
-fn begin(mut state: State, more: Option<Kept>, mut data_dir: DataDir, cluster_id: u64, config: &Config) -> Result<Restored, RecoveryError> {
-    let id = data_dir
-        .node_id()
-        .ok_or_else(|| RecoveryError::Refused("the member ID is missing: specify --id".into()))?;
-    let founders = config.cluster.members.iter().map(|member| MemberRecord {
+fn begin(mut state: State, more: Option<Kept>, data_dir: DataDir, cluster_id: u64, config: &Config) -> Result<Restored, RecoveryError> {
+    state.force_new_cluster(cluster_id, &initial_members(config), REVISION_JUMP)?;
+    write_member(&state, more, data_dir)
+}
+
+pub(super) fn initial_members(config: &Config) -> Vec<MemberRecord> {
+    let members = config.cluster.members.iter().map(|member| MemberRecord {
         id: member.id,
         peer_url: member.peer_url.clone(),
         ..MemberRecord::default()
     });
-    state.force_new_cluster(cluster_id, &founders.collect::<Vec<_>>(), REVISION_JUMP)?;
+    members.collect()
+}
+
+/// Writes the first snapshot of the new cluster, then the identity.
+pub(super) fn write_member(
+    state: &State,
+    more: Option<impl RecordSource + 'static>,
+    mut data_dir: DataDir,
+) -> Result<Restored, RecoveryError> {
+    let id = data_dir
+        .node_id()
+        .ok_or_else(|| RecoveryError::Refused("the member ID is missing: specify --id".into()))?;
     let view = state.snapshot_view();
-    let revision = view.revision;
+    let (cluster_id, revision) = (view.cluster_id, view.revision);
     let snapshot_dir = data_dir.snapshot_dir();
     create_dir_durably(&snapshot_dir)?;
     let file = files::path_of(&snapshot_dir, state.applied().index);
@@ -180,6 +206,7 @@ fn begin(mut state: State, more: Option<Kept>, mut data_dir: DataDir, cluster_id
         revision,
         is_auth_enabled: state.reader().is_auth_enabled(),
         kept: None,
+        warnings: Vec::new(),
     })
 }
 

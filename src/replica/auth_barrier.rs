@@ -69,7 +69,7 @@ fn changes_auth(entry: &Entry, is_exempt: fn(&AuthCommand) -> bool) -> bool {
 
 /// Logins and their renewals are frequent and change no permission.
 fn is_login_activity(command: &AuthCommand) -> bool {
-    matches!(&command.change, Some(AuthChange::RenewToken(_)))
+    matches!(&command.change, Some(AuthChange::RenewToken(_) | AuthChange::AddBcrypt(_)))
         || matches!(&command.change, Some(AuthChange::CreateToken(token)) if token.is_login)
 }
 

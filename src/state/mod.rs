@@ -50,6 +50,8 @@ use self::mvcc::gc::Cursor;
 pub use self::read::reader::{Pin, StateReader};
 pub use self::read::{folders, history, reader};
 use self::shared::{Published, StateShared};
+pub use self::snapshot::export::{HistoryEntry, StateExport};
+pub use self::snapshot::import::{ImportError, Retained, RowEncoder, StateImport};
 pub use self::snapshot::new_cluster::LiveVersions;
 pub use self::snapshot::tally::ContentTally;
 pub use self::snapshot::view::{Record, SnapshotView};

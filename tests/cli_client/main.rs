@@ -5,6 +5,7 @@ mod certificates;
 mod cluster;
 mod conventions;
 mod coordination;
+mod etcd_snapshots;
 mod every_command;
 mod from_etcd;
 mod import;

@@ -4,6 +4,7 @@ mod backends;
 mod batches;
 mod browsing;
 mod counts;
+mod etcd_format;
 mod formats;
 mod many_keys;
 mod model;

@@ -1,5 +1,6 @@
 //! Authorization at apply, passwords and logins, and a comparison of permissions with a key-by-key model.
 
+mod bcrypt;
 mod lineage;
 mod shares;
 
@@ -283,6 +284,7 @@ fn password_change_revokes_logins_but_not_independent_tokens() {
             user: "alice".to_owned(),
             old,
             password: "two".to_owned(),
+            ..ChangePassword::default()
         }))
     };
     assert_eq!(

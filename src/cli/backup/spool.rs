@@ -6,10 +6,13 @@ use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::path::{Path, PathBuf};
 
 use crate::cli::CliError;
+use crate::etcd_snapshot::bbolt::Database;
 use crate::snapshot::{self, SnapshotError, SnapshotReader};
 
-/// Enough input to recognize another file format.
-const SAMPLE_BYTES: u64 = 64 << 10;
+/// Enough input to recognize another file format, and to read both meta pages of a bbolt file.
+const SAMPLE_BYTES: u64 = 128 << 10;
+/// Covers the checksum or the unused pages at the end of a bbolt file.
+const TAIL_BYTES: u64 = 32 << 20;
 
 /// A snapshot argument of a command.
 pub struct SnapshotInput {
@@ -66,7 +69,11 @@ fn copy(source: File) -> io::Result<File> {
     if let Err(SnapshotError::Io { source, .. }) = verified {
         return Err(source);
     }
-    io::copy(&mut tee.source.take(SAMPLE_BYTES), &mut tee.copy)?;
+    io::copy(&mut (&tee.source).take(SAMPLE_BYTES), &mut tee.copy)?;
+    if let Ok(bytes) = Database::declared_bytes(&tee.copy) {
+        let rest = bytes.saturating_add(TAIL_BYTES).saturating_sub(tee.copy.metadata()?.len());
+        io::copy(&mut tee.source.take(rest), &mut tee.copy)?;
+    }
     Ok(tee.copy)
 }
 

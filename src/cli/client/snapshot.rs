@@ -15,6 +15,7 @@ use crate::cli::backup::SnapshotInput;
 use crate::cli::{CliError, backup};
 use crate::client::ByteStream;
 use crate::disk::GradualWriter;
+use crate::etcd_snapshot::{EtcdFile, Import, is_etcd_file};
 use crate::snapshot::{SnapshotMeta, tally_file, verify_file};
 
 /// `metcd snapshot …`
@@ -25,7 +26,7 @@ pub enum SnapshotCommand {
     /// Verify a backup and show its metadata.
     #[command(after_help = "Example:\n  metcd snapshot status backup.snap")]
     Status {
-        /// Backup file.
+        /// A snapshot of metcd or etcd, or the data directory of a stopped etcd.
         file: PathBuf,
     },
     /// Restore a backup into the data directory of a member of a new cluster.
@@ -103,6 +104,9 @@ fn advance(bar: &ProgressBar, bytes: u64) {
 /// Verifies a backup and prints its metadata.
 pub(super) fn status(file: &Path, format: Format) -> Result<(), CliError> {
     let input = SnapshotInput::open(file)?;
+    if is_etcd_file(&input.path) {
+        return status_of_etcd_file(&input, format);
+    }
     let (meta, content) = tally_file(&input.path).map_err(|error| backup::unusable(&input, &error))?;
     let (keys, hash) = (content.keys(), format!("{:032x}", content.hash()));
     let digest: String = meta.digest.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -143,6 +147,57 @@ pub(super) fn status(file: &Path, format: Format) -> Result<(), CliError> {
                 meta.bytes.to_string(),
                 digest,
             ],
+        ),
+    }
+}
+
+/// Verifies a file of etcd as a restore does, and prints its content.
+fn status_of_etcd_file(input: &SnapshotInput, format: Format) -> Result<(), CliError> {
+    let import = EtcdFile::open(&input.path).and_then(|file| Import::read(file, &std::env::temp_dir()));
+    let summary = import.map_err(|error| backup::unusable_etcd_file(input, &error))?.summary;
+    summary
+        .warnings
+        .iter()
+        .for_each(|warning| output::warn(&format!("warning: {warning}")));
+    let kind = if summary.has_checksum { "etcd snapshot" } else { "etcd database" };
+    let (revision, compacted, keys, bytes) = (summary.revision, summary.compacted_revision, summary.keys, summary.bytes);
+    let (leases, users, roles, hash) = (summary.leases, summary.users, summary.roles, format!("{:032x}", summary.hash));
+    let auth = if summary.is_auth_enabled { "enabled" } else { "disabled" };
+    match format {
+        Format::Json => output::json(&serde_json::json!({
+            "format": kind, "revision": revision, "compacted_revision": compacted, "keys": keys, "hash": hash,
+            "leases": leases, "users": users, "roles": roles, "auth_enabled": summary.is_auth_enabled, "bytes": bytes,
+        })),
+        Format::Plain => print(&format!(
+            "OK\nformat    {kind}, {bytes} bytes\nrevision  {revision}, history from {compacted}\nkeys      {keys}, hash {hash}\n\
+             leases    {leases}\nusers     {users}, roles {roles}, authentication {auth}\n"
+        )),
+        Format::Table => output::row(
+            [
+                "FORMAT",
+                "REVISION",
+                "COMPACTED",
+                "KEYS",
+                "HASH",
+                "LEASES",
+                "USERS",
+                "ROLES",
+                "AUTH",
+                "BYTES",
+            ],
+            [
+                &kind as &dyn ToString,
+                &revision,
+                &compacted,
+                &keys,
+                &hash,
+                &leases,
+                &users,
+                &roles,
+                &auth,
+                &bytes,
+            ]
+            .map(ToString::to_string),
         ),
     }
 }

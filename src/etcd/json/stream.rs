@@ -18,7 +18,7 @@ use crate::etcd::call::{Head, caller_of};
 use crate::etcd::message::ResponseFrames;
 use crate::etcd::status::{Code, Status};
 use crate::etcd::{Etcd, error};
-use crate::serve::{Background, WriteTimeout};
+use crate::serve::Background;
 
 /// Serves a streaming call. The response headers wait for the first message, so that an early error determines the HTTP status.
 pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Body) -> Response {
@@ -56,7 +56,7 @@ pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Bod
     // As in `/v1/watch`, a slow watcher catches up from the history.
     response.extensions_mut().insert(Background);
     if etcd.front.may_buffer_for(&caller_of(head.headers)) {
-        response.extensions_mut().insert(WriteTimeout(None));
+        response.extensions_mut().insert(etcd.front.stream_write_timeout(&call.name));
     }
     response
 }

@@ -7,7 +7,9 @@ use bytes::Bytes;
 
 use super::authorize::Principal;
 use super::{ANONYMOUS, Auth, ROLE, RoleRecord, TOKEN, TokenRecord, USER, UserRecord, encoded, record_key};
-use crate::state::log::auth_command::{AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, PutRole, PutUser};
+use crate::state::log::auth_command::{
+    AddBcrypt, AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, PutRole, PutUser,
+};
 use crate::state::log::auth_outcome::{AuthDone, AuthError};
 use crate::state::log::command::{Conditions, hold_at};
 use crate::state::log::level::THIRD;
@@ -80,6 +82,7 @@ impl Auth {
             Some(AuthChange::DeleteToken(id)) => self.delete_token(*id).map(done),
             Some(AuthChange::RenewToken(id)) => self.renew_token(*id, at.now_ms).map(|token| AuthDone { token, ..nothing }),
             Some(AuthChange::ChangePassword(change)) => self.change_password(change).map(done),
+            Some(AuthChange::AddBcrypt(add)) => self.add_bcrypt(add).map(done),
             Some(AuthChange::EndTokens(until_ms)) => {
                 self.end_tokens(*until_ms);
                 Ok(nothing)
@@ -97,7 +100,7 @@ impl Auth {
 
     // ---- users
 
-    fn put_user(&mut self, put: &PutUser) -> Result<bool, AuthError> {
+    pub(super) fn put_user(&mut self, put: &PutUser) -> Result<bool, AuthError> {
         let known = self.users.get(&put.name).cloned();
         if put.must_exist && known.is_none() {
             return Err(AuthError::NoSuchUser(put.name.clone()));
@@ -118,6 +121,7 @@ impl Auth {
             self.meta.last_token += u64::from(!password.is_empty());
             record.password_id = if password.is_empty() { 0 } else { self.meta.last_token };
             record.password.clone_from(password);
+            record.bcrypt.clone_from(&put.bcrypt);
         }
         let signs_in = record.certificate || !record.password.is_empty();
         if put.name == ANONYMOUS && (signs_in || record.roles.iter().any(|role| role == BuiltIn::Root.name())) {
@@ -156,9 +160,24 @@ impl Auth {
         let put = PutUser {
             name: change.user.clone(),
             password: Some(change.password.clone()),
+            bcrypt: change.bcrypt.clone(),
             ..PutUser::default()
         };
         self.put_user(&put).map(drop)
+    }
+
+    /// Changes no credentials, so the auth revision stays and the audit log gets no event.
+    fn add_bcrypt(&mut self, add: &AddBcrypt) -> Result<(), AuthError> {
+        let user = self.users.get(&add.user);
+        let user = user.filter(|user| add.password != 0 && user.record.password_id == add.password);
+        let mut record = user.ok_or(AuthError::WrongCredentials)?.record.clone();
+        if record.bcrypt_hash().is_none() {
+            record.bcrypt.clone_from(&add.bcrypt);
+            self.keep(record_key(USER, add.user.as_bytes()), encoded(&record));
+            self.touched.pop();
+            self.know_user(add.user.clone(), record);
+        }
+        Ok(())
     }
 
     fn delete_user(&mut self, delete: &DeleteNamed) -> Result<(), AuthError> {
@@ -178,7 +197,7 @@ impl Auth {
 
     // ---- roles
 
-    fn put_role(&mut self, put: &PutRole) -> Result<bool, AuthError> {
+    pub(super) fn put_role(&mut self, put: &PutRole) -> Result<bool, AuthError> {
         if BuiltIn::named(&put.name).is_some_and(|role| role != BuiltIn::Root || !put.permissions.is_empty()) {
             return Err(AuthError::Invalid("the permissions of a built-in role cannot be changed"));
         }

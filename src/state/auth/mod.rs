@@ -10,6 +10,7 @@
 //! - Tokens and passwords are stored as hashes. The slow password hash is computed before the proposal.
 //! - The records have their own table. Members compare its digest ([`AuthMeta`]).
 
+mod accounts;
 mod audit;
 mod authorize;
 mod change;
@@ -25,6 +26,7 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use prost::Message;
 
+pub use self::accounts::{Account, Accounts, Password, is_bcrypt};
 pub use self::audit::AccountChange;
 pub(super) use self::change::Moment;
 pub use self::credentials::{Credentials, first_token, hash_of, hash_of_first_token, local_token_text, new_secret, token_text};
@@ -89,12 +91,15 @@ struct UserRecord {
     /// The auth revision of the last change.
     #[prost(uint64, tag = "4")]
     revision: u64,
-    /// The password hash as a PHC string. Empty if the user has no password.
+    /// The password hash as a PHC string, or the bcrypt hash of a user from etcd. Empty if the user has no password.
     #[prost(string, tag = "5")]
     password: String,
     /// Identifies the password in commands, or 0. Allocated from the token IDs, so it is never reused.
     #[prost(uint64, tag = "6")]
     password_id: u64,
+    /// A bcrypt hash of the same password, for snapshots in the format of etcd. Always empty before feature level 3.
+    #[prost(string, tag = "7")]
+    bcrypt: String,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -58,8 +58,10 @@ pub struct KnownPassword {
     pub user: u64,
     /// The unique password ID.
     pub id: u64,
-    /// A PHC string.
+    /// A PHC string or a bcrypt hash.
     pub hash: String,
+    /// Whether a bcrypt hash of the password is stored.
+    pub has_bcrypt: bool,
 }
 
 impl StateReader {
@@ -129,6 +131,7 @@ impl StateReader {
                 user: record.id,
                 id: record.password_id,
                 hash: record.password.clone(),
+                has_bcrypt: record.bcrypt_hash().is_some(),
             })
         })
     }

@@ -22,7 +22,7 @@ pub struct CallerId {
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct AuthCommand {
     /// The change.
-    #[prost(oneof = "AuthChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11")]
+    #[prost(oneof = "AuthChange", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")]
     pub change: Option<AuthChange>,
 }
 
@@ -62,6 +62,9 @@ pub enum AuthChange {
     /// Changes the caller's own password.
     #[prost(message, tag = "11")]
     ChangePassword(ChangePassword),
+    /// Adds a bcrypt hash to an existing password. Requires feature level 3.
+    #[prost(message, tag = "12")]
+    AddBcrypt(AddBcrypt),
 }
 
 /// Creates a user, or updates the fields that are present.
@@ -85,6 +88,9 @@ pub struct PutUser {
     /// The new password hash as a PHC string. Empty removes the password. Unchanged if absent.
     #[prost(string, optional, tag = "6")]
     pub password: Option<String>,
+    /// A bcrypt hash of the new password, or empty. Requires feature level 3.
+    #[prost(string, tag = "7")]
+    pub bcrypt: String,
 }
 
 /// Changes a password after the old password was verified.
@@ -99,6 +105,23 @@ pub struct ChangePassword {
     /// As in [`PutUser`].
     #[prost(string, tag = "3")]
     pub password: String,
+    /// As in [`PutUser`].
+    #[prost(string, tag = "4")]
+    pub bcrypt: String,
+}
+
+/// Stores a bcrypt hash of a password that was verified at a login.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct AddBcrypt {
+    /// The user's name.
+    #[prost(string, tag = "1")]
+    pub user: String,
+    /// The ID of the verified password. The command fails if the password has changed since.
+    #[prost(uint64, tag = "2")]
+    pub password: u64,
+    /// The hash.
+    #[prost(string, tag = "3")]
+    pub bcrypt: String,
 }
 
 /// Names of roles.

@@ -5,13 +5,13 @@
 
 use std::convert::Infallible;
 
-use super::auth_command::{AuthChange, AuthCommand, ChangePassword, CreateToken, PermissionType};
+use super::auth_command::{AddBcrypt, AuthChange, AuthCommand, ChangePassword, CreateToken, PermissionType, PutUser};
 use super::command::{
     Body, Command, Compact, Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, Evict, HashReport, Idempotency, KeySpan,
     LeaseExpire, LeaseGrant, LeaseRevoke, MemberRecord, MemberRole, MemberUpdate, MembershipChange, Put, RevisionJump, SortBy, Txn, TxnGet,
     TxnOp, TxnOpBody,
 };
-use super::level::{FIRST, SECOND};
+use super::level::{FIRST, SECOND, THIRD};
 use super::needs::{BuiltIn, Need, Span};
 
 /// Older members cannot connect to `https` peer URLs.
@@ -19,6 +19,9 @@ const TLS_PEERS: u32 = SECOND;
 
 /// Commands carry their caller.
 const USERS: u32 = SECOND;
+
+/// Users can have a bcrypt hash.
+const BCRYPT: u32 = THIRD;
 
 /// One property of a command.
 enum Fact<'a> {
@@ -263,7 +266,11 @@ fn of_op<'a, E>(op: &'a TxnOp, report: &mut impl FnMut(Fact<'a>) -> Result<(), E
 /// Auth commands do not count as growth: they are small, and an operator must be able to log in to free space.
 fn of_auth<'a, E>(command: &'a AuthCommand, report: &mut impl FnMut(Fact<'a>) -> Result<(), E>) -> Result<(), E> {
     match &command.change {
-        Some(AuthChange::CreateToken(CreateToken { user, .. }) | AuthChange::ChangePassword(ChangePassword { user, .. })) => {
+        Some(
+            AuthChange::CreateToken(CreateToken { user, .. })
+            | AuthChange::ChangePassword(ChangePassword { user, .. })
+            | AuthChange::AddBcrypt(AddBcrypt { user, .. }),
+        ) => {
             report(Fact::Needs(Need::Account(user)))?;
         }
         Some(AuthChange::DeleteToken(id) | AuthChange::RenewToken(id)) => report(Fact::Needs(Need::Token(*id)))?,
@@ -276,8 +283,12 @@ fn of_auth<'a, E>(command: &'a AuthCommand, report: &mut impl FnMut(Fact<'a>) ->
         )
         | None => report(ROOT)?,
     }
-    // All fields exist since that level.
-    report(Fact::Level(USERS))
+    let has_bcrypt = match &command.change {
+        Some(AuthChange::PutUser(PutUser { bcrypt, .. }) | AuthChange::ChangePassword(ChangePassword { bcrypt, .. })) => !bcrypt.is_empty(),
+        change => matches!(change, Some(AuthChange::AddBcrypt(_))),
+    };
+    // All other fields exist since the first level with users.
+    report(Fact::Level(if has_bcrypt { BCRYPT } else { USERS }))
 }
 
 /// Returns the lowest level that supports a membership change.

@@ -1,5 +1,7 @@
 //! The state as a sequence of records, for snapshots and restores. [`crate::snapshot`] defines the file format.
 
+pub(super) mod export;
+pub(super) mod import;
 pub(super) mod new_cluster;
 pub(super) mod tally;
 pub(super) mod view;

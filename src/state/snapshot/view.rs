@@ -121,6 +121,19 @@ impl SnapshotView {
         SnapshotView::new(self.core.clone(), self.applied.clone(), self.shared.clone(), self.pin.fork())
     }
 
+    /// Like [`fork`](Self::fork), but positioned at the index or at the history.
+    pub(super) fn fork_at_keys(&self, with_index: bool) -> SnapshotView {
+        SnapshotView {
+            stage: if with_index { Stage::Index } else { Stage::Revision },
+            ..self.fork()
+        }
+    }
+
+    /// Returns the small tables.
+    pub(super) fn core(&self) -> &Core {
+        &self.core
+    }
+
     /// Returns about `max_bytes` of records, or `None` at the end. Reads the store, so do not call it on an async thread.
     ///
     /// # Errors

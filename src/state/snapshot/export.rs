@@ -1,0 +1,86 @@
+//! The content of a snapshot view in a form that is independent of the table formats.
+
+use super::view::SnapshotView;
+use crate::state::auth::Accounts;
+use crate::state::error::StateError;
+use crate::state::log::outcome::KeyValue;
+use crate::state::mvcc::key::split_row_key;
+use crate::state::mvcc::row::{key_value, share};
+use crate::state::tables::lease::LeaseInfo;
+use crate::store::Table;
+
+/// One version of a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HistoryEntry {
+    /// The key after the change. A deletion has only `key` and `mod_revision`.
+    pub kv: KeyValue,
+    /// The position of the change within its revision.
+    pub position: u32,
+    /// Whether the change deleted the key.
+    pub is_deletion: bool,
+}
+
+impl SnapshotView {
+    /// Returns the users and roles.
+    pub fn accounts(&self) -> Accounts {
+        self.core().auth.accounts()
+    }
+}
+
+/// Iterates over the history and the leases of a view.
+#[derive(Debug)]
+pub struct StateExport {
+    view: SnapshotView,
+    /// The record key of the last lease.
+    last_lease: Option<Vec<u8>>,
+}
+
+impl StateExport {
+    /// Starts at the oldest version and the lowest lease ID.
+    pub fn new(view: &SnapshotView) -> StateExport {
+        StateExport {
+            view: view.fork_at_keys(false),
+            last_lease: None,
+        }
+    }
+
+    /// Like [`new`](Self::new), but also reads the index, which reveals missing versions.
+    pub fn verifying(view: &SnapshotView) -> StateExport {
+        StateExport {
+            view: view.fork_at_keys(true),
+            last_lease: None,
+        }
+    }
+
+    /// Reads about `max_bytes` and returns the versions among them in revision order, or `None` at the end. The list can be empty.
+    ///
+    /// # Errors
+    /// As [`SnapshotView::next_records`].
+    pub fn next_entries(&mut self, max_bytes: usize) -> Result<Option<Vec<HistoryEntry>>, StateError> {
+        let Some(records) = self.view.next_records(max_bytes)? else {
+            return Ok(None);
+        };
+        let rows = records.into_iter().filter(|record| record.table == Table::Revision);
+        let entries = rows.map(|row| {
+            let (revision, position) =
+                split_row_key(&row.key).ok_or_else(|| StateError::Corrupt("a key of the history cannot be decoded".into()))?;
+            let kv = key_value(revision, &share(row.value))?;
+            let is_deletion = kv.version == 0;
+            Ok(HistoryEntry { kv, position, is_deletion })
+        });
+        entries.collect::<Result<_, _>>().map(Some)
+    }
+
+    /// Returns the next lease in the order of the IDs.
+    pub fn next_lease(&mut self) -> Option<LeaseInfo> {
+        let leases = &self.view.core().leases;
+        let (key, _) = leases.record_after(self.last_lease.as_deref())?;
+        let id = u64::from_be_bytes(*key.first_chunk()?);
+        self.last_lease = Some(key);
+        leases.get(id).map(|lease| LeaseInfo {
+            id,
+            ttl_ms: lease.ttl_ms,
+            owned: lease.is_owned,
+        })
+    }
+}

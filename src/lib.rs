@@ -24,6 +24,7 @@
 //! | [`etcd_snapshot`] | snapshots in the format of etcd: export and import |
 //! | [`disk`] | durable file operations |
 //! | [`client`] | Rust client, used by the command line |
+//! | [`v1`] | JSON types of the HTTP API, shared by the server and the client |
 //! | [`tls`] | certificates and outgoing TLS connections |
 //! | [`text`] | conversion of text input to UTF-8 |
 
@@ -63,4 +64,5 @@ mod test_child;
 pub mod text;
 pub mod tls;
 pub mod transport;
+mod v1;
 pub mod wal;

@@ -55,6 +55,7 @@ const MODULES: &[&str] = &[
     "transport",
     "runtime",
     "api",
+    "v1",
     "etcd",
     "http",
     "front",

@@ -3,80 +3,17 @@
 use std::time::Duration;
 
 use http::{HeaderValue, Method, StatusCode, header};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::encode::Target;
 use super::request::ClientRequest;
 use super::{Client, ClientError, json, percent_encode};
+use crate::v1::{AuthStatus, CreatedToken, EnableAuth, Login, NewToken, Role, Token, User, UserUpdate};
 
 /// Maximum number of attempts of a read-modify-write that conflicts with concurrent changes.
 const EDITS: usize = 5;
-
-/// A user.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct User {
-    /// Name.
-    pub name: String,
-    /// Roles. The user has the union of their permissions.
-    pub roles: Vec<String>,
-    /// Whether the user can authenticate with a client certificate.
-    #[serde(default)]
-    pub certificate: bool,
-}
-
-/// A role.
-#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
-pub struct Role {
-    /// Name.
-    pub name: String,
-    /// `{"access":"read","prefix":"a/"}`, or with `key`, or `start` and `end`.
-    pub permissions: Vec<Value>,
-    /// Whether the role is predefined and immutable.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub builtin: bool,
-}
-
-/// A token, without its secret.
-#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
-pub struct Token {
-    /// Token ID, in decimal.
-    pub id: String,
-    /// Owner of the token.
-    pub user: String,
-    /// Description of its purpose.
-    pub label: String,
-    /// Remaining TTL in seconds, or `None` if the token does not expire.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub remaining: Option<f64>,
-}
-
-/// A new token. The server returns the secret only once.
-#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct NewToken {
-    /// Token ID, in decimal.
-    pub id: String,
-    /// Owner of the token.
-    pub user: String,
-    /// The secret bearer token.
-    pub token: String,
-}
-
-/// Omits the secret.
-impl std::fmt::Debug for NewToken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NewToken")
-            .field("id", &self.id)
-            .field("user", &self.user)
-            .finish_non_exhaustive()
-    }
-}
-
-#[derive(Deserialize)]
-struct Switched {
-    #[serde(default)]
-    warnings: Vec<String>,
-}
 
 #[derive(Deserialize)]
 struct Lists {
@@ -106,7 +43,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. A wrong user name or password fails with 401 `unauthenticated`.
     pub async fn login(&self, user: &str, password: &str) -> Result<NewToken, ClientError> {
-        let body = json::to_bytes(&json!({"user": user, "password": password}))?;
+        let (user, password) = (user.to_owned(), password.to_owned());
+        let body = json::to_bytes(&Login { user, password })?;
         let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/login"), body);
         self.answer(&call).await?.json()
     }
@@ -135,9 +73,9 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Fails with 409 `last_admin` if no user with the role `root` has credentials.
     pub async fn enable_auth(&self, enabled: bool) -> Result<Vec<String>, ClientError> {
-        let body = json::to_bytes(&json!({"enabled": enabled}))?;
+        let body = json::to_bytes(&EnableAuth { enabled })?;
         let call = ClientRequest::once(Method::PUT, Target::new("/v1/auth"), body).harmless();
-        let Switched { warnings } = self.answer(&call).await?.json()?;
+        let AuthStatus { warnings, .. } = self.answer(&call).await?.json()?;
         Ok(warnings)
     }
 
@@ -168,7 +106,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn add_user(&self, name: &str, roles: &[String]) -> Result<Option<User>, ClientError> {
-        self.add(&user_target(name), &json!({"roles": roles})).await
+        self.add(&user_target(name), &with_roles(roles)).await
     }
 
     /// Creates a user with a password. Returns `None` if the user already exists.
@@ -176,7 +114,15 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn add_user_with_password(&self, name: &str, roles: &[String], password: &str) -> Result<Option<User>, ClientError> {
-        self.add(&user_target(name), &json!({"roles": roles, "password": password})).await
+        let password = Some(Some(password.to_owned()));
+        self.add(
+            &user_target(name),
+            &UserUpdate {
+                password,
+                ..with_roles(roles)
+            },
+        )
+        .await
     }
 
     /// Changes a user's password and revokes the user's login tokens. With the `old` password, no other permission is required.
@@ -184,10 +130,11 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Fails with `user_not_found` for an unknown user.
     pub async fn set_password(&self, name: &str, old: Option<&str>, password: &str) -> Result<User, ClientError> {
-        let mut body = json!({"password": password});
-        if let Some(old) = old {
-            body["old_password"] = old.into();
-        }
+        let body = UserUpdate {
+            password: Some(Some(password.to_owned())),
+            old_password: old.map(str::to_owned),
+            ..UserUpdate::default()
+        };
         let call = ClientRequest::once(Method::PATCH, user_target(name), json::to_bytes(&body)?);
         self.answer(&call).await?.json()
     }
@@ -208,7 +155,10 @@ impl Client {
     pub async fn edit_roles_of(&self, name: &str, edit: impl Fn(&mut Vec<String>)) -> Result<User, ClientError> {
         self.edit(&user_target(name), |user: &mut User| {
             edit(&mut user.roles);
-            json!({"roles": user.roles, "certificate": user.certificate})
+            UserUpdate {
+                certificate: Some(user.certificate),
+                ..with_roles(&user.roles)
+            }
         })
         .await
     }
@@ -286,12 +236,6 @@ impl Client {
         label: &str,
         ttl: Option<Duration>,
     ) -> Result<(NewToken, Option<Duration>), ClientError> {
-        #[derive(Deserialize)]
-        struct Created {
-            #[serde(flatten)]
-            token: NewToken,
-            ttl: Option<f64>,
-        }
         let mut body = json!({"label": label});
         if let Some(user) = user {
             body["user"] = user.into();
@@ -300,8 +244,8 @@ impl Client {
             body["ttl"] = ttl.as_secs_f64().into();
         }
         let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/tokens"), json::to_bytes(&body)?);
-        let Created { token, ttl } = self.answer(&call).await?.json()?;
-        Ok((token, ttl.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())))
+        let CreatedToken { token, ttl } = self.answer(&call).await?.json()?;
+        Ok((token, ttl.and_then(|seconds| Duration::try_from_secs_f64(seconds.as_f64()?).ok())))
     }
 
     /// Revokes a token.
@@ -313,7 +257,7 @@ impl Client {
         self.answer(&ClientRequest::once(Method::DELETE, target, "")).await.map(drop)
     }
 
-    async fn add<T: serde::de::DeserializeOwned>(&self, target: &Target, body: &Value) -> Result<Option<T>, ClientError> {
+    async fn add<T: DeserializeOwned>(&self, target: &Target, body: &impl Serialize) -> Result<Option<T>, ClientError> {
         let call = ClientRequest::once(Method::PUT, target.clone(), json::to_bytes(body)?).header(header::IF_NONE_MATCH, "*")?;
         match self.answer(&call).await {
             Ok(answer) => answer.json().map(Some),
@@ -323,7 +267,7 @@ impl Client {
     }
 
     /// Performs a read-modify-write with `If-Match` and retries on conflicts.
-    async fn edit<T: serde::de::DeserializeOwned>(&self, target: &Target, edit: impl Fn(&mut T) -> Value) -> Result<T, ClientError> {
+    async fn edit<T: DeserializeOwned, B: Serialize>(&self, target: &Target, edit: impl Fn(&mut T) -> B) -> Result<T, ClientError> {
         for left in (0..EDITS).rev() {
             let found = self.answer(&self.reading(target.clone())).await?;
             let tag = found.headers.get(header::ETAG).cloned();
@@ -336,6 +280,13 @@ impl Client {
             }
         }
         Err(ClientError::Protocol("too many concurrent changes; retry later".to_owned()))
+    }
+}
+
+fn with_roles(roles: &[String]) -> UserUpdate {
+    UserUpdate {
+        roles: Some(roles.to_vec()),
+        ..UserUpdate::default()
     }
 }
 

@@ -1,84 +1,12 @@
 //! Membership, leadership and maintenance requests.
 
 use http::Method;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::encode::Target;
 use super::request::ClientRequest;
 use super::{ByteStream, Client, ClientError, json};
-
-/// A cluster member.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Member {
-    /// Member ID. Never reused after removal.
-    pub id: u64,
-    /// Display name.
-    #[serde(default)]
-    pub name: String,
-    /// URL for peer traffic.
-    #[serde(default)]
-    pub peer_url: String,
-    /// URL for clients. Empty until the member has advertised it.
-    #[serde(default)]
-    pub client_url: String,
-    /// `voter` or `learner`.
-    #[serde(default)]
-    pub role: String,
-    /// Role that the member gets after it has caught up.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub wanted_role: Option<String>,
-    /// ID of the member that this member replaces or replaced.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub replaces: Option<u64>,
-    /// Whether the member responds to the leader.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub healthy: Option<bool>,
-    /// Highest log index known to be replicated to the member.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub match_index: Option<u64>,
-}
-
-/// The cluster membership.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Members {
-    /// 16 hexadecimal digits.
-    pub cluster_id: String,
-    /// The leader's id, if there is one.
-    pub leader: Option<u64>,
-    /// All members.
-    pub members: Vec<Member>,
-}
-
-/// A member to be added.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct NewMember {
-    /// Member ID. If omitted, the cluster assigns an ID.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub id: Option<u64>,
-    /// URL for peer traffic.
-    pub peer_url: String,
-    /// URL for clients.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub client_url: Option<String>,
-    /// Display name.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub name: Option<String>,
-    /// `voter` (the default) or `learner`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub role: Option<&'static str>,
-}
-
-/// The leader.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Leader {
-    /// Member ID.
-    pub id: u64,
-    /// Raft term.
-    pub term: u64,
-    /// URL for clients.
-    pub client_url: Option<String>,
-}
+use crate::v1::{Compact, Leader, Member, Members, NewMember, Transfer};
 
 impl Client {
     /// Lists the members as seen by the leader or, with serializable reads, by the responding member.
@@ -160,7 +88,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn transfer_leader(&self, id: u64) -> Result<Leader, ClientError> {
-        let body = json::to_bytes(&json!({"id": id}))?;
+        let body = json::to_bytes(&Transfer { id })?;
         self.answer(&ClientRequest::once(Method::POST, Target::new("/leader"), body).harmless())
             .await?
             .json()
@@ -203,7 +131,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn compact(&self, revision: u64) -> Result<Value, ClientError> {
-        let body = json::to_bytes(&json!({"revision": revision}))?;
+        let body = json::to_bytes(&Compact { revision, leap: false })?;
         self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/compact"), body))
             .await?
             .json()
@@ -215,7 +143,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn leap(&self, revision: u64) -> Result<Value, ClientError> {
-        let body = json::to_bytes(&json!({"revision": revision, "leap": true}))?;
+        let body = json::to_bytes(&Compact { revision, leap: true })?;
         self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/compact"), body))
             .await?
             .json()

@@ -1,24 +1,13 @@
 //! URL construction. All bytes except the unreserved characters of RFC 3986 are percent-encoded, so that keys arrive unchanged.
 
+use crate::v1::percent::push_encoded;
+
 /// Percent-encodes all bytes except letters, digits and `-._~`.
 #[must_use]
 pub fn percent_encode(bytes: &[u8]) -> String {
     let mut out = String::with_capacity(bytes.len() + 16);
-    push_encoded(&mut out, bytes);
+    push_encoded(&mut out, bytes, false);
     out
-}
-
-pub(super) fn push_encoded(out: &mut String, bytes: &[u8]) {
-    const DIGITS: [char; 16] = ['0', '1', '2', '3', '4', '5', '6', '7', '8', '9', 'A', 'B', 'C', 'D', 'E', 'F'];
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push('%');
-            out.push(DIGITS[usize::from(byte >> 4)]);
-            out.push(DIGITS[usize::from(byte & 15)]);
-        }
-    }
 }
 
 /// Builder for a path and query string.
@@ -39,7 +28,7 @@ impl Target {
     /// The path of a key.
     pub(super) fn key(key: &[u8]) -> Target {
         let mut target = Target::new("/v1/kv/");
-        push_encoded(&mut target.text, key);
+        push_encoded(&mut target.text, key, false);
         target
     }
 
@@ -49,7 +38,7 @@ impl Target {
         self.has_query = true;
         self.text.push_str(name);
         self.text.push('=');
-        push_encoded(&mut self.text, value.as_ref());
+        push_encoded(&mut self.text, value.as_ref(), false);
     }
 
     /// Appends a parameter if it has a value.

@@ -1,10 +1,8 @@
 //! Change history, newest first.
 
-use serde::{Deserialize, Serialize};
-
 use super::encode::Target;
-use super::watch::Event;
 use super::{Client, ClientError, Range};
+use crate::v1::Changes;
 
 /// Options of a history request.
 #[derive(Debug, Clone, Copy, Default)]
@@ -17,31 +15,6 @@ pub struct HistoryOptions {
     pub keys_only: bool,
     /// Includes previous values.
     pub prev: bool,
-}
-
-/// A page of history.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Changes {
-    /// Changes, newest first. Can be empty even if more pages follow.
-    pub changes: Vec<PastChange>,
-    /// Value for [`HistoryOptions::before`], or `None` on the last page.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub next: Option<u64>,
-}
-
-/// The changes of one revision.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct PastChange {
-    /// The revision.
-    pub revision: u64,
-    /// Time on the leader's clock (RFC 3339). `None` for revisions written before feature level 2.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub time: Option<String>,
-    /// Name of the user at the time of the change, if authentication was enabled.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub user: Option<String>,
-    /// One event per changed key.
-    pub events: Vec<Event>,
 }
 
 impl Client {

@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::encode::Target;
 use super::request::ClientRequest;
-use super::{Client, ClientError, KeyValue, json};
+use super::{Client, ClientError, json};
+use crate::v1::{self, Deleted, KeyValue, Page};
 
 /// Precondition of a put or delete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -59,15 +60,6 @@ pub struct Put {
     /// The previous value, if requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prev: Option<KeyValue>,
-}
-
-/// Result of a delete.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deleted {
-    /// The revision after the delete.
-    pub revision: u64,
-    /// Number of deleted keys.
-    pub deleted: u64,
 }
 
 /// Options of a get.
@@ -134,21 +126,6 @@ pub struct ListOptions {
     pub count_only: bool,
     /// Sorts in descending key order.
     pub descending: bool,
-}
-
-/// One page of a list.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
-pub struct Page {
-    /// The revision at which all pages are read.
-    pub revision: u64,
-    /// The keys, in byte order.
-    pub kvs: Vec<KeyValue>,
-    /// Total number of keys in the range.
-    pub count: u64,
-    /// Whether a page follows.
-    pub more: bool,
-    /// Cursor for [`ListOptions::after`].
-    pub next: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -307,17 +284,17 @@ impl Client {
 /// Builds a put operation for a transaction.
 #[must_use]
 pub fn put_operation(key: &[u8], value: &[u8]) -> Value {
-    let mut put = serde_json::Map::new();
-    json::set_bytes(&mut put, "key", key);
-    json::set_bytes(&mut put, "value", value);
+    let mut put = serde_json::json!({});
+    v1::set_bytes(&mut put, "key", key);
+    v1::set_bytes(&mut put, "value", value);
     serde_json::json!({"put": put})
 }
 
 /// Builds a delete operation for a transaction.
 #[must_use]
 pub fn delete_operation(key: &[u8]) -> Value {
-    let mut delete = serde_json::Map::new();
-    json::set_bytes(&mut delete, "key", key);
+    let mut delete = serde_json::json!({});
+    v1::set_bytes(&mut delete, "key", key);
     serde_json::json!({"delete": delete})
 }
 

@@ -4,45 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde::Deserialize;
 
 use super::encode::Target;
 use super::kv::millis;
 use super::request::ClientRequest;
 use super::{Client, ClientError, json};
-
-/// A lease.
-#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
-pub struct Lease {
-    /// Lease ID, in decimal.
-    pub id: String,
-    /// Granted TTL in seconds.
-    #[serde(serialize_with = "json::number")]
-    pub ttl: f64,
-}
-
-/// A lease with its attached keys.
-#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
-pub struct LeaseDetail {
-    /// Lease ID, in decimal.
-    pub id: String,
-    /// Granted TTL in seconds.
-    #[serde(serialize_with = "json::number")]
-    pub ttl: f64,
-    /// Remaining TTL in seconds, as reported by the leader.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub remaining: Option<f64>,
-    /// Whether the lease was created by a put with a TTL and is deleted with its key.
-    #[serde(default)]
-    pub owned: bool,
-    /// Attached keys that are valid UTF-8.
-    #[serde(default)]
-    pub keys: Vec<String>,
-    /// Other attached keys, in base64.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub keys_base64: Vec<String>,
-}
+use crate::v1::{Grant, Lease, LeaseDetail, LeaseId};
 
 #[derive(Deserialize)]
 struct Leases {
@@ -55,10 +23,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn grant_lease(&self, ttl: Duration) -> Result<Lease, ClientError> {
-        let body = json::to_bytes(&json!({"ttl": ttl.as_secs_f64()}))?;
-        self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/leases"), body))
-            .await?
-            .json()
+        self.grant(None, ttl).await
     }
 
     /// Grants a lease with the given ID.
@@ -66,7 +31,12 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Fails with `lease_exists` if the ID is in use.
     pub async fn grant_lease_as(&self, id: u64, ttl: Duration) -> Result<Lease, ClientError> {
-        let body = json::to_bytes(&json!({"ttl": ttl.as_secs_f64(), "id": id.to_string()}))?;
+        self.grant(Some(LeaseId::Text(id.to_string())), ttl).await
+    }
+
+    async fn grant(&self, id: Option<LeaseId>, ttl: Duration) -> Result<Lease, ClientError> {
+        let ttl = ttl.as_secs_f64();
+        let body = json::to_bytes(&Grant { ttl, id })?;
         self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/leases"), body))
             .await?
             .json()

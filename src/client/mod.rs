@@ -45,17 +45,17 @@ pub mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use auth::{NewToken, Role, Token, User};
-pub use cluster::{Leader, Member, Members, NewMember};
 pub use encode::percent_encode;
 pub(crate) use error::NO_PROBLEM;
 pub use error::{ClientError, Outcome, Problem};
-pub use history::{Changes, HistoryOptions, PastChange};
-pub use json::KeyValue;
-pub use kv::{Condition, Deleted, GetOptions, ListOptions, Page, Put, PutOptions, Range, Waited, delete_operation, put_operation};
-pub use lease::{Lease, LeaseDetail};
+pub use history::HistoryOptions;
+pub use kv::{Condition, GetOptions, ListOptions, Put, PutOptions, Range, Waited, delete_operation, put_operation};
 pub use scan::Scan;
 pub use stream::ByteStream;
+
+pub use crate::v1::{
+    Changes, Deleted, KeyValue, Leader, Lease, LeaseDetail, Member, Members, NewMember, NewToken, Page, PastChange, Role, Token, User,
+};
 
 use crate::tls::Trust;
 use connection::Connections;

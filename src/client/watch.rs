@@ -9,7 +9,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::encode::Target;
 use super::error::Problem;
 use super::stream::{ByteStream, Lines};
-use super::{Client, ClientError, KeyValue, Range, json};
+use super::{Client, ClientError, Range, json};
+pub use crate::v1::{Event, EventKind};
 
 /// Read timeout. The server sends a message at least every 10 s.
 const SILENCE: Duration = Duration::from_secs(30);
@@ -60,29 +61,6 @@ impl WatchOptions {
             outage: Duration::from_secs(60),
         }
     }
-}
-
-/// Type of an event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum EventKind {
-    /// The key was written.
-    Put,
-    /// The key was deleted, directly or with its lease.
-    Delete,
-}
-
-/// A change of one key.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize, serde::Serialize)]
-pub struct Event {
-    /// The event type.
-    #[serde(rename = "type")]
-    pub kind: EventKind,
-    /// The new state of the key. For a delete, only `key` and `mod_revision` are set.
-    pub kv: KeyValue,
-    /// The previous state, if requested and the key existed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub prev: Option<KeyValue>,
 }
 
 /// A message from a watch.

@@ -2,13 +2,13 @@
 
 use axum::response::Response;
 use http::{HeaderMap, HeaderValue, StatusCode, header};
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::call::{HttpCall, Reply};
 use super::conditions::ConditionHeaders;
 use super::error::ApiError;
-use super::json::{Object, bytes_of, invalid, parse, seconds, to_base64};
+use super::json::{Object, bytes_of, invalid, parse};
 use super::lease::ttl_ms;
 use super::params::decimal;
 use super::{respond, span};
@@ -16,35 +16,7 @@ use crate::api::{
     AuthStatus, Authenticated, Caller, ClaimedUser, Context, DeleteNamed, KeyAccess, KeySpan, LoginLifetime, NewPassword, NewToken,
     Permission, PutRole, PutUser, RoleInfo, RoleNames, UserInfo, check_key,
 };
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct AuthJson {
-    enabled: bool,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct UserJson {
-    roles: Option<Vec<String>>,
-    certificate: Option<bool>,
-    /// `null` removes the password. An absent field keeps it, even in a PUT, because clients cannot read it.
-    #[serde(default, deserialize_with = "given")]
-    password: Option<Option<String>>,
-    old_password: Option<String>,
-}
-
-/// Distinguishes `null` from an absent field.
-fn given<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Option<String>>, D::Error> {
-    Option::deserialize(json).map(Some)
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct LoginJson {
-    user: String,
-    password: String,
-}
+use crate::v1::{self, Access, seconds};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -56,7 +28,7 @@ struct RoleJson {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PermissionJson {
-    access: AccessJson,
+    access: Access,
     key: Option<String>,
     key_base64: Option<String>,
     prefix: Option<String>,
@@ -65,14 +37,6 @@ struct PermissionJson {
     start_base64: Option<String>,
     end: Option<String>,
     end_base64: Option<String>,
-}
-
-#[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum AccessJson {
-    Read,
-    Write,
-    ReadWrite,
 }
 
 #[derive(Deserialize)]
@@ -98,21 +62,20 @@ pub(super) async fn enable(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
     call.reject_conditions()?;
-    let AuthJson { enabled } = call.read_json(context.deadline).await?;
+    let v1::EnableAuth { enabled } = call.read_json(context.deadline).await?;
     let mut status = describe_status(call.app.api.enable_auth(&context, enabled).await?);
-    let warnings = if enabled {
-        call.app.config.unauthenticated_ports()
-    } else {
-        Vec::new()
-    };
-    if !warnings.is_empty() {
-        status["warnings"] = warnings.into();
+    if enabled {
+        status.warnings = call.app.config.unauthenticated_ports();
     }
     Ok(respond::json(StatusCode::OK, &status))
 }
 
-fn describe_status(status: AuthStatus) -> Value {
-    json!({"enabled": status.enabled, "revision": status.revision})
+fn describe_status(status: AuthStatus) -> v1::AuthStatus {
+    v1::AuthStatus {
+        enabled: status.enabled,
+        revision: status.revision,
+        warnings: Vec::new(),
+    }
 }
 
 /// `GET /v1/auth/me`
@@ -142,13 +105,13 @@ pub(super) async fn login(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
     call.reject_conditions()?;
-    let LoginJson { user, password } = call.read_login(context.deadline).await?;
+    let v1::Login { user, password } = call.read_login(context.deadline).await?;
     if let Some(claimed) = call.parts.extensions.get::<ClaimedUser>() {
         claimed.set(&user);
     }
-    let made = call.app.api.login(&context, &user, &password, LoginLifetime::HalfADay).await?;
-    let mut response = describe_new(&made);
-    response.extensions_mut().insert(Authenticated(Caller::with_token(&made.text)));
+    let created = call.app.api.login(&context, &user, &password, LoginLifetime::HalfADay).await?;
+    let mut response = describe_new(&created);
+    response.extensions_mut().insert(Authenticated(Caller::with_token(&created.text)));
     Ok(response)
 }
 
@@ -157,13 +120,13 @@ pub(super) async fn check(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     // The body is a permission with an optional `user` field.
-    let mut asked: Map<String, Value> = call.read_json(context.deadline).await?;
-    let user = match asked.remove("user") {
+    let mut fields: Map<String, Value> = call.read_json(context.deadline).await?;
+    let user = match fields.remove("user") {
         None | Some(Value::Null) => None,
         Some(Value::String(user)) => Some(user),
         Some(_) => return Err(invalid("`user` must be a string".to_owned())),
     };
-    let wanted = permission(parse(Value::Object(asked).to_string().as_bytes())?)?;
+    let wanted = permission(parse(Value::Object(fields).to_string().as_bytes())?)?;
     let missing = call.app.api.missing_permissions(&context, user, &wanted).await?;
     let missing: Vec<Value> = missing.iter().map(describe_permission).collect();
     Ok(respond::json(
@@ -178,7 +141,7 @@ pub(super) async fn check(call: &mut HttpCall<'_>) -> Reply {
 pub(super) async fn users(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
-    let users: Vec<Value> = call.app.api.users(&context).await?.iter().map(describe_user).collect();
+    let users: Vec<_> = call.app.api.users(&context).await?.iter().map(describe_user).collect();
     Ok(respond::json(StatusCode::OK, &json!({"users": users})))
 }
 
@@ -198,7 +161,7 @@ pub(super) async fn put_user(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
     let conditions = ConditionHeaders::parse(call.headers())?.to_command();
-    let UserJson {
+    let v1::UserUpdate {
         roles,
         certificate,
         password,
@@ -220,7 +183,7 @@ pub(super) async fn put_user(call: &mut HttpCall<'_>) -> Reply {
             ));
         }
         call.app.api.change_password(&context, &name, &old, new).await?;
-        return answer_changed(call, context, &name, false).await;
+        return respond_with_user(call, context, &name, false).await;
     }
     let put = PutUser {
         name: name.clone(),
@@ -233,11 +196,11 @@ pub(super) async fn put_user(call: &mut HttpCall<'_>) -> Reply {
         bcrypt: String::new(),
     };
     let created = call.app.api.put_user(&context, put, password).await?.created;
-    answer_changed(call, context, &name, created).await
+    respond_with_user(call, context, &name, created).await
 }
 
 /// Responds with the current state of the user.
-async fn answer_changed(call: &HttpCall<'_>, context: Context<'_>, name: &str, created: bool) -> Reply {
+async fn respond_with_user(call: &HttpCall<'_>, context: Context<'_>, name: &str, created: bool) -> Reply {
     let user = call.app.api.user(&applied_here(context), name).await?;
     Ok(tagged(respond::json(created_or_ok(created), &describe_user(&user)), user.revision))
 }
@@ -249,8 +212,12 @@ pub(super) async fn delete_user(call: &mut HttpCall<'_>) -> Reply {
     Ok(respond::empty(StatusCode::NO_CONTENT))
 }
 
-fn describe_user(user: &UserInfo) -> Value {
-    json!({"name": user.name, "roles": user.roles, "certificate": user.certificate})
+fn describe_user(user: &UserInfo) -> v1::User {
+    v1::User {
+        name: user.name.clone(),
+        roles: user.roles.clone(),
+        certificate: user.certificate,
+    }
 }
 
 // ---- roles
@@ -259,7 +226,7 @@ fn describe_user(user: &UserInfo) -> Value {
 pub(super) async fn roles(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
-    let roles: Vec<Value> = call.app.api.roles(&context).await?.iter().map(describe_role).collect();
+    let roles: Vec<_> = call.app.api.roles(&context).await?.iter().map(describe_role).collect();
     Ok(respond::json(StatusCode::OK, &json!({"roles": roles})))
 }
 
@@ -324,9 +291,9 @@ fn permission(json: PermissionJson) -> Result<Permission, ApiError> {
         }
     };
     let access = match json.access {
-        AccessJson::Read => KeyAccess::Read,
-        AccessJson::Write => KeyAccess::Write,
-        AccessJson::ReadWrite => KeyAccess::ReadWrite,
+        Access::Read => KeyAccess::Read,
+        Access::Write => KeyAccess::Write,
+        Access::Readwrite => KeyAccess::ReadWrite,
     };
     Ok(Permission {
         access: access as i32,
@@ -334,26 +301,22 @@ fn permission(json: PermissionJson) -> Result<Permission, ApiError> {
     })
 }
 
-fn describe_role(role: &RoleInfo) -> Value {
-    let permissions: Vec<Value> = role.permissions.iter().map(describe_permission).collect();
-    let mut described = json!({"name": role.name, "permissions": permissions});
-    if role.revision == 0 {
-        described["builtin"] = true.into();
+fn describe_role(role: &RoleInfo) -> v1::Role {
+    v1::Role {
+        name: role.name.clone(),
+        permissions: role.permissions.iter().map(describe_permission).collect(),
+        builtin: role.revision == 0,
     }
-    described
 }
 
 fn describe_permission(permission: &Permission) -> Value {
     let access = match permission.access() {
-        KeyAccess::Read => "read",
-        KeyAccess::Write => "write",
-        KeyAccess::ReadWrite => "readwrite",
+        KeyAccess::Read => Access::Read,
+        KeyAccess::Write => Access::Write,
+        KeyAccess::ReadWrite => Access::Readwrite,
     };
     let mut described = json!({"access": access});
-    let mut set = |name: &str, bytes: &[u8]| match std::str::from_utf8(bytes) {
-        Ok(text) => described[name] = text.into(),
-        Err(_) => described[format!("{name}_base64")] = to_base64(bytes).into(),
-    };
+    let mut set = |name: &str, bytes: &[u8]| v1::set_bytes(&mut described, name, bytes);
     let span = &permission.span;
     if *span == KeySpan::single(&span.start) {
         set("key", &span.start);
@@ -376,7 +339,13 @@ pub(super) async fn tokens(call: &mut HttpCall<'_>) -> Reply {
     call.params.finish()?;
     let tokens = call.app.api.tokens(&context).await?;
     let tokens = tokens.iter().map(|(token, left_ms)| {
-        let mut described = json!({"id": token.id.to_string(), "user": token.user, "label": token.label});
+        let mut described = json!(v1::Token {
+            id: token.id.to_string(),
+            user: token.user.clone(),
+            label: token.label.clone(),
+            remaining: None,
+        });
+        // The released type of the client has no `ttl`, which precedes `remaining`.
         if let Some(left_ms) = left_ms {
             described["ttl"] = seconds(token.ttl_ms).into();
             described["remaining"] = seconds(*left_ms).into();
@@ -393,17 +362,19 @@ pub(super) async fn create_token(call: &mut HttpCall<'_>) -> Reply {
     call.reject_conditions()?;
     let TokenJson { user, label, ttl } = call.read_json(context.deadline).await?;
     let ttl_ms = ttl.map(ttl_ms).transpose()?;
-    let made = call.app.api.create_token(&context, user, label, ttl_ms).await?;
-    Ok(describe_new(&made))
+    let created = call.app.api.create_token(&context, user, label, ttl_ms).await?;
+    Ok(describe_new(&created))
 }
 
 /// Builds the only response that contains the secret of a token.
-fn describe_new(made: &NewToken) -> Response {
-    let mut body = json!({"id": made.id.to_string(), "user": made.user, "token": made.text});
-    if let Some(ttl_ms) = made.ttl_ms {
-        body["ttl"] = seconds(ttl_ms).into();
-    }
-    respond::json(StatusCode::CREATED, &body)
+fn describe_new(created: &NewToken) -> Response {
+    let token = v1::NewToken {
+        id: created.id.to_string(),
+        user: created.user.clone(),
+        token: created.text.clone(),
+    };
+    let ttl = created.ttl_ms.map(seconds);
+    respond::json(StatusCode::CREATED, &v1::CreatedToken { token, ttl })
 }
 
 /// `DELETE /v1/auth/tokens/{id}`

@@ -9,15 +9,15 @@ use prost::Message as _;
 
 use super::accept::{Form, negotiate};
 use super::conditions::ConditionHeaders;
-use super::lease::{GrantJson, ttl_ms};
-use super::member::{AddJson, ReplaceJson, TransferJson, UpdateJson, check_url, new_member};
-use super::ops::CompactJson;
+use super::lease::ttl_ms;
+use super::member::{AddJson, ReplaceJson, UpdateJson, check_url, new_member};
 use super::page::PageToken;
 use super::params::Params;
 use super::route::{Route, resolve};
-use super::{json, percent, span, txn, watch};
+use super::{json, span, txn, watch};
 use crate::api::{NewMember, Txn, check_txn};
 use crate::config::{Config, Sources};
+use crate::v1::{Compact, Grant, Transfer, percent};
 
 /// Parses a path with an optional query.
 pub(crate) fn urls(data: &[u8]) {
@@ -75,7 +75,7 @@ pub(crate) fn json_bodies(data: &[u8]) {
             assert_eq!(Txn::decode(&command.encode_to_vec()[..]).ok(), Some(command));
         }
     });
-    if let Ok(ms) = json::parse::<GrantJson>(data).and_then(|grant| ttl_ms(grant.ttl)) {
+    if let Ok(ms) = json::parse::<Grant>(data).and_then(|grant| ttl_ms(grant.ttl)) {
         assert!(ms >= 1, "a TTL is positive");
     }
     if let Ok(NewMember { peer_url, .. }) = json::parse::<AddJson>(data).and_then(new_member) {
@@ -84,8 +84,8 @@ pub(crate) fn json_bodies(data: &[u8]) {
     // These calls only check for panics.
     let _ = json::parse::<UpdateJson>(data);
     let _ = json::parse::<ReplaceJson>(data).map(|replace| new_member(replace.add.0));
-    let _ = json::parse::<TransferJson>(data);
-    let _ = json::parse::<CompactJson>(data);
+    let _ = json::parse::<Transfer>(data);
+    let _ = json::parse::<Compact>(data);
 }
 
 /// Parses request headers.

@@ -129,14 +129,6 @@ pub(super) fn bytes_of(name: &str, text: Option<String>, base64: Option<String>)
     }
 }
 
-/// Converts milliseconds to seconds, as an integer if possible.
-pub(super) fn seconds(ms: u64) -> serde_json::Number {
-    if ms.is_multiple_of(1000) {
-        return (ms / 1000).into();
-    }
-    serde_json::Number::from_f64(ms as f64 / 1000.0).unwrap_or_else(|| (ms / 1000).into())
-}
-
 /// Returns a `400 invalid_request` error.
 pub(super) fn invalid(detail: String) -> ApiError {
     Problem::InvalidRequest(detail).into()
@@ -159,6 +151,12 @@ mod tests {
         };
         let mut out = Vec::new();
         write_kv(&mut out, &kv, true);
+        let shared: crate::v1::KeyValue = serde_json::from_slice(&out).unwrap();
+        assert_eq!(
+            serde_json::to_vec(&shared).unwrap(),
+            out,
+            "the writer and the type of the client agree"
+        );
         serde_json::from_slice(&out).unwrap()
     }
 
@@ -243,11 +241,5 @@ mod tests {
         }
         let detail = parse::<Value>(b"\xff\xfe{").unwrap_err().problem.detail();
         assert!(detail.contains("UTF-16"), "{detail}");
-    }
-
-    #[test]
-    fn seconds_are_integers_if_possible() {
-        assert_eq!(seconds(30_000).to_string(), "30");
-        assert_eq!(seconds(1_500).to_string(), "1.5");
     }
 }

@@ -1,44 +1,25 @@
 //! Leases: `/v1/leases`.
 
 use http::StatusCode;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{HttpCall, Reply};
 use super::error::ApiError;
-use super::json::{invalid, parse, seconds};
+use super::json::{invalid, parse};
 use super::params::decimal;
 use super::respond;
 use crate::api::{LeaseGrant, LeaseInfo, Leases, MAX_TTL};
+use crate::v1::{Deleted, Grant, Lease, LeaseId, seconds};
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct GrantJson {
-    /// Seconds, with millisecond precision.
-    pub(super) ttl: f64,
-    /// If absent, the cluster assigns the ID.
-    id: Option<IdJson>,
-}
-
-/// A lease ID. Responses always use the string form.
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "expected a decimal lease ID")]
-enum IdJson {
-    Number(u64),
-    Text(String),
-}
-
-impl GrantJson {
-    /// Returns the requested ID, or 0 if the cluster assigns it.
-    fn id(&self) -> Result<u64, ApiError> {
-        let id = match &self.id {
-            None => return Ok(0),
-            Some(IdJson::Number(id)) => Some(*id),
-            Some(IdJson::Text(text)) => decimal(text.as_bytes()),
-        };
-        id.filter(|&id| id > 0)
-            .ok_or_else(|| invalid("`id` must be a positive decimal number; omit it to let the cluster assign an ID".to_owned()))
-    }
+/// Returns the requested ID, or 0 if the cluster assigns it.
+fn requested_id(grant: &Grant) -> Result<u64, ApiError> {
+    let id = match &grant.id {
+        None => return Ok(0),
+        Some(LeaseId::Number(id)) => Some(*id),
+        Some(LeaseId::Text(text)) => decimal(text.as_bytes()),
+    };
+    id.filter(|&id| id > 0)
+        .ok_or_else(|| invalid("`id` must be a positive decimal number; omit it to let the cluster assign an ID".to_owned()))
 }
 
 /// `POST /v1/leases`
@@ -48,12 +29,11 @@ pub(super) async fn grant(call: &mut HttpCall<'_>) -> Reply {
     call.reject_conditions()?;
     let body = call.read_body(context.deadline).await?;
     let idempotency = call.idempotency(None, &body)?;
-    let asked: GrantJson = parse(&body)?;
-    let (ttl_ms, id) = (ttl_ms(asked.ttl)?, asked.id()?);
+    let grant: Grant = parse(&body)?;
+    let (ttl_ms, id) = (ttl_ms(grant.ttl)?, requested_id(&grant)?);
     let granted = call.app.api.grant_lease(&context, LeaseGrant { ttl_ms, id }, idempotency).await?;
     let lease = granted.result;
-    let body = json!({"id": lease.id.to_string(), "ttl": seconds(lease.ttl_ms)});
-    let mut response = respond::json(StatusCode::CREATED, &body);
+    let mut response = respond::json(StatusCode::CREATED, &Lease::new(lease.id, lease.ttl_ms));
     if let Ok(location) = http::HeaderValue::try_from(format!("/v1/leases/{}", lease.id)) {
         response.headers_mut().insert(http::header::LOCATION, location);
     }
@@ -82,7 +62,7 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
 }
 
 fn describe(lease: &LeaseInfo) -> Value {
-    let mut described = json!({"id": lease.id.to_string(), "ttl": seconds(lease.ttl_ms)});
+    let mut described = json!(Lease::new(lease.id, lease.ttl_ms));
     if lease.owned {
         // The lease was created by `?ttl=` and is deleted with its key.
         described["owned"] = true.into();
@@ -123,10 +103,7 @@ pub(super) async fn keep_alive(call: &mut HttpCall<'_>) -> Reply {
     call.read_nothing(context.deadline).await?;
     let left_ms = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
     let ttl_ms = call.app.api.keep_lease_alive(&context, id, left_ms).await?;
-    Ok(respond::json(
-        StatusCode::OK,
-        &json!({"id": id.to_string(), "ttl": seconds(ttl_ms)}),
-    ))
+    Ok(respond::json(StatusCode::OK, &Lease::new(id, ttl_ms)))
 }
 
 /// `DELETE /v1/leases/{id}`
@@ -137,7 +114,10 @@ pub(super) async fn revoke(call: &mut HttpCall<'_>) -> Reply {
     call.reject_conditions()?;
     let idempotency = call.idempotency(None, b"")?;
     let applied = call.app.api.revoke_lease(&context, id, idempotency).await?;
-    let body = json!({"revision": applied.revision, "deleted": applied.result});
+    let body = Deleted {
+        revision: applied.revision,
+        deleted: applied.result,
+    };
     Ok(respond::applied(&applied, respond::json(StatusCode::OK, &body)))
 }
 
@@ -158,13 +138,13 @@ mod tests {
         for bad in [0.0, -1.0, f64::NAN, f64::INFINITY, 1e10] {
             assert!(ttl_ms(bad).is_err(), "{bad}");
         }
-        assert!(parse::<GrantJson>(br#"{"ttl":"30"}"#).is_err());
-        assert!(parse::<GrantJson>(br#"{"ttl":30,"tll":1}"#).is_err());
+        assert!(parse::<Grant>(br#"{"ttl":"30"}"#).is_err());
+        assert!(parse::<Grant>(br#"{"ttl":30,"tll":1}"#).is_err());
     }
 
     #[test]
     fn an_id_is_decimal_and_optional() {
-        let id = |body: &str| parse::<GrantJson>(body.as_bytes()).and_then(|grant| grant.id());
+        let id = |body: &str| parse::<Grant>(body.as_bytes()).and_then(|grant| requested_id(&grant));
         assert_eq!(id(r#"{"ttl":30}"#).unwrap(), 0);
         assert_eq!(id(r#"{"ttl":30,"id":"18446744073709551615"}"#).unwrap(), u64::MAX);
         assert_eq!(id(r#"{"ttl":30,"id":7}"#).unwrap(), 7);

@@ -19,6 +19,7 @@ use super::respond;
 use super::span;
 use crate::api::{CHUNK_BYTES, DeleteRange, FolderQuery, KeySpan, RangePage, RangeQuery, RangeStream};
 use crate::serve::WriteTimeout;
+use crate::v1::Deleted;
 
 const PATH: &str = "/v1/kv";
 /// The path prefix that a proxy removed.
@@ -258,7 +259,10 @@ pub(super) async fn delete_range(call: &mut HttpCall<'_>) -> Reply {
         ..DeleteRange::default()
     };
     let applied = call.app.api.delete_range(&context, delete, idempotency).await?;
-    let body = serde_json::json!({"revision": applied.revision, "deleted": applied.result.deleted});
+    let body = Deleted {
+        revision: applied.revision,
+        deleted: applied.result.deleted,
+    };
     Ok(respond::applied(&applied, respond::json(StatusCode::OK, &body)))
 }
 

@@ -13,6 +13,7 @@ use super::respond;
 use crate::api::{Changed, Leader, Member, MemberUpdate, NewMember, Progress};
 use crate::config::{MAX_MEMBER_ID, MAX_NAME_BYTES};
 use crate::member_url::{Flaw, MemberUrl};
+use crate::v1;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -48,28 +49,30 @@ pub(super) struct ReplaceJson {
     pub(super) add: Object<AddJson>,
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct TransferJson {
-    id: u64,
-}
-
 /// `GET /members`
 pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
     let found = call.app.api.members(&context).await?;
-    let members = found.members.iter().map(|(member, health)| {
-        let mut described = describe(member);
-        // `null` if the leader was not queried.
-        described["healthy"] = health.healthy.into();
-        if let Some(match_index) = health.match_index {
-            described["match_index"] = match_index.into();
-        }
-        described
+    let members = found.members.iter().map(|(member, health)| v1::Member {
+        healthy: health.healthy,
+        match_index: health.match_index,
+        ..describe(member)
     });
-    let members: Vec<Value> = members.collect();
-    let body = json!({"cluster_id": cluster_id(found.cluster_id), "leader": found.leader, "members": members});
+    let mut body = json!(v1::Members {
+        cluster_id: cluster_id(found.cluster_id),
+        leader: found.leader,
+        members: members.collect(),
+    });
+    // In a list, `healthy` is `null` instead of absent if the leader was not queried.
+    for member in body["members"]
+        .as_array_mut()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_object_mut)
+    {
+        member.entry("healthy").or_insert(Value::Null);
+    }
     Ok(respond::json(StatusCode::OK, &body))
 }
 
@@ -78,27 +81,26 @@ pub(super) fn cluster_id(id: u64) -> String {
     format!("{id:016x}")
 }
 
-fn describe(member: &Member) -> Value {
-    let mut described = json!({
-        "id": member.id,
-        "name": member.name,
-        "peer_url": member.peer_url,
-        "client_url": member.client_url,
-        "role": if member.votes { "voter" } else { "learner" },
-    });
-    if !member.votes && member.wanted_as_voter {
-        described["wanted_role"] = "voter".into();
+fn describe(member: &Member) -> v1::Member {
+    v1::Member {
+        id: member.id,
+        name: member.name.clone(),
+        peer_url: member.peer_url.clone(),
+        client_url: member.client_url.clone(),
+        role: if member.votes { "voter" } else { "learner" }.to_owned(),
+        wanted_role: (!member.votes && member.wanted_as_voter).then(|| "voter".to_owned()),
+        replaces: member.replaces,
+        healthy: None,
+        match_index: None,
     }
-    if let Some(id) = member.replaces {
-        described["replaces"] = id.into();
-    }
-    described
 }
 
 /// Builds the response to a membership change.
 fn changed(status: StatusCode, changed: &Changed) -> Response {
-    let body = changed.member.as_ref().map_or_else(|| json!({"id": changed.id}), describe);
-    respond::json(status, &body)
+    match &changed.member {
+        Some(member) => respond::json(status, &describe(member)),
+        None => respond::json(status, &json!({"id": changed.id})),
+    }
 }
 
 /// `POST /members`
@@ -184,20 +186,19 @@ pub(super) async fn remove(call: &mut HttpCall<'_>) -> Reply {
 pub(super) async fn leader(call: &mut HttpCall<'_>) -> Reply {
     let context = call.read_context()?;
     call.params.finish()?;
-    Ok(describe_leader(&call.app.api.leader(&context).await?))
+    Ok(describe_leader(call.app.api.leader(&context).await?))
 }
 
 /// `POST /leader`
 pub(super) async fn transfer(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     call.params.finish()?;
-    let TransferJson { id: to } = call.read_json(context.deadline).await?;
-    Ok(describe_leader(&call.app.api.transfer_leadership(&context, to).await?))
+    let v1::Transfer { id: to } = call.read_json(context.deadline).await?;
+    Ok(describe_leader(call.app.api.transfer_leadership(&context, to).await?))
 }
 
-fn describe_leader(leader: &Leader) -> Response {
-    let body = json!({"id": leader.id, "term": leader.term, "client_url": leader.client_url});
-    respond::json(StatusCode::OK, &body)
+fn describe_leader(Leader { id, term, client_url }: Leader) -> Response {
+    respond::json(StatusCode::OK, &v1::Leader { id, term, client_url })
 }
 
 fn member_id(call: &HttpCall<'_>) -> Result<u64, ApiError> {

@@ -29,7 +29,6 @@ mod member;
 mod ops;
 mod page;
 pub(crate) mod params;
-mod percent;
 pub(crate) mod probes;
 pub(crate) mod respond;
 pub(crate) mod route;

@@ -1,7 +1,6 @@
 //! Operational endpoints for operators and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
 
 use http::StatusCode;
-use serde::Deserialize;
 use serde_json::json;
 
 use super::call::{HttpCall, Reply};
@@ -12,6 +11,7 @@ use super::respond;
 use crate::api::Role;
 use crate::config::{StoreBackend, Ui};
 use crate::telemetry::LogHandle;
+use crate::v1::Compact;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const OPENAPI: &str = include_str!("openapi.json");
@@ -104,15 +104,6 @@ pub(super) fn openapi(call: &mut HttpCall<'_>) -> Reply {
     Ok(respond::with_body(StatusCode::OK, respond::JSON, OPENAPI))
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct CompactJson {
-    revision: u64,
-    /// Allows a future revision: the store jumps to it.
-    #[serde(default)]
-    leap: bool,
-}
-
 /// Upper limit of a revision jump. The etcd API uses i64, and JSON numbers are exact only up to 2^53.
 const MAX_LEAP: u64 = 1 << 50;
 
@@ -123,7 +114,7 @@ pub(super) async fn compact(call: &mut HttpCall<'_>) -> Reply {
     call.reject_conditions()?;
     let body = call.read_body(context.deadline).await?;
     let idempotency = call.idempotency(None, &body)?;
-    let CompactJson { revision, leap } = super::json::parse(&body)?;
+    let Compact { revision, leap } = super::json::parse(&body)?;
     if revision == 0 {
         return Err(invalid("`revision` must be at least 1".to_owned()));
     }

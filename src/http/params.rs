@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::error::{ApiError, Problem};
-use super::percent;
 use crate::config::units::read_duration;
+use crate::v1::percent;
 
 /// The only parameter that can be repeated, as in etcd's probes.
 const EXCLUDE: &str = "exclude";

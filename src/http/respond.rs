@@ -4,6 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
+use serde::Serialize;
 
 use crate::api::WriteResult;
 
@@ -67,8 +68,9 @@ pub(crate) fn seal(headers: &mut HeaderMap) {
 }
 
 /// Builds a JSON response.
-pub(crate) fn json(status: StatusCode, value: &serde_json::Value) -> Response {
-    with_body(status, JSON, value.to_string())
+pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
+    // Serialization fails only for a map whose keys are not strings.
+    with_body(status, JSON, serde_json::to_vec(value).unwrap_or_default())
 }
 
 /// Adds the headers of a successful write.

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 
 use super::error::{ApiError, Problem};
-use super::percent;
 use super::probes::Check;
+use crate::v1::percent;
 
 /// An endpoint. Metrics are listed in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::args::{Keys, PrefixFlag, bytes, duration, warn_of_wildcard};
@@ -13,6 +13,7 @@ use super::output::{self, Format, Table, argument, hint, warn};
 use super::{Session, password, print};
 use crate::cli::CliError;
 use crate::client::{NewToken, Role, Token, User};
+use crate::v1::{Access, set_bytes};
 
 /// Name of the administrator role and of the first administrator.
 const ROOT: &str = "root";
@@ -160,28 +161,10 @@ pub enum TokenCommand {
     },
 }
 
-/// Permission type.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Access {
-    /// Get, list and watch.
-    Read,
-    /// Put and delete.
-    Write,
-    /// Read and write.
-    Readwrite,
-}
-
-impl Access {
-    /// Returns the JSON permission of this type for `keys`.
-    fn to(self, mut keys: Value) -> Value {
-        keys["access"] = match self {
-            Access::Read => "read",
-            Access::Write => "write",
-            Access::Readwrite => "readwrite",
-        }
-        .into();
-        keys
-    }
+/// Returns the JSON permission for `keys`.
+fn permission(access: Access, mut keys: Value) -> Value {
+    keys["access"] = json!(access);
+    keys
 }
 
 /// The key or prefix of a permission.
@@ -214,10 +197,9 @@ impl KeysArgs {
             Keys::One(key) => ("key", super::args::key(key)?),
             Keys::Prefix(prefix) => ("prefix", bytes(prefix)),
         };
-        Ok(match std::str::from_utf8(bytes) {
-            Ok(text) => json!({name: text}),
-            Err(_) => json!({format!("{name}_base64"): STANDARD.encode(bytes)}),
-        })
+        let mut keys = json!({});
+        set_bytes(&mut keys, name, bytes);
+        Ok(keys)
     }
 }
 
@@ -241,7 +223,7 @@ pub(super) async fn auth(session: &Session, command: &AuthCommand) -> Result<(),
             };
             say(session, text, &status)
         }
-        AuthCommand::Check { access, keys, user } => check(session, user.as_deref(), &access.to(keys.describe()?)).await,
+        AuthCommand::Check { access, keys, user } => check(session, user.as_deref(), &permission(*access, keys.describe()?)).await,
     }
 }
 
@@ -350,7 +332,7 @@ pub(super) async fn role(session: &Session, command: &RoleCommand) -> Result<(),
         RoleCommand::Grant { name, access, keys } => {
             keys.warn_of_intended_prefix();
             let keys = keys.describe()?;
-            let granted = access.to(keys.clone());
+            let granted = permission(*access, keys.clone());
             client
                 .edit_permissions_of(name, |permissions| {
                     permissions.retain(|permission| !is_about(permission, &keys));

@@ -1,0 +1,196 @@
+//! Uses every released public name of `metcd::client`. A change that breaks existing applications fails to compile here.
+//!
+//! The functions are never called. `examples/client.rs` is the example to run.
+#![allow(dead_code, reason = "the file is only compiled")]
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use bytes::Bytes;
+use metcd::client::watch::{Event, EventKind, Message, Watch, WatchOptions};
+use metcd::client::{
+    ByteStream, Changes, Client, ClientError, Condition, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Deleted, GetOptions, HistoryOptions, KeyValue,
+    Leader, Lease, LeaseDetail, ListOptions, Member, Members, NewMember, NewToken, Outcome, Page, PastChange, Problem, Put, PutOptions,
+    Range, Role, Scan, Token, User, Waited, delete_operation, percent_encode, put_operation,
+};
+use metcd::tls::Trust;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+type Checked = Result<(), ClientError>;
+
+const TTL: Duration = Duration::from_secs(30);
+
+/// Checks that a pattern without `..` matches the struct, and that each field has its released type.
+macro_rules! fields {
+    ($name:ident { $($field:ident: $kind:ty),* $(,)? }) => {
+        const _: fn($name) = |$name { $($field),* }| { $(let _: $kind = $field;)* };
+    };
+}
+
+fields!(KeyValue { key: Vec<u8>, value: Vec<u8>, create_revision: u64, mod_revision: u64, version: u64, lease: Option<u64> });
+fields!(PutOptions { ttl: Option<Duration>, lease: Option<u64>, condition: Condition, prev: bool });
+fields!(Put { revision: u64, created: bool, prev: Option<KeyValue> });
+fields!(Deleted {
+    revision: u64,
+    deleted: u64
+});
+fields!(GetOptions { revision: Option<u64>, min_revision: Option<u64> });
+fields!(ListOptions {
+    limit: Option<u64>, after: Option<String>, revision: Option<u64>, keys_only: bool, count_only: bool, descending: bool,
+});
+fields!(Page { revision: u64, kvs: Vec<KeyValue>, count: u64, more: bool, next: Option<String> });
+fields!(HistoryOptions { limit: Option<u64>, before: Option<u64>, keys_only: bool, prev: bool });
+fields!(Changes { changes: Vec<PastChange>, next: Option<u64> });
+fields!(PastChange { revision: u64, time: Option<String>, user: Option<String>, events: Vec<Event> });
+fields!(Event { kind: EventKind, kv: KeyValue, prev: Option<KeyValue> });
+fields!(Lease { id: String, ttl: f64 });
+fields!(LeaseDetail { id: String, ttl: f64, remaining: Option<f64>, owned: bool, keys: Vec<String>, keys_base64: Vec<String> });
+fields!(Member {
+    id: u64, name: String, peer_url: String, client_url: String, role: String,
+    wanted_role: Option<String>, replaces: Option<u64>, healthy: Option<bool>, match_index: Option<u64>,
+});
+fields!(Members { cluster_id: String, leader: Option<u64>, members: Vec<Member> });
+fields!(NewMember { id: Option<u64>, peer_url: String, client_url: Option<String>, name: Option<String>, role: Option<&'static str> });
+fields!(Leader { id: u64, term: u64, client_url: Option<String> });
+fields!(User { name: String, roles: Vec<String>, certificate: bool });
+fields!(Role { name: String, permissions: Vec<Value>, builtin: bool });
+fields!(Token { id: String, user: String, label: String, remaining: Option<f64> });
+fields!(NewToken {
+    id: String,
+    user: String,
+    token: String
+});
+fields!(Problem {
+    status: u16, code: String, detail: String, outcome: Option<Outcome>, compacted_revision: Option<u64>, current_revision: Option<u64>,
+});
+
+fn traits() {
+    fn json<T: Clone + Debug + PartialEq + Serialize + DeserializeOwned>() {}
+    fn serializable<T: Clone + Debug + Eq + Serialize>() {}
+    fn error<T: Clone + PartialEq + std::error::Error + Send + Sync>() {}
+    fn handle<T: Clone + Debug + Send + Sync>() {}
+    json::<(KeyValue, Deleted, Page, Changes, PastChange, Event, EventKind, Lease, LeaseDetail)>();
+    json::<(Member, Members, Leader, User, Role, Token, NewToken)>();
+    serializable::<(Put, NewMember)>();
+    error::<ClientError>();
+    error::<Problem>();
+    handle::<Client>();
+}
+
+fn connection(pem: &[u8], trust: Trust) -> Checked {
+    let client = Client::new([DEFAULT_ENDPOINT])?
+        .with_ca(pem)?
+        .with_trust(trust)
+        .with_token("token")?;
+    let client = client.with_timeout(DEFAULT_TIMEOUT).with_serializable_reads(true);
+    let _: Client = client.with_endpoints(client.endpoints())?.only(0)?;
+    let _: Duration = client.timeout();
+    let _: String = percent_encode(b"key");
+    Ok(())
+}
+
+async fn keys(client: &Client) -> Checked {
+    let _: Put = client.put(b"key", "value").await?;
+    let _: Put = client.put_with(b"key", "value", &PutOptions::default()).await?;
+    let _: Option<KeyValue> = client.get(b"key").await?;
+    let _: Option<KeyValue> = client.get_with(b"key", &GetOptions::default()).await?;
+    let (Waited::Changed(KeyValue { .. }) | Waited::Absent | Waited::TimedOut) = client.wait(b"key", Some(1), TTL).await?;
+    let condition @ (Condition::Always | Condition::Revision(0..) | Condition::Exists | Condition::Absent) = Condition::default();
+    let _: Option<Deleted> = client.delete(b"key", condition).await?;
+    let operations: [Value; 2] = [put_operation(b"a", b"value"), delete_operation(b"b")];
+    let _: Value = client.txn(&json!({"success": operations})).await?;
+    let _: Changes = client.key_history(b"key", &HistoryOptions::default()).await?;
+    Ok(())
+}
+
+async fn ranges(client: &Client, range: &Range) -> Checked {
+    let _: Option<&Vec<u8>> = match range {
+        Range::Prefix(prefix) => Some(prefix),
+        Range::Between { start, end } => start.as_ref().or(end.as_ref()),
+    };
+    let _: Page = client.list(range, &ListOptions::default()).await?;
+    let mut scan: Scan = client.scan(range, &ListOptions::default()).await?;
+    let _: (Option<u64>, Option<KeyValue>) = (scan.revision(), scan.next().await?);
+    let _: Changes = client.history(range, &HistoryOptions::default()).await?;
+    let _: Deleted = client.delete_range(range).await?;
+    Ok(())
+}
+
+async fn watches(client: &Client, range: Range, kind: EventKind) -> Checked {
+    let (EventKind::Put | EventKind::Delete) = kind;
+    let mut options = WatchOptions::key(b"key");
+    (options.from_revision, options.prev, options.only, options.outage) = (Some(1u64), true, Some(kind), TTL);
+    let mut watch: Watch = client.watch(WatchOptions::range(range)).await?;
+    let _: (u64, Vec<Event>, String) = match watch.next().await? {
+        Message::Open { revision } | Message::Progress { revision } => (revision, Vec::new(), String::new()),
+        Message::Change { revision, events } => (revision, events, String::new()),
+        Message::Interrupted { why } => (0, Vec::new(), why),
+    };
+    client.watch(options).await.map(drop)
+}
+
+async fn leases(client: &Client) -> Checked {
+    let _: [Lease; 2] = [client.grant_lease(TTL).await?, client.grant_lease_as(1, TTL).await?];
+    let _: [Lease; 2] = [client.keep_lease_alive("1").await?, client.keep_lease_alive_for("1", TTL).await?];
+    let _: (Vec<LeaseDetail>, LeaseDetail) = (client.leases().await?, client.lease("1").await?);
+    client.revoke_lease("1").await
+}
+
+async fn members(client: &Client) -> Checked {
+    let _: Members = client.members().await?;
+    let _: (Member, bool) = client.add_member(&NewMember::default()).await?;
+    let _: (Member, bool) = client.replace_member(1, &NewMember::default()).await?;
+    let _: [Member; 2] = [client.promote_member(1).await?, client.update_member(1, &json!({})).await?];
+    let _: [Leader; 2] = [client.leader().await?, client.transfer_leader(1).await?];
+    client.remove_member(1, false).await
+}
+
+async fn maintenance(client: &Client) -> Checked {
+    let _: [Value; 3] = [client.status().await?, client.health().await?, client.hash(Some(1)).await?];
+    let _: [Value; 2] = [client.compact(1).await?, client.leap(1).await?];
+    let mut stream: ByteStream = client.snapshot().await?;
+    let _: [Option<u64>; 3] = [stream.revision(), stream.expected_bytes(), stream.estimated_bytes()];
+    let _: Option<Bytes> = stream.next().await?;
+    client.live().await?;
+    client.ready().await
+}
+
+async fn authentication(client: &Client) -> Checked {
+    let _: Value = client.auth_status().await?;
+    let _: Vec<String> = client.enable_auth(true).await?;
+    let _: Value = client.check_permission(Some("user"), &json!({})).await?;
+    let _: NewToken = client.login("user", "password").await?;
+    let _: (Option<String>, String) = (client.own_name().await?, client.logout().await?);
+    let _: Vec<Token> = client.tokens().await?;
+    let _: NewToken = client.new_token(Some("user"), "label", Some(TTL)).await?;
+    client.remove_token("1").await
+}
+
+async fn users_and_roles(client: &Client, roles: &[String], permissions: &[Value]) -> Checked {
+    let _: (Vec<User>, Vec<Role>) = (client.users().await?, client.roles().await?);
+    let _: Option<User> = client.add_user("user", roles).await?;
+    let _: Option<User> = client.add_user_with_password("user", roles, "password").await?;
+    let _: User = client.set_password("user", Some("old"), "new").await?;
+    let _: User = client.edit_roles_of("user", Vec::<String>::clear).await?;
+    let _: Option<Role> = client.add_role("role", permissions).await?;
+    let _: Role = client.edit_permissions_of("role", Vec::<Value>::clear).await?;
+    client.remove_role("role").await?;
+    client.remove_user("user").await
+}
+
+fn errors(error: ClientError) {
+    let (Outcome::NotApplied | Outcome::Unknown) = error.outcome();
+    let _: (Option<&str>, Option<&Problem>, bool) = (error.code(), error.problem(), error.is_not_met());
+    match error {
+        ClientError::Invalid(text) | ClientError::Unreachable(text) | ClientError::Protocol(text) => drop::<String>(text),
+        ClientError::Lost { endpoint, cause, outcome } => drop::<(String, String, Outcome)>((endpoint, cause, outcome)),
+        ClientError::Deadline { timeout, outcome } => {
+            let _: (Duration, Outcome) = (timeout, outcome);
+        }
+        ClientError::Refused(problem) => drop::<Box<Problem>>(problem),
+    }
+}
+
+fn main() {}

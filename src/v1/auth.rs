@@ -1,0 +1,131 @@
+//! Users, roles and tokens.
+
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Number, Value};
+
+/// A user.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct User {
+    /// Name.
+    pub name: String,
+    /// Roles. The user has the union of their permissions.
+    pub roles: Vec<String>,
+    /// Whether the user can authenticate with a client certificate.
+    #[serde(default)]
+    pub certificate: bool,
+}
+
+/// A role.
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+pub struct Role {
+    /// Name.
+    pub name: String,
+    /// `{"access":"read","prefix":"a/"}`, or with `key`, or `start` and `end`.
+    pub permissions: Vec<Value>,
+    /// Whether the role is predefined and immutable.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub builtin: bool,
+}
+
+/// A token, without its secret.
+#[derive(Debug, Clone, PartialEq, Deserialize, Serialize)]
+pub struct Token {
+    /// Token ID, in decimal.
+    pub id: String,
+    /// Owner of the token.
+    pub user: String,
+    /// Description of its purpose.
+    pub label: String,
+    /// Remaining TTL in seconds, or `None` if the token does not expire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remaining: Option<f64>,
+}
+
+/// A new token. The server returns the secret only once.
+#[derive(Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct NewToken {
+    /// Token ID, in decimal.
+    pub id: String,
+    /// Owner of the token.
+    pub user: String,
+    /// The secret bearer token.
+    pub token: String,
+}
+
+/// Omits the secret.
+impl std::fmt::Debug for NewToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("NewToken")
+            .field("id", &self.id)
+            .field("user", &self.user)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The response to a login or to the creation of a token.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct CreatedToken {
+    #[serde(flatten)]
+    pub(crate) token: NewToken,
+    /// Seconds, or `None` if the token does not expire.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ttl: Option<Number>,
+}
+
+/// Permission type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Access {
+    /// Get, list and watch.
+    Read,
+    /// Put and delete.
+    Write,
+    /// Read and write.
+    Readwrite,
+}
+
+/// The body of `PUT /v1/auth`.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct EnableAuth {
+    pub(crate) enabled: bool,
+}
+
+/// The response of `/v1/auth`.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+pub(crate) struct AuthStatus {
+    pub(crate) enabled: bool,
+    pub(crate) revision: u64,
+    /// Insecure listeners of the responding member.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The body of `POST /v1/auth/login`.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Login {
+    pub(crate) user: String,
+    pub(crate) password: String,
+}
+
+/// The body of `PUT` and `PATCH /v1/auth/users/{name}`.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct UserUpdate {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) roles: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) certificate: Option<bool>,
+    /// `null` removes the password. An absent field keeps it, even in a PUT, because clients cannot read it.
+    #[serde(default, deserialize_with = "nullable", skip_serializing_if = "Option::is_none")]
+    pub(crate) password: Option<Option<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) old_password: Option<String>,
+}
+
+/// Distinguishes `null` from an absent field.
+fn nullable<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(json).map(Some)
+}

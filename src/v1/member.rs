@@ -1,0 +1,82 @@
+//! Members and leadership.
+
+use serde::{Deserialize, Serialize};
+
+/// A cluster member.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Member {
+    /// Member ID. Never reused after removal.
+    pub id: u64,
+    /// Display name.
+    #[serde(default)]
+    pub name: String,
+    /// URL for peer traffic.
+    #[serde(default)]
+    pub peer_url: String,
+    /// URL for clients. Empty until the member has advertised it.
+    #[serde(default)]
+    pub client_url: String,
+    /// `voter` or `learner`.
+    #[serde(default)]
+    pub role: String,
+    /// Role that the member gets after it has caught up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wanted_role: Option<String>,
+    /// ID of the member that this member replaces or replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaces: Option<u64>,
+    /// Whether the member responds to the leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub healthy: Option<bool>,
+    /// Highest log index known to be replicated to the member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub match_index: Option<u64>,
+}
+
+/// The cluster membership.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Members {
+    /// 16 hexadecimal digits.
+    pub cluster_id: String,
+    /// The leader's id, if there is one.
+    pub leader: Option<u64>,
+    /// All members.
+    pub members: Vec<Member>,
+}
+
+/// A member to be added.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+pub struct NewMember {
+    /// Member ID. If omitted, the cluster assigns an ID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<u64>,
+    /// URL for peer traffic.
+    pub peer_url: String,
+    /// URL for clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_url: Option<String>,
+    /// Display name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// `voter` (the default) or `learner`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<&'static str>,
+}
+
+/// The leader.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Leader {
+    /// Member ID.
+    pub id: u64,
+    /// Raft term.
+    pub term: u64,
+    /// URL for clients.
+    pub client_url: Option<String>,
+}
+
+/// The body of `POST /leader`.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Transfer {
+    pub(crate) id: u64,
+}

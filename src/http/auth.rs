@@ -51,16 +51,14 @@ struct TokenJson {
 
 /// `GET /v1/auth`
 pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let status = describe_status(call.app.api.auth_status(&context).await?);
     Ok(respond::json(StatusCode::OK, &status))
 }
 
 /// `PUT /v1/auth`
 pub(super) async fn enable(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     call.reject_conditions()?;
     let v1::EnableAuth { enabled } = call.read_json(context.deadline).await?;
     let mut status = describe_status(call.app.api.enable_auth(&context, enabled).await?);
@@ -80,8 +78,7 @@ fn describe_status(status: AuthStatus) -> v1::AuthStatus {
 
 /// `GET /v1/auth/me`
 pub(super) async fn oneself(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let Some(user) = call.app.api.oneself(&context).await? else {
         // Authentication is disabled, or the caller uses the admin token from the data directory.
         return Ok(respond::json(
@@ -102,8 +99,7 @@ pub(super) async fn oneself(call: &mut HttpCall<'_>) -> Reply {
 
 /// `POST /v1/auth/login`
 pub(super) async fn login(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     call.reject_conditions()?;
     let v1::Login { user, password } = call.read_login(context.deadline).await?;
     if let Some(claimed) = call.parts.extensions.get::<ClaimedUser>() {
@@ -117,8 +113,7 @@ pub(super) async fn login(call: &mut HttpCall<'_>) -> Reply {
 
 /// `POST /v1/auth/check`
 pub(super) async fn check(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     // The body is a permission with an optional `user` field.
     let mut fields: Map<String, Value> = call.read_json(context.deadline).await?;
     let user = match fields.remove("user") {
@@ -139,8 +134,7 @@ pub(super) async fn check(call: &mut HttpCall<'_>) -> Reply {
 
 /// `GET /v1/auth/users`
 pub(super) async fn users(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let users: Vec<_> = call.app.api.users(&context).await?.iter().map(describe_user).collect();
     Ok(respond::json(StatusCode::OK, &json!({"users": users})))
 }
@@ -148,8 +142,7 @@ pub(super) async fn users(call: &mut HttpCall<'_>) -> Reply {
 /// `GET /v1/auth/users/{name}`
 pub(super) async fn user(call: &mut HttpCall<'_>) -> Reply {
     let name = name(call)?;
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let user = call.app.api.user(&context, &name).await?;
     Ok(tagged(respond::json(StatusCode::OK, &describe_user(&user)), user.revision))
 }
@@ -158,8 +151,7 @@ pub(super) async fn user(call: &mut HttpCall<'_>) -> Reply {
 pub(super) async fn put_user(call: &mut HttpCall<'_>) -> Reply {
     let is_patch = call.parts.method == http::Method::PATCH;
     let name = name(call)?;
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     let conditions = ConditionHeaders::parse(call.headers())?.to_command();
     let v1::UserUpdate {
         roles,
@@ -224,8 +216,7 @@ fn describe_user(user: &UserInfo) -> v1::User {
 
 /// `GET /v1/auth/roles`
 pub(super) async fn roles(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let roles: Vec<_> = call.app.api.roles(&context).await?.iter().map(describe_role).collect();
     Ok(respond::json(StatusCode::OK, &json!({"roles": roles})))
 }
@@ -233,8 +224,7 @@ pub(super) async fn roles(call: &mut HttpCall<'_>) -> Reply {
 /// `GET /v1/auth/roles/{name}`
 pub(super) async fn role(call: &mut HttpCall<'_>) -> Reply {
     let name = name(call)?;
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let role = call.app.api.role(&context, &name).await?;
     Ok(tagged(respond::json(StatusCode::OK, &describe_role(&role)), role.revision))
 }
@@ -242,8 +232,7 @@ pub(super) async fn role(call: &mut HttpCall<'_>) -> Reply {
 /// `PUT /v1/auth/roles/{name}`
 pub(super) async fn put_role(call: &mut HttpCall<'_>) -> Reply {
     let name = name(call)?;
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     let conditions = ConditionHeaders::parse(call.headers())?.to_command();
     let role: RoleJson = call.read_json(context.deadline).await?;
     let numbered = role.permissions.into_iter().enumerate();
@@ -335,8 +324,7 @@ fn describe_permission(permission: &Permission) -> Value {
 
 /// `GET /v1/auth/tokens`
 pub(super) async fn tokens(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let tokens = call.app.api.tokens(&context).await?;
     let tokens = tokens.iter().map(|(token, left_ms)| {
         let mut described = json!(v1::Token {
@@ -357,8 +345,7 @@ pub(super) async fn tokens(call: &mut HttpCall<'_>) -> Reply {
 
 /// `POST /v1/auth/tokens`
 pub(super) async fn create_token(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     call.reject_conditions()?;
     let TokenJson { user, label, ttl } = call.read_json(context.deadline).await?;
     let ttl_ms = ttl.map(ttl_ms).transpose()?;
@@ -380,8 +367,7 @@ fn describe_new(created: &NewToken) -> Response {
 /// `DELETE /v1/auth/tokens/{id}`
 pub(super) async fn delete_token(call: &mut HttpCall<'_>) -> Reply {
     let id = decimal(&call.argument).ok_or_else(|| invalid("a token ID must be a decimal number: the digits after `mct_`".to_owned()))?;
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     call.reject_conditions()?;
     call.read_nothing(context.deadline).await?;
     call.app.api.delete_token(&context, id).await?;
@@ -396,8 +382,7 @@ fn name(call: &HttpCall<'_>) -> Result<String, ApiError> {
 
 fn deletion<'a>(call: &mut HttpCall<'a>) -> Result<(Context<'a>, DeleteNamed), ApiError> {
     let name = name(call)?;
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     let conditions = ConditionHeaders::parse(call.headers())?.to_command();
     Ok((context, DeleteNamed { name, conditions }))
 }

@@ -13,8 +13,7 @@ use crate::serve::WriteTimeout;
 
 /// `GET /v1/snapshot`
 pub(super) async fn snapshot(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let backup = call.app.api.backup(&context).await?;
     let (revision, estimate) = (backup.revision(), backup.estimated_bytes());
     // An error aborts the body. Restore rejects a snapshot without its trailer.

@@ -106,6 +106,18 @@ impl<'a> HttpCall<'a> {
         Ok(context)
     }
 
+    /// Returns the [`context`](Self::context) and rejects all query parameters that the handler has not read.
+    pub(super) fn finish_params(&mut self) -> Result<Context<'a>, ApiError> {
+        let context = self.context()?;
+        self.params.finish().map(|()| context)
+    }
+
+    /// Like [`finish_params`](Self::finish_params), for a read.
+    pub(super) fn finish_read_params(&mut self) -> Result<Context<'a>, ApiError> {
+        let context = self.read_context()?;
+        self.params.finish().map(|()| context)
+    }
+
     fn consistency(&mut self) -> Result<Consistency, ApiError> {
         let serializable = match self.params.bytes("consistency").as_deref() {
             None | Some(b"linearizable") => false,

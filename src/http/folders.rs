@@ -1,13 +1,11 @@
 //! `GET /v1/kv?delimiter=/`: lists one level of a key hierarchy.
 
 use axum::response::Response;
-use http::{HeaderValue, StatusCode, header};
 
 use super::error::ApiError;
 use super::json::{self, invalid};
-use super::list::Links;
+use super::list::{self, Links};
 use super::page::PageToken;
-use super::respond;
 use crate::api::{FolderPage, FolderQuery, RangeQuery};
 
 /// Checks that the range supports a delimiter and builds the query.
@@ -32,7 +30,7 @@ pub(super) fn query(range: RangeQuery, prefix: Option<Vec<u8>>, delimiter: Vec<u
 }
 
 /// Encodes one page. `counted` is the number of keys with the prefix, from the first page.
-pub(super) fn answer(query: &FolderQuery, page: &FolderPage, counted: Option<u64>, links: &Links) -> Response {
+pub(super) fn respond_with_page(query: &FolderQuery, page: &FolderPage, counted: Option<u64>, links: &Links) -> Response {
     let count = counted.unwrap_or(page.count);
     let next = page.next.as_ref().map(|last| {
         let token = PageToken {
@@ -55,22 +53,5 @@ pub(super) fn answer(query: &FolderQuery, page: &FolderPage, counted: Option<u64
         body.extend_from_slice(if at > 0 { b"," } else { b"" });
         json::write_kv(&mut body, kv, !query.range.keys_only);
     }
-    json::write_number(&mut body, "],\"count\":", count);
-    let more: &[u8] = if next.is_some() {
-        b",\"more\":true,\"next\":"
-    } else {
-        b",\"more\":false,\"next\":"
-    };
-    body.extend_from_slice(more);
-    match &next {
-        Some(token) => json::write_text(&mut body, token),
-        None => body.extend_from_slice(b"null"),
-    }
-    body.push(b'}');
-    let mut response = respond::at_revision(respond::with_body(StatusCode::OK, respond::JSON, body), page.revision);
-    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
-    if let Some(link) = next.and_then(|token| links.next(&token)) {
-        response.headers_mut().insert(header::LINK, link);
-    }
-    response
+    list::finish_page(body, page.revision, count, next, links)
 }

@@ -24,8 +24,7 @@ fn requested_id(grant: &Grant) -> Result<u64, ApiError> {
 
 /// `POST /v1/leases`
 pub(super) async fn grant(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     call.reject_conditions()?;
     let body = call.read_body(context.deadline).await?;
     let idempotency = call.idempotency(None, &body)?;
@@ -51,8 +50,7 @@ pub(super) fn ttl_ms(ttl_seconds: f64) -> Result<u64, ApiError> {
 
 /// `GET /v1/leases`
 pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let Leases { revision, leases } = call.app.api.leases(&context).await?;
     let leases: Vec<Value> = leases.iter().map(describe).collect();
     Ok(respond::at_revision(
@@ -73,8 +71,7 @@ fn describe(lease: &LeaseInfo) -> Value {
 /// `GET /v1/leases/{id}`
 pub(super) async fn show(call: &mut HttpCall<'_>) -> Reply {
     let id = lease_id(call)?;
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let lease = call.app.api.lease(&context, id, true).await?;
     let mut described = describe(&lease.info);
     if let Some(remaining_ms) = lease.remaining_ms {
@@ -109,8 +106,7 @@ pub(super) async fn keep_alive(call: &mut HttpCall<'_>) -> Reply {
 /// `DELETE /v1/leases/{id}`
 pub(super) async fn revoke(call: &mut HttpCall<'_>) -> Reply {
     let id = lease_id(call)?;
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     call.reject_conditions()?;
     let idempotency = call.idempotency(None, b"")?;
     let applied = call.app.api.revoke_lease(&context, id, idempotency).await?;

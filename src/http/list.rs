@@ -87,10 +87,10 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     };
     if let Some(mut folders) = folders {
         folders.range.limit = query.limit;
-        let answer = move |query: &FolderQuery, page| folders::answer(query, &page, counted, &links);
+        let answer = move |query: &FolderQuery, page| folders::respond_with_page(query, &page, counted, &links);
         return Ok(call.app.api.folders(&context, folders, answer).await?);
     }
-    let answer = move |query: &RangeQuery, page| answer_page(query, &page, counted, &links);
+    let answer = move |query: &RangeQuery, page| respond_with_page(query, &page, counted, &links);
     Ok(call.app.api.range(&context, query, answer).await?)
 }
 
@@ -140,7 +140,7 @@ fn next_token(query: &RangeQuery, page: &RangePage, count: u64) -> Option<String
     Some(token.encode(&query.span, query.descending))
 }
 
-fn answer_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>, links: &Links) -> Response {
+fn respond_with_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>, links: &Links) -> Response {
     let count = counted.unwrap_or(page.count);
     let next = next_token(query, page, count);
     let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 120).sum();
@@ -153,6 +153,11 @@ fn answer_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>, links
         }
         json::write_kv(&mut body, kv, !query.keys_only);
     }
+    finish_page(body, page.revision, count, next, links)
+}
+
+/// Closes the array `kvs`, appends the pagination fields and builds the response.
+pub(super) fn finish_page(mut body: Vec<u8>, revision: u64, count: u64, next: Option<String>, links: &Links) -> Response {
     json::write_number(&mut body, "],\"count\":", count);
     body.extend_from_slice(if next.is_some() {
         b",\"more\":true,\"next\":"
@@ -164,7 +169,7 @@ fn answer_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>, links
         None => body.extend_from_slice(b"null"),
     }
     body.push(b'}');
-    let mut response = respond::at_revision(respond::with_body(StatusCode::OK, respond::JSON, body), page.revision);
+    let mut response = respond::at_revision(respond::with_body(StatusCode::OK, respond::JSON, body), revision);
     response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
     if let Some(link) = next.and_then(|token| links.next(&token)) {
         response.headers_mut().insert(header::LINK, link);

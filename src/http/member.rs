@@ -51,8 +51,7 @@ pub(super) struct ReplaceJson {
 
 /// `GET /members`
 pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     let found = call.app.api.members(&context).await?;
     let members = found.members.iter().map(|(member, health)| v1::Member {
         healthy: health.healthy,
@@ -105,8 +104,7 @@ fn changed(status: StatusCode, changed: &Changed) -> Response {
 
 /// `POST /members`
 pub(super) async fn add(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     let member = new_member(call.read_json(context.deadline).await?)?;
     let added = call.app.api.add_member(&context, member).await?;
     let status = match added.progress {
@@ -118,8 +116,7 @@ pub(super) async fn add(call: &mut HttpCall<'_>) -> Reply {
 
 /// `POST /members/replace`
 pub(super) async fn replace(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     let replace: ReplaceJson = call.read_json(context.deadline).await?;
     let add = new_member(replace.add.0).map_err(|error| error.within("add"))?;
     if !add.voter {
@@ -143,8 +140,7 @@ pub(super) async fn replace(call: &mut HttpCall<'_>) -> Reply {
 /// `POST /members/{id}/promote`
 pub(super) async fn promote(call: &mut HttpCall<'_>) -> Reply {
     let id = member_id(call)?;
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     call.read_nothing(context.deadline).await?;
     Ok(changed(StatusCode::OK, &call.app.api.promote_member(&context, id).await?))
 }
@@ -152,8 +148,7 @@ pub(super) async fn promote(call: &mut HttpCall<'_>) -> Reply {
 /// `PATCH /members/{id}`
 pub(super) async fn update(call: &mut HttpCall<'_>) -> Reply {
     let id = member_id(call)?;
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     let update: UpdateJson = call.read_json(context.deadline).await?;
     if update.peer_url.is_none() && update.client_url.is_none() && update.name.is_none() {
         return Err(invalid(
@@ -184,15 +179,13 @@ pub(super) async fn remove(call: &mut HttpCall<'_>) -> Reply {
 
 /// `GET /leader`
 pub(super) async fn leader(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.read_context()?;
-    call.params.finish()?;
+    let context = call.finish_read_params()?;
     Ok(describe_leader(call.app.api.leader(&context).await?))
 }
 
 /// `POST /leader`
 pub(super) async fn transfer(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     let v1::Transfer { id: to } = call.read_json(context.deadline).await?;
     Ok(describe_leader(call.app.api.transfer_leadership(&context, to).await?))
 }

@@ -18,8 +18,7 @@ const OPENAPI: &str = include_str!("openapi.json");
 
 /// `GET /`
 pub(super) fn welcome(call: &mut HttpCall<'_>) -> Reply {
-    call.context()?;
-    call.params.finish()?;
+    call.finish_params()?;
     let (id, url) = (call.app.api.id(), &call.app.config.advertise.client_url);
     let page = match call.app.config.http.ui {
         Ui::On | Ui::ReadOnly => format!("in a browser      {url}/ui\n"),
@@ -40,8 +39,7 @@ pub(super) fn welcome(call: &mut HttpCall<'_>) -> Reply {
 
 /// `GET /status`
 pub(super) fn status(call: &mut HttpCall<'_>) -> Reply {
-    call.context()?;
-    call.params.finish()?;
+    call.finish_params()?;
     let status = call.app.api.status(&call.caller)?;
     let node = status.node;
     let body = json!({
@@ -99,8 +97,7 @@ fn backend(backend: StoreBackend) -> &'static str {
 
 /// `GET /openapi.json`
 pub(super) fn openapi(call: &mut HttpCall<'_>) -> Reply {
-    call.context()?;
-    call.params.finish()?;
+    call.finish_params()?;
     Ok(respond::with_body(StatusCode::OK, respond::JSON, OPENAPI))
 }
 
@@ -109,8 +106,7 @@ const MAX_LEAP: u64 = 1 << 50;
 
 /// `POST /v1/compact`
 pub(super) async fn compact(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     call.reject_conditions()?;
     let body = call.read_body(context.deadline).await?;
     let idempotency = call.idempotency(None, &body)?;
@@ -131,8 +127,7 @@ pub(super) async fn compact(call: &mut HttpCall<'_>) -> Reply {
 
 /// `GET /debug/log`
 pub(super) fn log_filter(call: &mut HttpCall<'_>) -> Reply {
-    call.context()?;
-    call.params.finish()?;
+    call.finish_params()?;
     Ok(respond::with_body(
         StatusCode::OK,
         respond::TEXT,
@@ -142,8 +137,7 @@ pub(super) fn log_filter(call: &mut HttpCall<'_>) -> Reply {
 
 /// `PUT /debug/log`
 pub(super) async fn set_log_filter(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     let body = call.read_body(context.deadline).await?;
     let filter = std::str::from_utf8(&body)
         .map_err(|_| invalid("the log filter is not valid UTF-8".to_owned()))?

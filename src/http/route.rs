@@ -9,233 +9,85 @@ use super::error::{ApiError, Problem};
 use super::probes::Check;
 use crate::v1::percent;
 
-/// An endpoint. Metrics are listed in this order.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[repr(usize)]
-pub(crate) enum Route {
-    /// `/{key}`
-    ShortKey,
-    /// `/v1/kv/{key}`
-    Key,
-    /// `/v1/kv`
-    Range,
-    /// `/v1/txn`
-    Txn,
-    /// `/v1/watch`
-    Watch,
-    /// `/v1/leases`
-    Leases,
-    /// `/v1/leases/{id}`
-    Lease,
-    /// `/v1/leases/{id}/keepalive`
-    KeepAlive,
-    /// `/v1/compact`
-    Compact,
-    /// `/v1/changes`
-    Changes,
-    /// `/v1/hash`
-    Hash,
-    /// `/v1/snapshot`
-    Snapshot,
-    /// `/v1/auth`
-    Auth,
-    /// `/v1/auth/me`
-    Identity,
-    /// `/v1/auth/login`
-    Login,
-    /// `/v1/auth/check`
-    Check,
-    /// `/v1/auth/users`
-    Users,
-    /// `/v1/auth/users/{name}`
-    User,
-    /// `/v1/auth/roles`
-    Roles,
-    /// `/v1/auth/roles/{name}`
-    Role,
-    /// `/v1/auth/tokens`
-    Tokens,
-    /// `/v1/auth/tokens/{id}`
-    Token,
-    /// `/members`
-    Members,
-    /// `/members/replace`
-    Replace,
-    /// `/members/{id}`
-    Member,
-    /// `/members/{id}/promote`
-    Promote,
-    /// `/leader`
-    Leader,
-    /// `/`
-    Root,
-    /// `/health`
-    Health,
-    /// `/livez`
-    Livez,
-    /// `/livez/{check}`
-    LivezCheck,
-    /// `/readyz`
-    Readyz,
-    /// `/readyz/{check}`
-    ReadyzCheck,
-    /// `/status`
-    Status,
-    /// `/version`
-    Version,
-    /// `/metrics`
-    Metrics,
-    /// `/openapi.json`
-    OpenApi,
-    /// `/debug/log`
-    DebugLog,
-    /// `/v3/…`: the JSON gateway of the etcd API. `front` detects it before [`resolve`].
-    Etcd,
-    /// `/ui`
-    Ui,
-    /// `/ui/{file}`
-    UiFile,
+/// Declares each route with its path template and its methods.
+macro_rules! routes {
+    ($($(#[$doc:meta])* $name:ident $template:literal $allow:literal;)*) => {
+        /// An endpoint. Metrics are listed in this order.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+        #[repr(usize)]
+        pub(crate) enum Route {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Route {
+            /// All routes, indexed by discriminant.
+            pub(crate) const ALL: [Route; [$($template),*].len()] = [$(Route::$name),*];
+
+            /// Returns the path template used in OpenAPI and metrics.
+            pub(crate) fn template(self) -> &'static str {
+                match self {
+                    $(Route::$name => $template,)*
+                }
+            }
+
+            /// Returns the `Allow` header. `GET` implies `HEAD`, and all routes support `OPTIONS`.
+            pub(crate) fn allow(self) -> &'static str {
+                match self {
+                    $(Route::$name => $allow,)*
+                }
+            }
+        }
+    };
+}
+
+routes! {
+    ShortKey    "/{key}"                     "GET, HEAD, PUT, DELETE, OPTIONS";
+    Key         "/v1/kv/{key}"               "GET, HEAD, PUT, DELETE, OPTIONS";
+    Range       "/v1/kv"                     "GET, HEAD, DELETE, OPTIONS";
+    Txn         "/v1/txn"                    "POST, OPTIONS";
+    Watch       "/v1/watch"                  "GET, HEAD, OPTIONS";
+    Leases      "/v1/leases"                 "GET, HEAD, POST, OPTIONS";
+    Lease       "/v1/leases/{id}"            "GET, HEAD, DELETE, OPTIONS";
+    KeepAlive   "/v1/leases/{id}/keepalive"  "POST, OPTIONS";
+    Compact     "/v1/compact"                "POST, OPTIONS";
+    Changes     "/v1/changes"                "GET, HEAD, OPTIONS";
+    Hash        "/v1/hash"                   "GET, HEAD, OPTIONS";
+    Snapshot    "/v1/snapshot"               "GET, HEAD, OPTIONS";
+    Auth        "/v1/auth"                   "GET, HEAD, PUT, OPTIONS";
+    Identity    "/v1/auth/me"                "GET, HEAD, OPTIONS";
+    Login       "/v1/auth/login"             "POST, OPTIONS";
+    Check       "/v1/auth/check"             "POST, OPTIONS";
+    Users       "/v1/auth/users"             "GET, HEAD, OPTIONS";
+    User        "/v1/auth/users/{name}"      "GET, HEAD, PUT, PATCH, DELETE, OPTIONS";
+    Roles       "/v1/auth/roles"             "GET, HEAD, OPTIONS";
+    Role        "/v1/auth/roles/{name}"      "GET, HEAD, PUT, DELETE, OPTIONS";
+    Tokens      "/v1/auth/tokens"            "GET, HEAD, POST, OPTIONS";
+    Token       "/v1/auth/tokens/{id}"       "DELETE, OPTIONS";
+    Members     "/members"                   "GET, HEAD, POST, OPTIONS";
+    Replace     "/members/replace"           "POST, OPTIONS";
+    Member      "/members/{id}"              "PATCH, DELETE, OPTIONS";
+    Promote     "/members/{id}/promote"      "POST, OPTIONS";
+    Leader      "/leader"                    "GET, HEAD, POST, OPTIONS";
+    Root        "/"                          "GET, HEAD, OPTIONS";
+    Health      "/health"                    "GET, HEAD, OPTIONS";
+    Livez       "/livez"                     "GET, HEAD, OPTIONS";
+    LivezCheck  "/livez/{check}"             "GET, HEAD, OPTIONS";
+    Readyz      "/readyz"                    "GET, HEAD, OPTIONS";
+    ReadyzCheck "/readyz/{check}"            "GET, HEAD, OPTIONS";
+    Status      "/status"                    "GET, HEAD, OPTIONS";
+    Version     "/version"                   "GET, HEAD, OPTIONS";
+    Metrics     "/metrics"                   "GET, HEAD, OPTIONS";
+    OpenApi     "/openapi.json"              "GET, HEAD, OPTIONS";
+    DebugLog    "/debug/log"                 "GET, HEAD, PUT, OPTIONS";
+    /// The JSON gateway of the etcd API. `front` detects it before [`resolve`].
+    Etcd        "/v3/{call}"                 "POST, OPTIONS";
+    Ui          "/ui"                        "GET, HEAD, OPTIONS";
+    UiFile      "/ui/{file}"                 "GET, HEAD, OPTIONS";
     /// Any other path with a reserved first segment.
-    Unknown,
+    Unknown     "unknown"                    "OPTIONS";
 }
 
 impl Route {
-    /// All routes, indexed by discriminant.
-    pub(crate) const ALL: [Route; 42] = [
-        Route::ShortKey,
-        Route::Key,
-        Route::Range,
-        Route::Txn,
-        Route::Watch,
-        Route::Leases,
-        Route::Lease,
-        Route::KeepAlive,
-        Route::Compact,
-        Route::Changes,
-        Route::Hash,
-        Route::Snapshot,
-        Route::Auth,
-        Route::Identity,
-        Route::Login,
-        Route::Check,
-        Route::Users,
-        Route::User,
-        Route::Roles,
-        Route::Role,
-        Route::Tokens,
-        Route::Token,
-        Route::Members,
-        Route::Replace,
-        Route::Member,
-        Route::Promote,
-        Route::Leader,
-        Route::Root,
-        Route::Health,
-        Route::Livez,
-        Route::LivezCheck,
-        Route::Readyz,
-        Route::ReadyzCheck,
-        Route::Status,
-        Route::Version,
-        Route::Metrics,
-        Route::OpenApi,
-        Route::DebugLog,
-        Route::Etcd,
-        Route::Ui,
-        Route::UiFile,
-        Route::Unknown,
-    ];
-
-    /// Returns the path template used in OpenAPI and metrics.
-    pub(crate) fn template(self) -> &'static str {
-        match self {
-            Route::ShortKey => "/{key}",
-            Route::Key => "/v1/kv/{key}",
-            Route::Range => "/v1/kv",
-            Route::Txn => "/v1/txn",
-            Route::Watch => "/v1/watch",
-            Route::Leases => "/v1/leases",
-            Route::Lease => "/v1/leases/{id}",
-            Route::KeepAlive => "/v1/leases/{id}/keepalive",
-            Route::Compact => "/v1/compact",
-            Route::Changes => "/v1/changes",
-            Route::Hash => "/v1/hash",
-            Route::Snapshot => "/v1/snapshot",
-            Route::Auth => "/v1/auth",
-            Route::Identity => "/v1/auth/me",
-            Route::Login => "/v1/auth/login",
-            Route::Check => "/v1/auth/check",
-            Route::Users => "/v1/auth/users",
-            Route::User => "/v1/auth/users/{name}",
-            Route::Roles => "/v1/auth/roles",
-            Route::Role => "/v1/auth/roles/{name}",
-            Route::Tokens => "/v1/auth/tokens",
-            Route::Token => "/v1/auth/tokens/{id}",
-            Route::Members => "/members",
-            Route::Replace => "/members/replace",
-            Route::Member => "/members/{id}",
-            Route::Promote => "/members/{id}/promote",
-            Route::Leader => "/leader",
-            Route::Root => "/",
-            Route::Health => "/health",
-            Route::Livez => "/livez",
-            Route::LivezCheck => "/livez/{check}",
-            Route::Readyz => "/readyz",
-            Route::ReadyzCheck => "/readyz/{check}",
-            Route::Status => "/status",
-            Route::Version => "/version",
-            Route::Metrics => "/metrics",
-            Route::OpenApi => "/openapi.json",
-            Route::DebugLog => "/debug/log",
-            Route::Etcd => "/v3/{call}",
-            Route::Ui => "/ui",
-            Route::UiFile => "/ui/{file}",
-            Route::Unknown => "unknown",
-        }
-    }
-
-    /// Returns the `Allow` header. `GET` implies `HEAD`, and all routes support `OPTIONS`.
-    pub(crate) fn allow(self) -> &'static str {
-        match self {
-            Route::ShortKey | Route::Key => "GET, HEAD, PUT, DELETE, OPTIONS",
-            Route::Range | Route::Lease => "GET, HEAD, DELETE, OPTIONS",
-            Route::Leases | Route::Members | Route::Leader | Route::Tokens => "GET, HEAD, POST, OPTIONS",
-            Route::Txn
-            | Route::KeepAlive
-            | Route::Compact
-            | Route::Login
-            | Route::Check
-            | Route::Replace
-            | Route::Promote
-            | Route::Etcd => "POST, OPTIONS",
-            Route::Member => "PATCH, DELETE, OPTIONS",
-            Route::DebugLog | Route::Auth => "GET, HEAD, PUT, OPTIONS",
-            Route::User => "GET, HEAD, PUT, PATCH, DELETE, OPTIONS",
-            Route::Role => "GET, HEAD, PUT, DELETE, OPTIONS",
-            Route::Token => "DELETE, OPTIONS",
-            Route::Unknown => "OPTIONS",
-            Route::Watch
-            | Route::Changes
-            | Route::Hash
-            | Route::Snapshot
-            | Route::Identity
-            | Route::Users
-            | Route::Roles
-            | Route::Root
-            | Route::Health
-            | Route::Livez
-            | Route::LivezCheck
-            | Route::Readyz
-            | Route::ReadyzCheck
-            | Route::Status
-            | Route::Version
-            | Route::Metrics
-            | Route::OpenApi
-            | Route::Ui
-            | Route::UiFile => "GET, HEAD, OPTIONS",
-        }
-    }
-
     /// Returns whether the route supports a method.
     pub(crate) fn allows(self, method: &http::Method) -> bool {
         self.allow().split(", ").any(|allowed| allowed == method.as_str())

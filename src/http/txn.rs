@@ -150,8 +150,7 @@ enum SortJson {
 
 /// `POST /v1/txn`
 pub(super) async fn txn(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.context()?;
-    call.params.finish()?;
+    let context = call.finish_params()?;
     call.reject_conditions()?;
     let body = call.read_body(context.deadline).await?;
     let idempotency = call.idempotency(None, &body)?;

@@ -398,8 +398,8 @@ fn permission(granted: authpb::Permission) -> Result<Permission, Status> {
 
 /// Converts a permission to etcd's format.
 fn described(permission: Permission) -> authpb::Permission {
+    let is_single = permission.span.is_single();
     let KeySpan { start, end } = permission.span;
-    let is_single = end == KeySpan::single(&start).end;
     authpb::Permission {
         perm_type: permission.access,
         key: start,

@@ -307,9 +307,9 @@ fn describe_permission(permission: &Permission) -> Value {
     let mut described = json!({"access": access});
     let mut set = |name: &str, bytes: &[u8]| v1::set_bytes(&mut described, name, bytes);
     let span = &permission.span;
-    if *span == KeySpan::single(&span.start) {
+    if span.is_single() {
         set("key", &span.start);
-    } else if *span == KeySpan::prefix(&span.start) {
+    } else if span.is_prefix() {
         set("prefix", &span.start);
     } else {
         set("start", &span.start);

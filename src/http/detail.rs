@@ -1,7 +1,7 @@
 //! The human-readable `detail` of each error, with the remedy for HTTP clients.
 
 use super::error::Problem;
-use crate::api::{AuthError, CommandError, KeyAccess, KeySpan, MAX_KEY_BYTES, Needed, RequestError, TimeoutCause, TxnList, Unavailable};
+use crate::api::{AuthError, CommandError, KeyAccess, MAX_KEY_BYTES, Needed, RequestError, TimeoutCause, TxnList, Unavailable};
 
 /// Returns the message for a problem.
 pub(super) fn of(problem: &Problem) -> String {
@@ -138,10 +138,10 @@ fn of_needed(needed: &Needed) -> String {
         KeyAccess::Write => "write",
         KeyAccess::ReadWrite => "readwrite",
     };
-    if *span == KeySpan::single(&span.start) {
+    if span.is_single() {
         return format!("`{access}` on the key `{}`", shown(&span.start));
     }
-    if *span == KeySpan::prefix(&span.start) {
+    if span.is_prefix() {
         return match &span.start[..] {
             b"" => format!("`{access}` on all keys"),
             prefix => format!("`{access}` on the prefix `{}`", shown(prefix)),

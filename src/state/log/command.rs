@@ -234,6 +234,11 @@ impl KeySpan {
         self.end.as_ref().is_some_and(|end| end.strip_suffix(&[0]) == Some(&self.start[..]))
     }
 
+    /// Returns whether the range contains exactly the keys with the prefix `start`.
+    pub fn is_prefix(&self) -> bool {
+        *self == KeySpan::prefix(&self.start)
+    }
+
     /// All keys with `prefix`. The empty prefix matches all keys.
     pub fn prefix(prefix: &[u8]) -> KeySpan {
         let mut end = prefix.to_vec();

@@ -6,9 +6,12 @@
 
 use std::ops::{Bound, ControlFlow};
 
-use super::key::{ROW_KEY_LEN, descending, escaped, last_of, row_key, split_index_key, split_row_key};
-use super::row::{Row, Version};
+use super::key::{ROW_KEY_LEN, descending, escaped, last_of, row_key, split_row_key};
+use super::kv::version_of;
+use super::row::Row;
+use super::rows::corrupt_row;
 use crate::state::error::StateError;
+use crate::state::tables::try_scan;
 use crate::store::{KvStore, Order, Table, WriteBatch};
 
 /// Key of the cursor in [`Table::Meta`]. Local, not replicated. Snapshots carry a cursor with no pending work.
@@ -94,31 +97,23 @@ impl Cursor {
 
     fn candidates(&self, store: &dyn KvStore, end: &[u8], budget: usize) -> Result<Vec<Candidate>, StateError> {
         let mut candidates = Vec::new();
-        let mut error = None;
-        store.scan(
-            Table::Revision,
-            (Bound::Excluded(&self.at), Bound::Included(end)),
-            Order::Asc,
-            &mut |key, record| {
-                let row = split_row_key(key).and_then(|at| Some((at, Row::decode(at.0, record)?)));
-                let Some(((revision, position), row)) = row else {
-                    error = Some(StateError::Corrupt("a row of the history cannot be decoded".into()));
-                    return ControlFlow::Break(());
-                };
-                candidates.push(Candidate {
-                    revision,
-                    position,
-                    key: row.key.to_vec(),
-                    is_first: row.version == 1 && !row.is_tombstone,
-                });
-                if candidates.len() >= budget {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                }
-            },
-        )?;
-        error.map_or(Ok(candidates), Err)
+        let range = (Bound::Excluded(&self.at[..]), Bound::Included(end));
+        try_scan(store, Table::Revision, range, Order::Asc, |key, record| {
+            let (revision, position) = split_row_key(key).ok_or_else(corrupt_row)?;
+            let row = Row::decode(revision, record).ok_or_else(corrupt_row)?;
+            candidates.push(Candidate {
+                revision,
+                position,
+                key: row.key.to_vec(),
+                is_first: row.version == 1 && !row.is_tombstone,
+            });
+            Ok(if candidates.len() >= budget {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            })
+        })?;
+        Ok(candidates)
     }
 }
 
@@ -133,25 +128,11 @@ fn collect(store: &dyn KvStore, candidate: &Candidate, is_kept: bool, batch: &mu
     let mut from = user.clone();
     from.extend_from_slice(&descending(*revision));
     let mut versions = Vec::new();
-    let mut is_corrupted = false;
-    store.scan(
-        Table::Index,
-        (Bound::Included(&from), Bound::Included(&end)),
-        Order::Asc,
-        &mut |index_key, record| match split_index_key(index_key).and_then(|(_, made)| Version::decode_index(made, record)) {
-            Some(version) => {
-                versions.push(version);
-                ControlFlow::Continue(())
-            }
-            None => {
-                is_corrupted = true;
-                ControlFlow::Break(())
-            }
-        },
-    )?;
-    if is_corrupted {
-        return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
-    }
+    let range = (Bound::Included(&from[..]), Bound::Included(&end[..]));
+    try_scan(store, Table::Index, range, Order::Asc, |index_key, record| {
+        versions.push(version_of(index_key, record)?);
+        Ok(ControlFlow::Continue(()))
+    })?;
     let own = versions.first().filter(|version| version.revision == *revision);
     if own.is_none_or(|own| own.position != *position) {
         // Overwritten within its revision. The overwriting row deletes the older versions.

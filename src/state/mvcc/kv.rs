@@ -34,13 +34,18 @@ fn newest_of_escaped(store: &dyn KvStore, at: u64, scratch: &mut Vec<u8>) -> Res
     scratch.extend_from_slice(&descending(at));
     let mut found = Ok(None);
     let visit = &mut |index_key: &[u8], record: &[u8]| {
-        let version = split_index_key(index_key).and_then(|(_, revision)| Version::decode_index(revision, record));
-        found = version.map(Some).ok_or_else(corrupt_index);
+        found = version_of(index_key, record).map(Some);
         ControlFlow::Break(())
     };
     store.scan(Table::Index, (Bound::Included(scratch), Bound::Included(&end)), Order::Asc, visit)?;
     scratch.truncate(user_len);
     found
+}
+
+/// Decodes a record of the key index.
+pub(in crate::state) fn version_of(index_key: &[u8], record: &[u8]) -> Result<Version, StateError> {
+    let version = split_index_key(index_key).and_then(|(_, revision)| Version::decode_index(revision, record));
+    version.ok_or_else(corrupt_index)
 }
 
 /// The row of a version.

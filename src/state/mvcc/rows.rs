@@ -13,6 +13,10 @@ const STEP_BYTES: usize = 256 << 10;
 /// Cost model: reading a row costs one index key, plus one for each multiple of this size.
 const BYTES_PER_KEY: u64 = 256;
 
+pub(super) fn corrupt_row() -> StateError {
+    StateError::Corrupt("a row of the history cannot be decoded".into())
+}
+
 /// Calls `visit` with each row and its length for the revisions `(after, until]`, in order. Returns `false` if `visit` breaks. `visit` must
 /// not call the store.
 pub(in crate::state) fn walk(
@@ -28,7 +32,7 @@ pub(in crate::state) fn walk(
         store.scan(Table::Revision, range, Order::Asc, &mut |at, record| {
             let row = split_row_key(at).and_then(|(revision, _)| Row::decode(revision, record));
             let Some(row) = row else {
-                is_whole = Err(StateError::Corrupt("a row of the history cannot be decoded".into()));
+                is_whole = Err(corrupt_row());
                 return ControlFlow::Break(());
             };
             if visit(&row, record.len()).is_break() {

@@ -144,7 +144,7 @@ impl StateReader {
             ControlFlow::Continue(())
         })?;
         if is_corrupted {
-            return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
+            return Err(kv::corrupt_index());
         }
         Ok(is_folder)
     }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use super::reader::StateReader;
 use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::KeySpan;
-use crate::state::mvcc::key::{descending, escaped, last_of, row_key, split_index_key, split_row_key};
+use crate::state::mvcc::key::{descending, escaped, last_of, row_key, split_row_key};
 use crate::state::mvcc::kv;
-use crate::state::mvcc::row::{Origin, Row, Version};
+use crate::state::mvcc::row::{Origin, Row};
 use crate::state::shared::Pin;
+use crate::state::tables::try_scan;
 use crate::state::watch::{RevisionEvents, Shareable, WatchFilter};
 use crate::store::{Order, Table};
 
@@ -122,34 +123,22 @@ impl StateReader {
         let store = &*self.shared.store;
         let user = escaped(key);
         let from = [&user[..], &descending(below.saturating_sub(1))].concat();
-        let (mut versions, mut has_more, mut is_corrupted) = (Vec::new(), false, false);
-        let visit = &mut |index_key: &[u8], record: &[u8]| {
-            let version = split_index_key(index_key).and_then(|(_, revision)| Version::decode_index(revision, record));
-            let Some(version) = version else {
-                is_corrupted = true;
-                return ControlFlow::Break(());
-            };
+        let (mut versions, mut has_more) = (Vec::new(), false);
+        let range = (Bound::Included(&from[..]), Bound::Included(&last_of(&user)[..]));
+        try_scan(store, Table::Index, range, Order::Asc, |index_key, record| {
+            let version = kv::version_of(index_key, record)?;
             if version.revision >= kept.oldest_changes || !version.is_tombstone {
                 if versions.len() >= query.limit {
                     has_more = true;
-                    return ControlFlow::Break(());
+                    return Ok(ControlFlow::Break(()));
                 }
                 versions.push(version);
             }
-            match version.revision <= kept.pin.revision {
+            Ok(match version.revision <= kept.pin.revision {
                 true => ControlFlow::Break(()),
                 false => ControlFlow::Continue(()),
-            }
-        };
-        store.scan(
-            Table::Index,
-            (Bound::Included(&from), Bound::Included(&last_of(&user))),
-            Order::Asc,
-            visit,
-        )?;
-        if is_corrupted {
-            return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
-        }
+            })
+        })?;
         let (mut rows, mut bytes) = (Rows::new(), 0);
         for version in versions {
             if bytes >= query.max_bytes {
@@ -177,27 +166,17 @@ impl StateReader {
             is_full: false,
         };
         while lower < upper && !walk.is_full {
-            let (mut seen, mut resume, mut damage) = (0, None, None);
-            self.shared.store.scan(
-                Table::Revision,
-                (Bound::Included(&lower), Bound::Excluded(&upper)),
-                Order::Desc,
-                &mut |key, record| {
-                    seen += 1;
-                    let flow = walk.see(key, record).unwrap_or_else(|error| {
-                        damage = Some(error);
-                        ControlFlow::Break(())
-                    });
-                    if flow.is_continue() && seen >= STEP_ROWS {
-                        resume = key.try_into().ok();
-                        return ControlFlow::Break(());
-                    }
-                    flow
-                },
-            )?;
-            if let Some(error) = damage {
-                return Err(error);
-            }
+            let (mut seen, mut resume) = (0, None);
+            let range = (Bound::Included(&lower[..]), Bound::Excluded(&upper[..]));
+            try_scan(&*self.shared.store, Table::Revision, range, Order::Desc, |key, record| {
+                seen += 1;
+                let flow = walk.see(key, record)?;
+                if flow.is_continue() && seen >= STEP_ROWS {
+                    resume = key.try_into().ok();
+                    return Ok(ControlFlow::Break(()));
+                }
+                Ok(flow)
+            })?;
             let Some(reached) = resume else { break };
             upper = reached;
         }

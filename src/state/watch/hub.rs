@@ -72,9 +72,9 @@ enum Kind {
 
 impl Kind {
     fn of(span: &KeySpan) -> Kind {
-        if *span == KeySpan::single(&span.start) {
+        if span.is_single() {
             Kind::Single
-        } else if *span == KeySpan::prefix(&span.start) {
+        } else if span.is_prefix() {
             Kind::Prefix(span.start.len())
         } else {
             Kind::Range

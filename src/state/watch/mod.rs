@@ -17,6 +17,7 @@ use super::mvcc::key::{row_key, split_row_key};
 use super::mvcc::kv;
 use super::mvcc::row::{Row, key_value, share};
 use super::shared::{Epoch, StateShared};
+use crate::state::tables::try_scan;
 use crate::store::{KvStore, Order, Table};
 
 /// Maximum number of revisions per batch.
@@ -584,37 +585,22 @@ fn history_step(store: &dyn KvStore, after: u64, until: u64, span: &KeySpan) -> 
         seen_until: until,
     };
     let (mut rows, mut bytes, mut last) = (0, 0, after);
-    let mut error = None;
     let bounds = (row_key(after.saturating_add(1), 0), row_key(until, u32::MAX));
-    store.scan(
-        Table::Revision,
-        (Bound::Included(&bounds.0), Bound::Included(&bounds.1)),
-        Order::Asc,
-        &mut |key, record| {
-            let Some((revision, _)) = split_row_key(key) else {
-                error = Some(StateError::Corrupt("a key of the history cannot be decoded".into()));
-                return ControlFlow::Break(());
-            };
-            let is_full = rows >= STEP_ROWS || bytes >= BATCH_BYTES;
-            let meets = (rows >= STEP_ROWS / 2 || bytes >= BATCH_BYTES / 2) && last.is_multiple_of(BATCH_ALIGNMENT);
-            if revision != last && (is_full || meets) {
-                step.seen_until = last;
-                return ControlFlow::Break(());
-            }
-            (rows, last) = (rows + 1, revision);
-            match Row::checked(revision, record) {
-                Ok(row) if span.contains(row.key) => {
-                    bytes += record.len();
-                    step.changes.entry(revision).or_default().push(record.into());
-                    ControlFlow::Continue(())
-                }
-                Ok(_) => ControlFlow::Continue(()),
-                Err(damage) => {
-                    error = Some(damage);
-                    ControlFlow::Break(())
-                }
-            }
-        },
-    )?;
-    error.map_or(Ok(step), Err)
+    let range = (Bound::Included(&bounds.0[..]), Bound::Included(&bounds.1[..]));
+    try_scan(store, Table::Revision, range, Order::Asc, |key, record| {
+        let (revision, _) = split_row_key(key).ok_or_else(|| StateError::Corrupt("a key of the history cannot be decoded".into()))?;
+        let is_full = rows >= STEP_ROWS || bytes >= BATCH_BYTES;
+        let meets = (rows >= STEP_ROWS / 2 || bytes >= BATCH_BYTES / 2) && last.is_multiple_of(BATCH_ALIGNMENT);
+        if revision != last && (is_full || meets) {
+            step.seen_until = last;
+            return Ok(ControlFlow::Break(()));
+        }
+        (rows, last) = (rows + 1, revision);
+        if span.contains(Row::checked(revision, record)?.key) {
+            bytes += record.len();
+            step.changes.entry(revision).or_default().push(record.into());
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(step)
 }

@@ -46,7 +46,7 @@ impl Client {
         let (user, password) = (user.to_owned(), password.to_owned());
         let body = json::to_bytes(&Login { user, password })?;
         let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/login"), body);
-        self.answer(&call).await?.json()
+        self.fetch(&call).await
     }
 
     /// Revokes this client's token and returns its ID.
@@ -65,7 +65,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn auth_status(&self) -> Result<Value, ClientError> {
-        self.answer(&self.reading(Target::new("/v1/auth"))).await?.json()
+        self.fetch(&self.reading(Target::new("/v1/auth"))).await
     }
 
     /// Enables or disables authentication. Returns warnings about insecure listeners of the responding member.
@@ -75,7 +75,7 @@ impl Client {
     pub async fn enable_auth(&self, enabled: bool) -> Result<Vec<String>, ClientError> {
         let body = json::to_bytes(&EnableAuth { enabled })?;
         let call = ClientRequest::once(Method::PUT, Target::new("/v1/auth"), body).harmless();
-        let AuthStatus { warnings, .. } = self.answer(&call).await?.json()?;
+        let AuthStatus { warnings, .. } = self.fetch(&call).await?;
         Ok(warnings)
     }
 
@@ -89,7 +89,7 @@ impl Client {
             body["user"] = user.into();
         }
         let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/check"), json::to_bytes(&body)?).harmless();
-        self.answer(&call).await?.json()
+        self.fetch(&call).await
     }
 
     /// Lists all users.
@@ -97,7 +97,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn users(&self) -> Result<Vec<User>, ClientError> {
-        let lists: Lists = self.answer(&self.reading(Target::new("/v1/auth/users"))).await?.json()?;
+        let lists: Lists = self.fetch(&self.reading(Target::new("/v1/auth/users"))).await?;
         Ok(lists.users)
     }
 
@@ -136,7 +136,7 @@ impl Client {
             ..UserUpdate::default()
         };
         let call = ClientRequest::once(Method::PATCH, user_target(name), json::to_bytes(&body)?);
-        self.answer(&call).await?.json()
+        self.fetch(&call).await
     }
 
     /// Returns the name of the authenticated user, or `None` if authentication is disabled.
@@ -144,7 +144,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn own_name(&self) -> Result<Option<String>, ClientError> {
-        let own: Value = self.answer(&self.reading(Target::new("/v1/auth/me"))).await?.json()?;
+        let own: Value = self.fetch(&self.reading(Target::new("/v1/auth/me"))).await?;
         Ok(own["user"].as_str().map(str::to_owned))
     }
 
@@ -168,7 +168,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Can fail with `user_not_found` or `last_admin`.
     pub async fn remove_user(&self, name: &str) -> Result<(), ClientError> {
-        self.answer(&ClientRequest::once(Method::DELETE, user_target(name), ""))
+        self.send(&ClientRequest::once(Method::DELETE, user_target(name), ""))
             .await
             .map(drop)
     }
@@ -178,7 +178,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn roles(&self) -> Result<Vec<Role>, ClientError> {
-        let lists: Lists = self.answer(&self.reading(Target::new("/v1/auth/roles"))).await?.json()?;
+        let lists: Lists = self.fetch(&self.reading(Target::new("/v1/auth/roles"))).await?;
         Ok(lists.roles)
     }
 
@@ -207,7 +207,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Fails with `role_not_found` for an unknown role.
     pub async fn remove_role(&self, name: &str) -> Result<(), ClientError> {
-        self.answer(&ClientRequest::once(Method::DELETE, role_target(name), ""))
+        self.send(&ClientRequest::once(Method::DELETE, role_target(name), ""))
             .await
             .map(drop)
     }
@@ -217,7 +217,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn tokens(&self) -> Result<Vec<Token>, ClientError> {
-        let lists: Lists = self.answer(&self.reading(Target::new("/v1/auth/tokens"))).await?.json()?;
+        let lists: Lists = self.fetch(&self.reading(Target::new("/v1/auth/tokens"))).await?;
         Ok(lists.tokens)
     }
 
@@ -244,7 +244,7 @@ impl Client {
             body["ttl"] = ttl.as_secs_f64().into();
         }
         let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/tokens"), json::to_bytes(&body)?);
-        let CreatedToken { token, ttl } = self.answer(&call).await?.json()?;
+        let CreatedToken { token, ttl } = self.fetch(&call).await?;
         Ok((token, ttl.and_then(|seconds| Duration::try_from_secs_f64(seconds.as_f64()?).ok())))
     }
 
@@ -254,12 +254,12 @@ impl Client {
     /// See [`ClientError`]. Fails with `token_not_found` for an unknown ID.
     pub async fn remove_token(&self, id: &str) -> Result<(), ClientError> {
         let target = Target::new(&format!("/v1/auth/tokens/{}", percent_encode(id.as_bytes())));
-        self.answer(&ClientRequest::once(Method::DELETE, target, "")).await.map(drop)
+        self.send(&ClientRequest::once(Method::DELETE, target, "")).await.map(drop)
     }
 
     async fn add<T: DeserializeOwned>(&self, target: &Target, body: &impl Serialize) -> Result<Option<T>, ClientError> {
         let call = ClientRequest::once(Method::PUT, target.clone(), json::to_bytes(body)?).header(header::IF_NONE_MATCH, "*")?;
-        match self.answer(&call).await {
+        match self.send(&call).await {
             Ok(answer) => answer.json().map(Some),
             Err(error) if is_changed(&error) => Ok(None),
             Err(error) => Err(error),
@@ -269,12 +269,12 @@ impl Client {
     /// Performs a read-modify-write with `If-Match` and retries on conflicts.
     async fn edit<T: DeserializeOwned, B: Serialize>(&self, target: &Target, edit: impl Fn(&mut T) -> B) -> Result<T, ClientError> {
         for left in (0..EDITS).rev() {
-            let found = self.answer(&self.reading(target.clone())).await?;
+            let found = self.send(&self.reading(target.clone())).await?;
             let tag = found.headers.get(header::ETAG).cloned();
             let tag = tag.ok_or_else(|| ClientError::Protocol("no ETag".to_owned()))?;
             let body = edit(&mut found.json()?);
             let call = ClientRequest::once(Method::PUT, target.clone(), json::to_bytes(&body)?).header(header::IF_MATCH, tag)?;
-            match self.answer(&call).await {
+            match self.send(&call).await {
                 Err(error) if is_changed(&error) && left > 0 => {}
                 answer => return answer?.json(),
             }

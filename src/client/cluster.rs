@@ -14,7 +14,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn members(&self) -> Result<Members, ClientError> {
-        self.answer(&self.reading(Target::new("/members"))).await?.json()
+        self.fetch(&self.reading(Target::new("/members"))).await
     }
 
     /// Adds a member. The flag is `false` if the member already exists with this address.
@@ -23,14 +23,14 @@ impl Client {
     /// See [`ClientError`]. Can fail with 409 `member_exists`, `member_id_used` or `change_in_progress`.
     pub async fn add_member(&self, member: &NewMember) -> Result<(Member, bool), ClientError> {
         let call = ClientRequest::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
-        let answer = self.answer(&call).await?;
+        let answer = self.send(&call).await?;
         Ok((answer.json()?, answer.status == http::StatusCode::CREATED))
     }
 
     /// Registers a joining member. The body contains the fields of [`NewMember`] and the member's incarnation.
     pub(crate) async fn register(&self, member: &Value) -> Result<Member, ClientError> {
         let call = ClientRequest::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
-        self.answer(&call).await?.json()
+        self.fetch(&call).await
     }
 
     /// Removes a member permanently. `force` removes it even if the remaining members have no healthy quorum.
@@ -40,7 +40,7 @@ impl Client {
     pub async fn remove_member(&self, id: u64, force: bool) -> Result<(), ClientError> {
         let mut target = Target::new(&format!("/members/{id}"));
         target.set_flag("force", force);
-        self.answer(&ClientRequest::once(Method::DELETE, target, "")).await?;
+        self.send(&ClientRequest::once(Method::DELETE, target, "")).await?;
         Ok(())
     }
 
@@ -50,7 +50,7 @@ impl Client {
     /// See [`ClientError`]; 409 `not_a_learner`, or `unsafe_change` if it is not caught up.
     pub async fn promote_member(&self, id: u64) -> Result<Member, ClientError> {
         let target = Target::new(&format!("/members/{id}/promote"));
-        self.answer(&ClientRequest::once(Method::POST, target, "")).await?.json()
+        self.fetch(&ClientRequest::once(Method::POST, target, "")).await
     }
 
     /// Updates the `peer_url`, `client_url` or `name` of a member.
@@ -60,7 +60,7 @@ impl Client {
     pub async fn update_member(&self, id: u64, fields: &Value) -> Result<Member, ClientError> {
         let target = Target::new(&format!("/members/{id}"));
         let call = ClientRequest::once(Method::PATCH, target, json::to_bytes(fields)?).harmless();
-        self.answer(&call).await?.json()
+        self.fetch(&call).await
     }
 
     /// Replaces a member. The flag is `false` if the replacement is still in progress.
@@ -70,7 +70,7 @@ impl Client {
     pub async fn replace_member(&self, remove: u64, add: &NewMember) -> Result<(Member, bool), ClientError> {
         let body = json::to_bytes(&json!({"remove": remove, "add": add}))?;
         let answer = self
-            .answer(&ClientRequest::once(Method::POST, Target::new("/members/replace"), body))
+            .send(&ClientRequest::once(Method::POST, Target::new("/members/replace"), body))
             .await?;
         Ok((answer.json()?, answer.status != http::StatusCode::ACCEPTED))
     }
@@ -80,7 +80,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Can fail with `no_leader`.
     pub async fn leader(&self) -> Result<Leader, ClientError> {
-        self.answer(&self.reading(Target::new("/leader"))).await?.json()
+        self.fetch(&self.reading(Target::new("/leader"))).await
     }
 
     /// Transfers leadership to a member and waits until it is the leader.
@@ -89,9 +89,8 @@ impl Client {
     /// See [`ClientError`].
     pub async fn transfer_leader(&self, id: u64) -> Result<Leader, ClientError> {
         let body = json::to_bytes(&Transfer { id })?;
-        self.answer(&ClientRequest::once(Method::POST, Target::new("/leader"), body).harmless())
-            .await?
-            .json()
+        self.fetch(&ClientRequest::once(Method::POST, Target::new("/leader"), body).harmless())
+            .await
     }
 
     /// Returns the status of the responding member.
@@ -99,7 +98,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn status(&self) -> Result<Value, ClientError> {
-        self.answer(&ClientRequest::read(Target::new("/status")).untimed()).await?.json()
+        self.fetch(&ClientRequest::read(Target::new("/status")).untimed()).await
     }
 
     /// Checks that a linearizable read succeeds.
@@ -107,7 +106,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn health(&self) -> Result<Value, ClientError> {
-        self.answer(&ClientRequest::read(Target::new("/health"))).await?.json()
+        self.fetch(&ClientRequest::read(Target::new("/health"))).await
     }
 
     /// Checks that the member's process is running.
@@ -115,7 +114,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn live(&self) -> Result<(), ClientError> {
-        self.answer(&ClientRequest::read(Target::new("/livez")).untimed()).await.map(drop)
+        self.send(&ClientRequest::read(Target::new("/livez")).untimed()).await.map(drop)
     }
 
     /// Checks that the responding member has a leader and has caught up.
@@ -123,7 +122,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn ready(&self) -> Result<(), ClientError> {
-        self.answer(&ClientRequest::read(Target::new("/readyz")).untimed()).await.map(drop)
+        self.send(&ClientRequest::read(Target::new("/readyz")).untimed()).await.map(drop)
     }
 
     /// Compacts the history before a revision and returns the JSON response.
@@ -132,9 +131,8 @@ impl Client {
     /// See [`ClientError`].
     pub async fn compact(&self, revision: u64) -> Result<Value, ClientError> {
         let body = json::to_bytes(&Compact { revision, leap: false })?;
-        self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/compact"), body))
-            .await?
-            .json()
+        self.fetch(&ClientRequest::keyed(Method::POST, Target::new("/v1/compact"), body))
+            .await
     }
 
     /// Jumps to a later revision and compacts all history. After a migration, clients that use a revision of the previous store get
@@ -144,9 +142,8 @@ impl Client {
     /// See [`ClientError`].
     pub async fn leap(&self, revision: u64) -> Result<Value, ClientError> {
         let body = json::to_bytes(&Compact { revision, leap: true })?;
-        self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/compact"), body))
-            .await?
-            .json()
+        self.fetch(&ClientRequest::keyed(Method::POST, Target::new("/v1/compact"), body))
+            .await
     }
 
     /// Returns the hash of the store at a revision (by default the current revision): `{"revision","hash"}`.
@@ -156,7 +153,7 @@ impl Client {
     pub async fn hash(&self, revision: Option<u64>) -> Result<Value, ClientError> {
         let mut target = Target::new("/v1/hash");
         target.set_number("revision", revision);
-        self.answer(&self.reading(target)).await?.json()
+        self.fetch(&self.reading(target)).await
     }
 
     /// Streams a consistent snapshot. The stream includes a checksum.

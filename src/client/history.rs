@@ -45,6 +45,6 @@ impl Client {
         if options.keys_only {
             target.set("values", "false");
         }
-        self.answer(&self.reading(target)).await?.json()
+        self.fetch(&self.reading(target)).await
     }
 }

@@ -159,7 +159,7 @@ impl Client {
         target.set_number("lease", options.lease);
         target.set_flag("prev", options.prev);
         let call = options.condition.apply(ClientRequest::keyed(Method::PUT, target, value))?;
-        let answer = self.answer(&call).await?;
+        let answer = self.send(&call).await?;
         if !options.prev {
             let created = answer.status == StatusCode::CREATED;
             let revision = answer.revision()?;
@@ -194,7 +194,7 @@ impl Client {
         target.set_number("revision", options.revision);
         target.set_number("min_revision", options.min_revision);
         let call = self.reading(target).accept("application/json");
-        found(self.answer(&call).await.and_then(|answer| answer.json()))
+        found(self.send(&call).await.and_then(|answer| answer.json()))
     }
 
     /// Waits up to `wait` until the key's revision differs from `seen`. Without `seen`, waits for the next change, and can miss a change
@@ -208,7 +208,7 @@ impl Client {
         if let Some(seen) = seen {
             call = call.header(header::IF_NONE_MATCH, format!("\"{seen}-json\""))?;
         }
-        match self.answer(&call).await {
+        match self.send(&call).await {
             Ok(answer) if answer.status == StatusCode::NOT_MODIFIED => Ok(Waited::TimedOut),
             Ok(answer) => answer.json().map(Waited::Changed),
             Err(error) if error.code() == Some("not_found") => Ok(Waited::Absent),
@@ -222,7 +222,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn delete(&self, key: &[u8], condition: Condition) -> Result<Option<Deleted>, ClientError> {
         let call = ClientRequest::keyed(Method::DELETE, Target::key(check(key)?), Bytes::new());
-        let answer = self.answer(&condition.apply(call)?).await;
+        let answer = self.send(&condition.apply(call)?).await;
         let revision = found(answer.and_then(|answer| answer.revision()))?;
         Ok(revision.map(|revision| Deleted { revision, deleted: 1 }))
     }
@@ -234,9 +234,7 @@ impl Client {
     pub async fn delete_range(&self, range: &Range) -> Result<Deleted, ClientError> {
         let mut target = Target::new("/v1/kv");
         range.set(&mut target);
-        self.answer(&ClientRequest::keyed(Method::DELETE, target, Bytes::new()))
-            .await?
-            .json()
+        self.fetch(&ClientRequest::keyed(Method::DELETE, target, Bytes::new())).await
     }
 
     /// Returns one page of a key range.
@@ -244,7 +242,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Fails with `compacted` if the revision is no longer available.
     pub async fn list(&self, range: &Range, options: &ListOptions) -> Result<Page, ClientError> {
-        self.answer(&self.list_call(range, options)).await?.json()
+        self.fetch(&self.list_call(range, options)).await
     }
 
     pub(super) fn list_call(&self, range: &Range, options: &ListOptions) -> ClientRequest {
@@ -269,7 +267,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn txn(&self, txn: &Value) -> Result<Value, ClientError> {
         let call = ClientRequest::keyed(Method::POST, Target::new("/v1/txn"), json::to_bytes(txn)?);
-        self.answer(&call).await?.json()
+        self.fetch(&call).await
     }
 
     /// Builds a read with this client's consistency level.

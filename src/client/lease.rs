@@ -37,9 +37,8 @@ impl Client {
     async fn grant(&self, id: Option<LeaseId>, ttl: Duration) -> Result<Lease, ClientError> {
         let ttl = ttl.as_secs_f64();
         let body = json::to_bytes(&Grant { ttl, id })?;
-        self.answer(&ClientRequest::keyed(Method::POST, Target::new("/v1/leases"), body))
-            .await?
-            .json()
+        self.fetch(&ClientRequest::keyed(Method::POST, Target::new("/v1/leases"), body))
+            .await
     }
 
     /// Lists all leases.
@@ -47,7 +46,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn leases(&self) -> Result<Vec<LeaseDetail>, ClientError> {
-        let leases: Leases = self.answer(&self.reading(Target::new("/v1/leases"))).await?.json()?;
+        let leases: Leases = self.fetch(&self.reading(Target::new("/v1/leases"))).await?;
         Ok(leases.leases)
     }
 
@@ -56,7 +55,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Can fail with `lease_not_found`.
     pub async fn lease(&self, id: &str) -> Result<LeaseDetail, ClientError> {
-        self.answer(&self.reading(lease_target(id, ""))).await?.json()
+        self.fetch(&self.reading(lease_target(id, ""))).await
     }
 
     /// Renews a lease.
@@ -65,7 +64,7 @@ impl Client {
     /// See [`ClientError`]. Fails with `lease_not_found` if the lease has expired or was revoked.
     pub async fn keep_lease_alive(&self, id: &str) -> Result<Lease, ClientError> {
         let call = ClientRequest::once(Method::POST, lease_target(id, "/keepalive"), Bytes::new()).harmless();
-        self.answer(&call).await?.json()
+        self.fetch(&call).await
     }
 
     /// Renews a lease and limits its remaining TTL to `left`.
@@ -75,9 +74,8 @@ impl Client {
     pub async fn keep_lease_alive_for(&self, id: &str, left: Duration) -> Result<Lease, ClientError> {
         let mut target = lease_target(id, "/keepalive");
         target.set("remaining", millis(left));
-        self.answer(&ClientRequest::once(Method::POST, target, Bytes::new()).harmless())
-            .await?
-            .json()
+        self.fetch(&ClientRequest::once(Method::POST, target, Bytes::new()).harmless())
+            .await
     }
 
     /// Revokes a lease and deletes its keys in one revision.
@@ -85,7 +83,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Can fail with `lease_not_found`.
     pub async fn revoke_lease(&self, id: &str) -> Result<(), ClientError> {
-        self.answer(&ClientRequest::keyed(Method::DELETE, lease_target(id, ""), Bytes::new()))
+        self.send(&ClientRequest::keyed(Method::DELETE, lease_target(id, ""), Bytes::new()))
             .await?;
         Ok(())
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use hyper::body::Incoming;
 use rand::RngExt as _;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::connection::{Failure, Received, read_whole};
@@ -151,7 +152,7 @@ impl RawResponse {
         number(&self.headers, "metcd-revision").ok_or_else(|| ClientError::Protocol("no Metcd-Revision".to_owned()))
     }
 
-    pub(super) fn json<T: serde::de::DeserializeOwned>(&self) -> Result<T, ClientError> {
+    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ClientError> {
         json::parse(&self.body)
     }
 }
@@ -187,8 +188,13 @@ struct Attempts {
 }
 
 impl Client {
+    /// Sends a request and parses the JSON response.
+    pub(super) async fn fetch<T: DeserializeOwned>(&self, call: &ClientRequest) -> Result<T, ClientError> {
+        self.send(call).await?.json()
+    }
+
     /// Sends a request and buffers the response. Any status except 2xx and 304 is an error.
-    pub(super) async fn answer(&self, call: &ClientRequest) -> Result<RawResponse, ClientError> {
+    pub(super) async fn send(&self, call: &ClientRequest) -> Result<RawResponse, ClientError> {
         self.repeat(call, async |client, call, endpoint, until| {
             let received = client.attempt(call, endpoint, until).await?;
             let Received { status, headers, body } = received;

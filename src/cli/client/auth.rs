@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::args::{Keys, PrefixFlag, bytes, duration, warn_of_wildcard};
-use super::output::{self, Format, Table, argument, hint, warn};
+use super::output::{self, Format, argument, hint, warn};
 use super::{Session, password, print};
 use crate::cli::CliError;
 use crate::client::{NewToken, Role, Token, User};
@@ -303,22 +303,9 @@ pub(super) async fn user(session: &Session, command: &UserCommand) -> Result<(),
 }
 
 fn users(session: &Session, users: &[User]) -> Result<(), CliError> {
-    match session.format {
-        Format::Json => output::json(&json!({"users": users})),
-        Format::Plain => print(
-            &users
-                .iter()
-                .map(|user| format!("{} {}\n", user.name, user.roles.join(",")).replace(" \n", "\n"))
-                .collect::<String>(),
-        ),
-        Format::Table => {
-            let mut table = Table::new(&["USER", "ROLES"]);
-            for user in users {
-                table.row([user.name.clone(), user.roles.join(" ")]);
-            }
-            table.print()
-        }
-    }
+    let line = |user: &User| format!("{} {}", user.name, user.roles.join(","));
+    let cells = |user: &User| [user.name.clone(), user.roles.join(" ")];
+    session.show_list(&json!({"users": users}), users, line, ["USER", "ROLES"], cells)
 }
 
 pub(super) async fn role(session: &Session, command: &RoleCommand) -> Result<(), CliError> {
@@ -372,22 +359,9 @@ fn roles(session: &Session, roles: &[Role]) -> Result<(), CliError> {
         true => "(built in)".to_owned(),
         false => role.permissions.iter().map(in_words).collect::<Vec<_>>().join(", "),
     };
-    match session.format {
-        Format::Json => output::json(&json!({"roles": roles})),
-        Format::Plain => print(
-            &roles
-                .iter()
-                .map(|role| format!("{} {}\n", role.name, permitted(role)).replace(" \n", "\n"))
-                .collect::<String>(),
-        ),
-        Format::Table => {
-            let mut table = Table::new(&["ROLE", "PERMISSIONS"]);
-            for role in roles {
-                table.row([role.name.clone(), permitted(role)]);
-            }
-            table.print()
-        }
-    }
+    let line = |role: &Role| format!("{} {}", role.name, permitted(role));
+    let cells = |role: &Role| [role.name.clone(), permitted(role)];
+    session.show_list(&json!({"roles": roles}), roles, line, ["ROLE", "PERMISSIONS"], cells)
 }
 
 /// Formats a permission, such as `read key a` or `write prefix a/`.
@@ -434,31 +408,15 @@ fn tokens(session: &Session, tokens: &[Token]) -> Result<(), CliError> {
             .remaining
             .map_or_else(|| "no expiry".to_owned(), |left| output::age(left as u64))
     };
-    match session.format {
-        Format::Json => output::json(&json!({"tokens": tokens})),
-        Format::Plain => print(
-            &tokens
-                .iter()
-                .map(|token| format!("{} {} {}\n", token.id, token.user, token.label).replace(" \n", "\n"))
-                .collect::<String>(),
-        ),
-        Format::Table => {
-            let mut table = Table::new(&["ID", "USER", "VALID", "LABEL"]);
-            for token in tokens {
-                table.row([token.id.clone(), token.user.clone(), left(token), token.label.clone()]);
-            }
-            table.print()
-        }
-    }
+    let line = |token: &Token| format!("{} {} {}", token.id, token.user, token.label);
+    let cells = |token: &Token| [token.id.clone(), token.user.clone(), left(token), token.label.clone()];
+    session.show_list(&json!({"tokens": tokens}), tokens, line, ["ID", "USER", "VALID", "LABEL"], cells)
 }
 
 /// Prints a new token. The plain format contains only the token, for use in scripts.
 pub(super) fn show_new(session: &Session, token: &NewToken) -> Result<(), CliError> {
-    match session.format {
-        Format::Json => output::json(token),
-        Format::Plain => print(&format!("{}\n", token.token)),
-        Format::Table => output::row(["ID", "USER", "TOKEN"], [token.id.clone(), token.user.clone(), token.token.clone()]),
-    }
+    let NewToken { id, user, token: secret } = token;
+    session.show(token, secret, [("ID", id), ("USER", user), ("TOKEN", secret)])
 }
 
 pub(super) fn say(session: &Session, text: &str, value: &Value) -> Result<(), CliError> {

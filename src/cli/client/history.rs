@@ -193,9 +193,5 @@ pub(super) async fn restore(session: &Session, args: &RestoreArgs) -> Result<(),
         ..PutOptions::default()
     };
     let put = session.client.put_with(key, old.value, &options).await?;
-    match session.format {
-        Format::Json => output::json(&put),
-        Format::Plain => print(&format!("revision {}\n", put.revision)),
-        Format::Table => output::row(["REVISION"], [put.revision.to_string()]),
-    }
+    session.show(&put, &format!("revision {}", put.revision), [("REVISION", &put.revision)])
 }

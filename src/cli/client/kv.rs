@@ -315,11 +315,7 @@ pub(super) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliErro
         (Format::Json, _) => output::json(&deleted),
         (Format::Plain, Keys::Prefix(_)) => print(&format!("deleted {}, revision {}\n", deleted.deleted, deleted.revision)),
         (Format::Plain, Keys::One(_)) => print(&format!("revision {}\n", deleted.revision)),
-        (Format::Table, _) => {
-            let mut table = Table::new(&["REVISION", "DELETED"]);
-            table.row([deleted.revision.to_string(), deleted.deleted.to_string()]);
-            table.print()
-        }
+        (Format::Table, _) => output::row(["REVISION", "DELETED"], [deleted.revision.to_string(), deleted.deleted.to_string()]),
     }?;
     if let Keys::Prefix(typed) = keys
         && deleted.deleted > 0

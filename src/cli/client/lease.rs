@@ -6,7 +6,7 @@ use clap::Subcommand;
 use tokio::time::sleep;
 
 use super::args::{duration, lease_id};
-use super::output::{self, Format, Table};
+use super::output::{self, Format};
 use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::{Lease, LeaseDetail};
@@ -59,44 +59,28 @@ pub(super) async fn run(session: &Session, command: &LeaseCommand) -> Result<(),
         LeaseCommand::Revoke { id } => {
             let id = id.to_string();
             session.client.revoke_lease(&id).await?;
-            match session.format {
-                Format::Json => output::json(&serde_json::json!({"id": id, "revoked": true})),
-                Format::Plain => print(&format!("lease {id} revoked\n")),
-                Format::Table => output::row(["ID", "REVOKED"], [id, "true".to_owned()]),
-            }
+            let json = serde_json::json!({"id": id, "revoked": true});
+            session.show(&json, &format!("lease {id} revoked"), [("ID", &id), ("REVOKED", &true)])
         }
     }
 }
 
 async fn grant(session: &Session, ttl: Duration) -> Result<(), CliError> {
     let lease = session.client.grant_lease(ttl).await?;
-    match session.format {
-        Format::Json => output::json(&lease),
-        Format::Plain => print(&format!("{}\n", lease.id)),
-        Format::Table => output::row(["ID", "TTL"], [lease.id, seconds(lease.ttl)]),
-    }
+    session.show(&lease, &lease.id, [("ID", &lease.id), ("TTL", &seconds(lease.ttl))])
 }
 
 fn list(session: &Session, leases: &[LeaseDetail]) -> Result<(), CliError> {
-    match session.format {
-        // The list response does not include attached keys.
-        Format::Json => {
-            let mut listed = serde_json::json!({"leases": leases});
-            for lease in listed["leases"].as_array_mut().into_iter().flatten() {
-                lease.as_object_mut().and_then(|lease| lease.shift_remove("keys"));
-            }
-            output::json(&listed)
-        }
-        Format::Plain => print(&leases.iter().map(|lease| format!("{}\n", lease.id)).collect::<String>()),
-        Format::Table => {
-            let mut table = Table::new(&["ID", "TTL", "CREATED BY"]);
-            for lease in leases {
-                let owner = if lease.owned { "put --ttl" } else { "lease grant" };
-                table.row([lease.id.clone(), seconds(lease.ttl), owner.to_owned()]);
-            }
-            table.print()
-        }
+    let mut json = serde_json::json!({"leases": leases});
+    // The list response does not include attached keys.
+    for lease in json["leases"].as_array_mut().into_iter().flatten() {
+        lease.as_object_mut().and_then(|lease| lease.shift_remove("keys"));
     }
+    let cells = |lease: &LeaseDetail| {
+        let owner = if lease.owned { "put --ttl" } else { "lease grant" };
+        [lease.id.clone(), seconds(lease.ttl), owner.to_owned()]
+    };
+    session.show_list(&json, leases, |lease| lease.id.clone(), ["ID", "TTL", "CREATED BY"], cells)
 }
 
 fn show(session: &Session, lease: &LeaseDetail) -> Result<(), CliError> {
@@ -122,11 +106,8 @@ fn show(session: &Session, lease: &LeaseDetail) -> Result<(), CliError> {
 async fn keep_alive(session: &Session, id: &str, forever: bool) -> Result<(), CliError> {
     loop {
         let lease = session.client.keep_lease_alive(id).await?;
-        match session.format {
-            Format::Json => output::json(&lease)?,
-            Format::Plain => print(&format!("lease {id} renewed, TTL {}\n", seconds(lease.ttl)))?,
-            Format::Table => output::row(["ID", "TTL"], [id.to_owned(), seconds(lease.ttl)])?,
-        }
+        let ttl = seconds(lease.ttl);
+        session.show(&lease, &format!("lease {id} renewed, TTL {ttl}"), [("ID", &id), ("TTL", &ttl)])?;
         if !forever {
             return Ok(());
         }

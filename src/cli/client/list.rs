@@ -8,7 +8,7 @@ use serde_json::json;
 use super::args::{PrefixFlag, bytes, warn_of_unmatched_wildcard};
 use super::kv::table;
 use super::output::{self, Format, push_key, visible};
-use super::{Session, print, print_bytes};
+use super::{Session, print_bytes};
 use crate::cli::CliError;
 use crate::client::{KeyValue, ListOptions, Range};
 
@@ -144,11 +144,8 @@ fn not_all(limit: Option<u64>, count: u64) -> Option<String> {
 }
 
 fn count(session: &Session, revision: u64, count: u64) -> Result<(), CliError> {
-    match session.format {
-        Format::Json => output::json(&json!({"revision": revision, "count": count})),
-        Format::Plain => print(&format!("{count}\n")),
-        Format::Table => output::row(["REVISION", "COUNT"], [revision.to_string(), count.to_string()]),
-    }
+    let json = json!({"revision": revision, "count": count});
+    session.show(&json, &count.to_string(), [("REVISION", &revision), ("COUNT", &count)])
 }
 
 fn print_plain(kvs: &[KeyValue], values: bool) -> Result<(), CliError> {

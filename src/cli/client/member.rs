@@ -166,11 +166,9 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<()
         }
         MemberCommand::Remove(args) => {
             client.remove_member(args.id, args.force).await.map_err(change_failed)?;
-            match session.format {
-                Format::Json => output::json(&serde_json::json!({"id": args.id, "removed": true})),
-                Format::Plain => print(&format!("member {} removed\n", args.id)),
-                Format::Table => output::row(["ID", "REMOVED"], [args.id.to_string(), "true".to_owned()]),
-            }
+            let json = serde_json::json!({"id": args.id, "removed": true});
+            let line = format!("member {} removed", args.id);
+            session.show(&json, &line, [("ID", &args.id), ("REMOVED", &true)])
         }
         MemberCommand::Promote { id } => show(session, "promoted", &client.promote_member(*id).await.map_err(change_failed)?),
         MemberCommand::Update(args) => {
@@ -270,13 +268,5 @@ pub(super) async fn leader(session: &Session, command: &LeaderCommand) -> Result
     };
     let Leader { id, term, client_url } = &leader;
     let url = client_url.as_deref().unwrap_or("-");
-    match session.format {
-        Format::Json => output::json(&leader),
-        Format::Plain => print(&format!("{id}\n")),
-        Format::Table => {
-            let mut table = Table::new(&["ID", "TERM", "CLIENT"]);
-            table.row([id.to_string(), term.to_string(), url.to_owned()]);
-            table.print()
-        }
-    }
+    session.show(&leader, &id.to_string(), [("ID", id), ("TERM", term), ("CLIENT", &url)])
 }

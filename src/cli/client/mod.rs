@@ -24,9 +24,11 @@ mod txn;
 mod undo;
 mod watch;
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use clap::Subcommand;
+use serde::Serialize;
 
 pub use args::{CLIENT_OPTIONS, ClientArgs};
 
@@ -151,6 +153,40 @@ struct Session {
 }
 
 impl Session {
+    /// Prints a result in the selected format: as JSON, as one line, or as a table with one row of named cells.
+    fn show<const N: usize>(&self, json: &impl Serialize, line: &str, row: [(&'static str, &dyn Display); N]) -> Result<(), CliError> {
+        match self.format {
+            Format::Json => output::json(json),
+            Format::Plain => super::print(&format!("{line}\n")),
+            Format::Table => output::row(row.map(|(column, _)| column), row.map(|(_, cell)| cell.to_string())),
+        }
+    }
+
+    /// Prints a list in the selected format. `line` formats an item for the plain format, and `cells` for the table.
+    fn show_list<T, const N: usize>(
+        &self,
+        json: &impl Serialize,
+        items: &[T],
+        line: impl Fn(&T) -> String,
+        columns: [&'static str; N],
+        cells: impl Fn(&T) -> [String; N],
+    ) -> Result<(), CliError> {
+        match self.format {
+            Format::Json => output::json(json),
+            Format::Plain => super::print(
+                &items
+                    .iter()
+                    .map(|item| format!("{}\n", line(item)).replace(" \n", "\n"))
+                    .collect::<String>(),
+            ),
+            Format::Table => {
+                let mut table = output::Table::new(&columns);
+                items.iter().for_each(|item| table.row(cells(item)));
+                table.print()
+            }
+        }
+    }
+
     /// Quotes a key for the shell in which the command was entered.
     fn key_as_typed(&self, key: &[u8]) -> String {
         match self.is_shell {

@@ -7,8 +7,8 @@ use clap::Args;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
+use super::Session;
 use super::output::{self, Format, Table, age, size};
-use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::{Client, ClientError, Member};
 
@@ -268,11 +268,7 @@ pub(super) async fn health(session: &Session, args: &HealthArgs) -> Result<(), C
         HealthArgs { ready: true, .. } => ("ready", session.client.ready().await.map(|()| json!({"ready": true}))?),
         HealthArgs { .. } => ("healthy", session.client.health().await?),
     };
-    match session.format {
-        Format::Json => output::json(&health),
-        Format::Plain => print(&format!("{word}\n")),
-        Format::Table => output::row(["HEALTH"], [word.to_owned()]),
-    }
+    session.show(&health, word, [("HEALTH", &word)])
 }
 
 pub(super) async fn compact(session: &Session, args: &CompactArgs) -> Result<(), CliError> {
@@ -286,20 +282,14 @@ pub(super) async fn compact(session: &Session, args: &CompactArgs) -> Result<(),
         Err(error) => return Err(error.into()),
     };
     let compacted = response.get("compacted_revision").and_then(Value::as_u64).unwrap_or(args.revision);
-    match session.format {
-        Format::Json => output::json(&response),
-        Format::Plain => print(&format!("compacted to revision {compacted}{already}\n")),
-        Format::Table => output::row(["COMPACTED REVISION"], [compacted.to_string()]),
-    }
+    let line = format!("compacted to revision {compacted}{already}");
+    session.show(&response, &line, [("COMPACTED REVISION", &compacted)])
 }
 
 pub(super) async fn hash(session: &Session, args: &HashArgs) -> Result<(), CliError> {
     let response = session.client.hash(args.revision).await?;
     let hash = response.get("hash").and_then(Value::as_str).unwrap_or("-");
     let revision = response.get("revision").and_then(Value::as_u64).unwrap_or(0);
-    match session.format {
-        Format::Json => output::json(&response),
-        Format::Plain => print(&format!("{hash} revision {revision}\n")),
-        Format::Table => output::row(["REVISION", "HASH"], [revision.to_string(), hash.to_owned()]),
-    }
+    let line = format!("{hash} revision {revision}");
+    session.show(&response, &line, [("REVISION", &revision), ("HASH", &hash)])
 }

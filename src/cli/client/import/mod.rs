@@ -30,11 +30,11 @@ use self::json::InputError;
 use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
 use self::table::TableArgs;
+use super::Session;
 use super::kv::shortened;
 use super::lock::is_queue_entry;
-use super::output::{Format, hint, json as print_json, row, warn};
+use super::output::{hint, warn};
 use super::transfer::{Unit, progress};
-use super::{Session, print};
 use crate::cli::CliError;
 use crate::cli::foreign::{self, Foreign};
 use crate::client::{Client, PutOptions, put_operation};
@@ -193,11 +193,9 @@ pub(super) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
         // Fail, so that a script does not mistake a partial restore for a complete one.
         return Err(CliError::Failed(format!("{name} {why}")));
     }
-    match session.format {
-        Format::Json => print_json(&import.lost.with(json!({"imported": import.imported}))),
-        Format::Plain => print(&format!("imported {} keys\n", import.imported)),
-        Format::Table => row(["IMPORTED"], [import.imported.to_string()]),
-    }
+    let json = import.lost.with(json!({"imported": import.imported}));
+    let line = format!("imported {} keys", import.imported);
+    session.show(&json, &line, [("IMPORTED", &import.imported)])
 }
 
 /// Opens a file, or standard input for `-`. Also returns the size, or 0 if it is unknown.

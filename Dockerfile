@@ -18,6 +18,14 @@ COPY . .
 RUN cargo build --profile dist --locked --features "$FEATURES" --bin metcd \
     && strip target/dist/metcd
 
+# `docker build --target etcd` builds a replacement for etcd's image in a Kubernetes control plane. See docs/control-plane.md.
+FROM debian:bookworm-slim AS etcd
+COPY --from=build /src/target/dist/metcd /usr/local/bin/metcd
+COPY LICENSE /usr/share/doc/metcd/copyright
+RUN ln -s metcd /usr/local/bin/etcd
+EXPOSE 2379 2380
+CMD ["/usr/local/bin/etcd"]
+
 FROM debian:bookworm-slim
 LABEL org.opencontainers.image.title="metcd" \
       org.opencontainers.image.description="A replicated key-value server with etcd's guarantees and a plain HTTP API" \

@@ -23,7 +23,7 @@ pub const TARGETS: &[Target] = &[
     ("urls", crate::http::fuzzing::urls),
     ("json_bodies", json_bodies),
     ("headers", headers),
-    ("config_file", crate::config::fuzzing::config_file),
+    ("config_file", config_file),
 ];
 
 /// Runs the named target. Returns `false` for an unknown name.
@@ -56,6 +56,12 @@ fn json_bodies(data: &[u8]) {
     read_again::<LeaderRequest>(data);
     read_again::<Result<LeaderReply, LeaderError>>(data);
     read_again::<MemberTable>(data);
+}
+
+/// Parses the input as metcd's configuration, and as etcd's flags or configuration file.
+fn config_file(data: &[u8]) {
+    crate::config::fuzzing::config_file(data);
+    crate::cli::etcd::fuzz(&String::from_utf8_lossy(data));
 }
 
 /// Checks that a peer message round-trips.

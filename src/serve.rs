@@ -49,6 +49,7 @@ use std::{
 
 use axum::http::{Request, Response};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use hyper_util::{rt::TokioTimer, server::conn::auto};
 use socket2::{SockRef, TcpKeepalive};
@@ -168,15 +169,40 @@ pub async fn serve_with<S: HttpService>(
     stats: Arc<ServeStats>,
     shutdown: impl Future<Output = ()>,
 ) {
+    let listeners = vec![Listener {
+        socket: listener,
+        is_plaintext: false,
+    }];
+    serve_all(listeners, tls, service, limits, stats, shutdown).await;
+}
+
+/// A listening socket.
+pub struct Listener {
+    /// The socket.
+    pub socket: TcpListener,
+    /// The socket serves plaintext even if the other sockets use TLS.
+    pub is_plaintext: bool,
+}
+
+/// Like [`serve_with`], for several sockets that share the limits. `listeners` must not be empty.
+pub async fn serve_all<S: HttpService>(
+    listeners: Vec<Listener>,
+    tls: Option<Arc<Acceptor>>,
+    service: S,
+    limits: ServeLimits,
+    stats: Arc<ServeStats>,
+    shutdown: impl Future<Output = ()>,
+) {
     let shared = listener_state(tls, limits, stats);
+    let accept = |service: S| join_all(listeners.iter().map(|listener| accept_all(listener, service.clone(), &shared)));
     tokio::select! {
         biased;
         () = shutdown => {}
-        () = accept_all(&listener, service.clone(), &shared) => {}
+        _ = accept(service.clone()) => {}
     }
-    // Closing the listener would reset the connections in its backlog.
-    let _ = timeout(LAST_ACCEPTS, accept_all(&listener, service, &shared)).await;
-    drop(listener);
+    // Closing a socket would reset the connections in its backlog.
+    let _ = timeout(LAST_ACCEPTS, accept(service)).await;
+    drop(listeners);
     drain(&shared).await;
 }
 
@@ -203,11 +229,11 @@ const LAST_ACCEPTS: Duration = Duration::from_millis(5);
 
 /// Accepts connections until it is dropped. Errors of a single connection are ignored. If descriptors or memory run out, it sleeps to avoid
 /// a busy loop.
-async fn accept_all<S: HttpService>(listener: &TcpListener, service: S, shared: &Arc<ListenerShared>) {
+async fn accept_all<S: HttpService>(listener: &Listener, service: S, shared: &Arc<ListenerShared>) {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
     loop {
-        match listener.accept().await {
-            Ok((stream, remote)) => start_connection(stream, remote, service.clone(), shared).await,
+        match listener.socket.accept().await {
+            Ok((stream, remote)) => start_connection(stream, remote, listener.is_plaintext, service.clone(), shared).await,
             Err(err) if matches!(err.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted) => {}
             Err(err) => {
                 shared.stats.note_accept_error();
@@ -218,7 +244,13 @@ async fn accept_all<S: HttpService>(listener: &TcpListener, service: S, shared: 
     }
 }
 
-async fn start_connection<S: HttpService>(stream: TcpStream, remote: SocketAddr, service: S, shared: &Arc<ListenerShared>) {
+async fn start_connection<S: HttpService>(
+    stream: TcpStream,
+    remote: SocketAddr,
+    is_plaintext: bool,
+    service: S,
+    shared: &Arc<ListenerShared>,
+) {
     let open_files = u64::try_from(stream.as_raw_fd()).unwrap_or_default();
     if open_files >= shared.limits.open_files.answering {
         return problem::reject_immediately(&stream, shared);
@@ -244,7 +276,7 @@ async fn start_connection<S: HttpService>(stream: TcpStream, remote: SocketAddr,
     set_user_timeout(&stream, TCP_USER_TIMEOUT);
     shared
         .slots
-        .spawn(|slot| run_connection(stream, Remote::new(remote, slot), service, permit, shared.clone()));
+        .spawn(|slot| run_connection((stream, is_plaintext), Remote::new(remote, slot), service, permit, shared.clone()));
 }
 
 /// Time after which unacknowledged data closes a connection. Keepalive probes are not sent while data is in flight, such as the

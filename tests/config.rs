@@ -523,6 +523,9 @@ const OTHER: &[(&str, &str)] = &[
     ("node.data_dir", PATH),
     ("listen.client", "127.0.0.1:17"),
     ("listen.peer", "127.0.0.1:18"),
+    ("listen.extra_client_urls", "http://127.0.0.1:19"),
+    ("listen.extra_peers", "127.0.0.1:20"),
+    ("listen.metrics_urls", "http://localhost:21"),
     ("listen.insecure", "refuse"),
     ("advertise.client_url", "http://other:1"),
     ("advertise.peer_url", "http://other:2"),
@@ -531,6 +534,9 @@ const OTHER: &[(&str, &str)] = &[
     ("cluster.join", "http://other:4"),
     ("cluster.join_ca", PATH),
     ("cluster.join_token_file", PATH),
+    ("cluster.join_cert", PATH),
+    ("cluster.join_key", PATH),
+    ("cluster.join_peers", "http://other:5"),
     ("cluster.feature_level", "1"),
     ("raft.tick", "51ms"),
     ("raft.heartbeat_ticks", "3"),
@@ -572,8 +578,21 @@ const OTHER: &[(&str, &str)] = &[
     ("server.drain", "7s"),
     ("tls.client.cert", PATH),
     ("tls.client.key", PATH),
+    ("tls.client.ca", PATH),
+    ("tls.client.crl", PATH),
+    ("tls.client.require_cert", "true"),
+    ("tls.client.cert_auth", "false"),
+    ("tls.client.allowed_names", "CN=other"),
+    ("tls.client.min_version", "tls1.3"),
+    ("tls.client.cipher_suites", "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384"),
     ("tls.client.plain", "accept"),
     ("tls.peer.secret_file", PATH),
+    ("tls.peer.cert", PATH),
+    ("tls.peer.key", PATH),
+    ("tls.peer.ca", PATH),
+    ("tls.peer.crl", PATH),
+    ("tls.peer.allowed_names", "*.other"),
+    ("tls.peer.present", "cert"),
     ("tls.peer.plain", "accept"),
     ("log.level", "debug"),
     ("log.format", "json"),
@@ -584,12 +603,25 @@ const OTHER: &[(&str, &str)] = &[
     ("log.audit_keys", "true"),
 ];
 
-/// Returns the setting that must accompany `path`, if any.
-fn belongs_to(path: &str) -> Option<String> {
-    match path {
-        "tls.client.cert" => Some("tls.client.key=other".to_owned()),
-        "tls.client.key" => Some("tls.client.cert=other".to_owned()),
-        _ => None,
+/// Returns the settings that must accompany `path`.
+fn belongs_to(path: &str) -> Vec<String> {
+    let keys: &[&str] = match path.rsplit_once('.') {
+        Some(("tls.client", "cert" | "key")) => &["tls.client.cert", "tls.client.key"],
+        Some(("tls.client", "ca" | "crl" | "require_cert" | "allowed_names")) => &["tls.client.cert", "tls.client.key", "tls.client.ca"],
+        Some(("tls.peer", "cert" | "key" | "ca" | "crl" | "allowed_names" | "present")) => {
+            &["tls.peer.cert", "tls.peer.key", "tls.peer.ca"]
+        }
+        Some(("cluster", "join_cert" | "join_key")) => &["cluster.join_cert", "cluster.join_key"],
+        _ => &[],
+    };
+    keys.iter().filter(|key| **key != path).map(|key| format!("{key}=other")).collect()
+}
+
+#[test]
+fn a_tls_setting_is_rejected_without_the_settings_that_it_requires() {
+    for (path, value) in OTHER.iter().filter(|(path, _)| !belongs_to(path).is_empty()) {
+        let message = refusal("", &[], &[&format!("{path}={value}")]);
+        assert!(message.contains(path), "{message}");
     }
 }
 

@@ -166,7 +166,7 @@ fn a_secure_member_starts_as_the_service_and_in_the_image() {
     let unit = read("packaging/metcd.service");
     let service = keys_of_unit(&unit)["ExecStart"][0].split_once(' ').expect("arguments").1.to_owned();
     let instructions = instructions();
-    let image = instructions.iter().find(|(name, _)| name == "CMD").expect("CMD");
+    let image = instructions.iter().rfind(|(name, _)| name == "CMD").expect("CMD");
     let image: Vec<String> = serde_json::from_str(&image.1).expect("the form without a shell");
     for command in [service, image.join(" ")] {
         assert!(command.contains(INSTALLED), "{command}");

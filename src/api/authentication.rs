@@ -101,9 +101,9 @@ impl Api {
         Ok(context.caller)
     }
 
-    /// Fast path of [`authenticate_caller`](Self::authenticate_caller) for a token that is valid in the local state.
+    /// Fast path of [`authenticate_caller`](Self::authenticate_caller) for a token or certificate that is valid in the local state.
     pub fn knows_token(&self, caller: &Caller) -> bool {
-        let is_known = caller.token().is_some() && self.knows(caller);
+        let is_known = (caller.token().is_some() || caller.certificate_user().is_some()) && self.knows(caller);
         if is_known {
             self.note_use(caller);
         }

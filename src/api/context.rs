@@ -17,7 +17,7 @@ pub enum Caller {
     /// No credentials.
     #[default]
     Anonymous,
-    /// A password or token.
+    /// A password, a token or a client certificate.
     Known(Arc<Credentials>),
     /// The token in this member's data directory. Has all permissions.
     Local,
@@ -32,6 +32,20 @@ impl Caller {
     /// Returns the ID of the presented token, without verifying it.
     pub fn token(&self) -> Option<u64> {
         self.credentials().and_then(Credentials::token_id)
+    }
+
+    /// Replaces an anonymous caller by the user of the client certificate, if the connection has one.
+    #[must_use]
+    pub fn or_certificate(self, certificate_user: Option<&Arc<Credentials>>) -> Caller {
+        match (self, certificate_user) {
+            (Caller::Anonymous, Some(credentials)) => Caller::Known(credentials.clone()),
+            (caller, _) => caller,
+        }
+    }
+
+    /// Returns the common name of the client certificate, if the certificate identifies this caller.
+    pub fn certificate_user(&self) -> Option<&str> {
+        self.credentials()?.certificate_user()
     }
 
     /// Returns the user name that came with an unverified password.

@@ -243,7 +243,7 @@ impl Api {
     /// Returns a peer URL with the scheme in use. Stored peer URLs always have `http://`, so that enabling TLS does not change them.
     fn peer_url(&self, stored: String) -> String {
         let tls = &self.0.config.tls_peer;
-        match tls.secret_file.is_some() && tls.plain == PlainHttp::Refuse {
+        match tls.is_enabled() && tls.plain == PlainHttp::Refuse {
             true => stored.replacen("http://", "https://", 1),
             false => stored,
         }

@@ -31,6 +31,8 @@ pub struct MemberMetrics {
     pub snapshots_installed: HistogramView,
     /// Leader changes observed, including losses of the leader.
     pub leader_changes: u64,
+    /// Leader changes observed, excluding losses of the leader.
+    pub leaders_seen: u64,
     /// Proposals that found no leader or timed out.
     pub failed_proposals: u64,
     /// `limits.max_store_bytes`; 0 is no limit.
@@ -61,6 +63,7 @@ impl Api {
             snapshots_sent: metrics.snapshots_sent.view(),
             snapshots_installed: metrics.snapshots_installed.view(),
             leader_changes: metrics.leader_changes.load(Ordering::Relaxed),
+            leaders_seen: metrics.leaders_seen.load(Ordering::Relaxed),
             failed_proposals: self.0.access.failed_proposals(),
             max_store_bytes: shared.quota.max_store_bytes,
             is_refusing_writes: shared.quota.is_refused(),

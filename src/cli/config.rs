@@ -69,6 +69,9 @@ fn certificate_warnings(config: &Config) -> Vec<String> {
     let mut warnings = Vec::new();
     for (key, file, is_server) in [
         ("tls.client.cert", &config.tls_client.cert, true),
+        ("tls.client.ca", &config.tls_client.ca, false),
+        ("tls.peer.cert", &config.tls_peer.cert, false),
+        ("tls.peer.ca", &config.tls_peer.ca, false),
         ("cluster.join_ca", &config.cluster.join_ca, false),
     ] {
         let Some(file) = file else { continue };
@@ -95,9 +98,9 @@ fn certificate_warnings(config: &Config) -> Vec<String> {
 
 /// Only a running member knows whether authentication is enabled, so this warning is conditional.
 fn authentication_warning(config: &config::Config) -> Option<String> {
-    let address = config.listen.client;
+    let address = config.open_client_listener()?;
     let has_credentials = config.auth.root_token_file.is_some() || config.cluster.join_token_file.is_some();
-    (!has_credentials && !address.ip().to_canonical().is_loopback()).then(|| format!(
+    (!has_credentials).then(|| format!(
 "listen.client = \"{address}\" accepts other machines, and auth.root_token_file is not set: clients need no credentials unless `metcd auth enable` was run"
 ))
 }

@@ -6,7 +6,7 @@ use super::client::{CLIENT_OPTIONS, ClientCommand};
 
 /// Headings with their commands. Commands that are not listed here appear under [`OTHER`].
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Server commands", &["serve", "config"]),
+    ("Server commands", &["serve", "etcd", "config"]),
     (
         "Key commands",
         &["put", "get", "del", "ls", "watch", "txn", "log", "diff", "restore"],
@@ -43,7 +43,11 @@ pub(super) fn arrange(mut command: Command) -> Command {
             "cert" => subcommand
                 .mut_args(|argument| hide_client_option(argument, &[]))
                 .mut_subcommands(|cert| {
-                    let except: &[&str] = if cert.get_name() == "show" { &["output", "cacert"] } else { &[] };
+                    let except: &[&str] = if cert.get_name() == "show" {
+                        &["output", "cacert", "client_cert", "client_key"]
+                    } else {
+                        &[]
+                    };
                     hide_client_options(cert, except)
                 }),
             _ => hide_client_options(subcommand, &[]),

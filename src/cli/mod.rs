@@ -7,6 +7,7 @@ mod backup;
 mod cert;
 mod client;
 mod config;
+pub(crate) mod etcd;
 mod foreign;
 mod habits;
 mod help;
@@ -52,6 +53,13 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 not found or condition not me
 enum Command {
     /// Run a member.
     Serve(Box<serve::ServeArgs>),
+    /// Run a member with etcd's flags, variables and configuration file. A link named `etcd` does the same.
+    #[command(after_help = "Example:\n  metcd etcd --name node1 --data-dir /var/lib/etcd")]
+    Etcd {
+        /// Flags of etcd. `metcd etcd --help` lists them.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        flags: Vec<OsString>,
+    },
     /// Check a configuration file, or show the effective configuration.
     #[command(
         subcommand,
@@ -157,6 +165,9 @@ impl CliError {
 /// Runs a command line. The first element of `args` is the program name.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.into_iter().collect();
+    if let Some(args) = etcd::arguments(&args) {
+        serve::end_process(report(etcd::run(args)));
+    }
     let command = command();
     let parsed = usage::read(&command, &args).and_then(|matches| Cli::from_arg_matches(&matches));
     let served = matches!(&parsed, Ok(cli) if matches!(cli.command, Command::Serve(_)));
@@ -169,17 +180,16 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         }
         Err(error) => usage::explain(error, &command, &args),
     };
-    let code = match result {
-        Ok(()) => 0,
-        Err(error) => {
-            error.say();
-            error.exit_code()
-        }
-    };
+    let code = report(result);
     if served {
         serve::end_process(code);
     }
     ExitCode::from(code)
+}
+
+/// Prints the error, if any, and returns the exit code.
+fn report(result: Result<(), CliError>) -> u8 {
+    result.inspect_err(CliError::say).map_or_else(|error| error.exit_code(), |()| 0)
 }
 
 fn command() -> clap::Command {
@@ -192,6 +202,7 @@ fn run(cli: &Cli) -> Result<(), CliError> {
     }
     match &cli.command {
         Command::Serve(args) => serve::run(args),
+        Command::Etcd { flags } => etcd::run(flags),
         Command::Config(command) => config::run(command),
         Command::Cert(command) => cert::run(&cli.client, command),
         Command::Client(command) => client::run(&cli.client, command),

@@ -170,7 +170,11 @@ fn parse_set(set: &str) -> Result<Flag, CliError> {
 /// Runs a member until it receives a shutdown signal or fails.
 pub fn run(args: &ServeArgs) -> Result<(), CliError> {
     // Configuration errors exit with code 2, which supervisors do not retry.
-    let Loaded { config, mut warnings, .. } = args.config.load().map_err(|error| CliError::Usage(error.to_string()))?;
+    run_with(args.config.load().map_err(|error| CliError::Usage(error.to_string()))?, &[])
+}
+
+/// Like [`run`], with a loaded configuration. `notes` are logged at startup.
+pub(super) fn run_with(Loaded { config, mut warnings, .. }: Loaded, notes: &[String]) -> Result<(), CliError> {
     let name = config.name().unwrap_or_else(|| "joining".to_owned());
     let has_log_file = config.log.directory.is_some();
     let log = telemetry::init(&config.log, &name).map_err(|error| CliError::Usage(error.to_string()))?;
@@ -178,6 +182,7 @@ pub fn run(args: &ServeArgs) -> Result<(), CliError> {
     let of_the_machine = [descriptors::warning(&config), file_system::warning(&config.node.data_dir)];
     warnings.extend(of_the_machine.into_iter().flatten());
     warn(&warnings, has_log_file);
+    notes.iter().for_each(|note| tracing::info!("{note}"));
     let result = run_to_the_end(config, log.clone());
     // The caller prints the error on stderr.
     if let Err(error) = &result

@@ -125,6 +125,19 @@ impl Client {
         .await
     }
 
+    /// Selects whether client certificates with the name of this user authenticate it.
+    ///
+    /// # Errors
+    /// See [`ClientError`]. Can fail with `user_not_found` or `last_admin`.
+    pub async fn set_certificate_auth(&self, name: &str, is_enabled: bool) -> Result<User, ClientError> {
+        let body = UserUpdate {
+            certificate: Some(is_enabled),
+            ..UserUpdate::default()
+        };
+        let call = ClientRequest::once(Method::PATCH, user_target(name), json::to_bytes(&body)?);
+        self.fetch(&call).await
+    }
+
     /// Changes a user's password and revokes the user's login tokens. With the `old` password, no other permission is required.
     ///
     /// # Errors

@@ -10,7 +10,7 @@ use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
-use crate::tls::{Connector, Trust};
+use crate::tls::{Connector, Trust, verdict_of};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle timeout of pooled connections. Shorter than the server's timeout.
@@ -22,6 +22,7 @@ const MAX_ANSWER_BYTES: usize = 128 << 20;
 #[derive(Debug, Clone)]
 pub(super) struct Connections {
     pool: legacy::Client<Connector, Full<Bytes>>,
+    pub(super) trust: Trust,
 }
 
 /// How an attempt failed.
@@ -51,8 +52,8 @@ impl Connections {
         let pool = legacy::Client::builder(TokioExecutor::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_timer(TokioTimer::new())
-            .build(Connector::new(tcp, trust));
-        Connections { pool }
+            .build(Connector::new(tcp, trust.clone()));
+        Connections { pool, trust }
     }
 
     /// Sends a request and returns when the response headers have arrived.
@@ -67,6 +68,8 @@ impl Connections {
             let cause = root_cause(&error);
             if error.is_connect() {
                 Failure::NotConnected(cause)
+            } else if let Some(rejection) = verdict_of(Some(&error)) {
+                Failure::NotConnected(rejection.to_string())
             } else {
                 Failure::Broken(cause)
             }

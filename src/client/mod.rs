@@ -108,8 +108,17 @@ impl Client {
     /// Verifies `https` endpoints with `trust`.
     #[must_use]
     pub fn with_trust(mut self, trust: Trust) -> Client {
-        self.connections = Connections::new(trust);
+        self.connections = Connections::new(trust.or_identity_of(&self.connections.trust));
         self
+    }
+
+    /// Presents a client certificate to `https` endpoints. Both arguments are PEM. A token takes precedence over the certificate.
+    ///
+    /// # Errors
+    /// Fails if the certificate or the key is unusable, or if they do not match.
+    pub fn with_certificate(self, certificate: impl AsRef<[u8]>, key: impl AsRef<[u8]>) -> Result<Client, ClientError> {
+        let trust = self.connections.trust.with_identity(certificate.as_ref(), key.as_ref());
+        Ok(self.with_trust(trust.map_err(|error| ClientError::Invalid(error.to_string()))?))
     }
 
     /// Returns a copy of this client with different endpoints.

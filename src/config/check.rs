@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::error::{ConfigError, Problem};
 use super::load::Settings;
 use super::units::format_duration;
-use super::{Config, InsecurePort, PlainHttp, StoreBackend, WalEngine, member_of};
+use super::{Config, InsecurePort, PeerCredential, PlainHttp, StoreBackend, WalEngine, member_of};
 use crate::member_url::MemberUrl;
 
 /// Rejects inconsistent settings. Returns the warnings to log at startup.
@@ -76,9 +76,21 @@ fn listeners(config: &Config, problems: &mut Problems<'_>) {
         );
         problems.add(&["listen.peer", "listen.client"], message);
     }
+    for (key, urls) in [
+        ("listen.extra_client_urls", &listen.extra_client_urls),
+        ("listen.metrics_urls", &listen.metrics_urls),
+    ] {
+        if let Some(url) = urls.iter().find(|url| url.is_secure && config.tls_client.cert.is_none()) {
+            problems.add(&[key], format!("{key} contains {url}: set tls.client.cert and tls.client.key"));
+        }
+    }
 }
 
 fn members(config: &Config, problems: &mut Problems<'_>) {
+    if !config.cluster.join.is_empty() && !config.cluster.join_peers.is_empty() {
+        let message = "cluster.join and cluster.join_peers are alternatives: set only one of them".to_owned();
+        problems.add(&["cluster.join_peers"], message);
+    }
     let (mut ids, mut urls) = (BTreeSet::new(), BTreeSet::new());
     for member in &config.cluster.members {
         if !ids.insert(member.id) {
@@ -95,12 +107,12 @@ fn members(config: &Config, problems: &mut Problems<'_>) {
     if member_of(&config.node.data_dir).is_some() {
         return;
     }
-    if ids.len() > 1 && config.cluster.join.is_empty() && !config.id_is_given {
+    if ids.len() > 1 && !config.cluster.joins() && !config.id_is_given {
         let message = "cluster.members lists several members: set node.id (--id) to the ID of this member".to_owned();
         return problems.add(&["cluster.members"], message);
     }
     let own_is_listed = config.node.id.is_some_and(|id| ids.contains(&id));
-    if config.cluster.join.is_empty() && !own_is_listed {
+    if !config.cluster.joins() && !own_is_listed {
         let own = config.node.id.unwrap_or_default();
         let listed = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
         let message = format!(
@@ -133,6 +145,35 @@ fn tls(config: &Config, problems: &mut Problems<'_>) {
         let message = "tls.client.cert and tls.client.key must be set together: set both or neither".to_owned();
         problems.add(&["tls.client.cert", "tls.client.key"], message);
     }
+    let (peer, cluster) = (&config.tls_peer, &config.cluster);
+    let (client_ca, peer_ca) = (("tls.client.ca", client.ca.is_some()), ("tls.peer.ca", peer.ca.is_some()));
+    let (peer_cert, peer_key) = (("tls.peer.cert", peer.cert.is_some()), ("tls.peer.key", peer.key.is_some()));
+    let join_cert = ("cluster.join_cert", cluster.join_cert.is_some());
+    let join_key = ("cluster.join_key", cluster.join_key.is_some());
+    // A setting that is ignored silently would leave a listener less protected than its operator expects.
+    for ((key, is_set), (required, has_required)) in [
+        (client_ca, ("tls.client.cert", client.cert.is_some())),
+        (("tls.client.crl", client.crl.is_some()), client_ca),
+        (("tls.client.require_cert", client.require_cert), client_ca),
+        (("tls.client.allowed_names", !client.allowed_names.is_empty()), client_ca),
+        (peer_cert, peer_key),
+        (peer_cert, peer_ca),
+        (peer_key, peer_cert),
+        (peer_ca, peer_cert),
+        (("tls.peer.crl", peer.crl.is_some()), peer_ca),
+        (("tls.peer.allowed_names", !peer.allowed_names.is_empty()), peer_ca),
+        (("tls.peer.present", peer.present == PeerCredential::Cert), peer_cert),
+        (join_cert, join_key),
+        (join_key, join_cert),
+    ] {
+        if is_set && !has_required {
+            problems.add(&[key], format!("{key} requires {required}: set it too"));
+        }
+    }
+    if client.require_cert && client.plain == PlainHttp::Accept {
+        let message = "tls.client.plain = \"accept\" admits clients without a certificate: remove it or tls.client.require_cert".to_owned();
+        problems.add(&["tls.client.plain"], message);
+    }
     if config.listen.insecure == InsecurePort::Refuse {
         for (key, message) in insecure_ports(config) {
             problems.add(&[key], message + ". TLS is required because listen.insecure = \"refuse\"");
@@ -142,15 +183,17 @@ fn tls(config: &Config, problems: &mut Problems<'_>) {
 
 /// Returns the plaintext listeners that are reachable from other machines.
 fn insecure_ports(config: &Config) -> Vec<(&'static str, String)> {
-    let client = (
-        "listen.client",
-        config.listen.client,
-        "tls.client",
-        config.tls_client.cert.is_some(),
-    );
-    let peer = ("listen.peer", config.listen.peer, "tls.peer", config.tls_peer.secret_file.is_some());
+    let (listen, has_peer_tls) = (&config.listen, config.tls_peer.is_enabled());
+    let client = ("listen.client", listen.client, "tls.client", config.tls_client.cert.is_some());
+    let peer = ("listen.peer", listen.peer, "tls.peer", has_peer_tls);
+    let clients = listen.extra_client_urls.iter();
+    let clients = clients.map(|url| ("listen.extra_client_urls", url.address, "tls.client", url.is_secure));
+    let peers = listen.extra_peers.iter();
+    let peers = peers.map(|address| ("listen.extra_peers", *address, "tls.peer", has_peer_tls));
     let open = [client, peer]
         .into_iter()
+        .chain(clients)
+        .chain(peers)
         .filter(|(_, address, _, is_secure)| !is_secure && !address.ip().is_loopback());
     let reported = open.map(|(key, address, section, _)| {
         let message = format!(
@@ -165,13 +208,13 @@ fn insecure_ports(config: &Config) -> Vec<(&'static str, String)> {
 impl Config {
     /// Whether this member has to join a running cluster at startup.
     pub fn is_to_join(&self) -> bool {
-        !self.cluster.join.is_empty() && member_of(&self.node.data_dir).is_none()
+        self.cluster.joins() && member_of(&self.node.data_dir).is_none()
     }
 
     /// Returns warnings about listeners that remain insecure when authentication is enabled.
     pub fn unauthenticated_ports(&self) -> Vec<String> {
         let (client, peer) = (self.listen.client, self.listen.peer);
-        let peer = self.tls_peer.secret_file.is_none().then(|| {
+        let peer = (!self.tls_peer.is_enabled()).then(|| {
             format!(
                 "user authentication does not protect listen.peer = \"{peer}\": anyone who can connect can read and change all \
                  data. Set secret_file in [tls.peer] (`metcd cert secret`)"
@@ -235,7 +278,7 @@ fn warnings(config: &Config, settings: &Settings) -> Vec<String> {
 fn peer_url_warning(config: &Config) -> Option<String> {
     let advertised = &config.advertise.peer_url;
     let url = MemberUrl::parse(advertised).ok()?;
-    if config.listen.peer.ip().is_loopback() && !url.is_loopback() {
+    if config.peer_listeners().all(|address| address.ip().is_loopback()) && !url.is_loopback() {
         return Some(format!(
             "the advertised peer URL is {advertised}, but listen.peer = \"{}\" accepts only local connections: set it \
              (--listen-peer) to an address that peers can reach, unless a proxy forwards to it",

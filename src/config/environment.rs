@@ -10,8 +10,10 @@ const SETTING: &str = "METCD__";
 const METCD_PREFIX: &str = "METCD_";
 
 /// Variables used by the client commands and scripts.
-const OTHERS: [&str; 12] = [
+const OTHERS: [&str; 14] = [
     "ENDPOINTS",
+    "CLIENT_CERT",
+    "CLIENT_KEY",
     "EVENT",
     "KEY",
     "REVISION",

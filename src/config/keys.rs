@@ -17,7 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use super::kind::{Kind, days, hours, mins, ms, secs};
 use super::texts;
-use super::types::{InitialMember, InsecurePort, LogFormat, LogRotation, PlainHttp, StoreBackend, Ui, WalEngine};
+use super::types::{
+    InitialMember, InsecurePort, ListenUrl, LogFormat, LogRotation, PeerCredential, PlainHttp, StoreBackend, TlsVersion, Ui, WalEngine,
+};
 
 /// Definition of a configuration key.
 pub(super) struct Key {
@@ -107,6 +109,14 @@ configuration! {
         client: SocketAddr, default "127.0.0.1:3379", Text(texts::address);
         /// IP address and port for peer traffic. Without `tls.peer`, use a network that only members can reach.
         peer: SocketAddr, default "127.0.0.1:3380", Text(texts::address);
+        /// Additional listeners for client requests, such as "http://127.0.0.1:2379". An https URL uses `tls.client`. An http URL is
+        /// plaintext and needs no client certificate.
+        extra_client_urls: Vec<ListenUrl>, default [], TextList(texts::listen_url);
+        /// Additional IP addresses and ports for peer traffic.
+        extra_peers: Vec<SocketAddr>, default [], TextList(texts::address);
+        /// Listeners that serve only `/metrics`, `/health`, `/livez` and `/readyz`, such as "http://127.0.0.1:3381". They need no
+        /// credentials, even if authentication is enabled. An https URL uses `tls.client`.
+        metrics_urls: Vec<ListenUrl>, default [], TextList(texts::listen_url);
         /// Action if other machines can reach a listener without TLS: "warn" logs a warning, "refuse" prevents startup.
         insecure: InsecurePort, default "warn", Choice(InsecurePort::NAMES);
     }
@@ -134,6 +144,13 @@ configuration! {
         join_ca: Option<PathBuf>, example "ca.pem", File;
         /// File with the token of a user with the role `join`. Required if authentication is enabled in the cluster to join.
         join_token_file: Option<PathBuf>, example "join.token", File;
+        /// Client certificate (PEM) for `join`. Required if the cluster sets `tls.client.require_cert`.
+        join_cert: Option<PathBuf>, example "join.pem", File;
+        /// Private key (PEM) for `join_cert`.
+        join_key: Option<PathBuf>, example "join-key.pem", File;
+        /// Peer URLs of a running cluster that has already added this member with its peer URL (`metcd member add`). An alternative to
+        /// `join` that needs no client credentials.
+        join_peers: Vec<String>, default [], TextList(texts::peer_url);
         /// Highest feature level that this member advertises. Set it during an upgrade to keep a rollback possible: new formats are written
         /// only after all members advertise a higher level. A value above the level of this release has no effect.
         /// Default: the level of this release.
@@ -263,6 +280,21 @@ configuration! {
         cert: Option<PathBuf>, example "cert.pem", File;
         /// Private key (PEM) for `cert`.
         key: Option<PathBuf>, example "key.pem", File;
+        /// CA certificates (PEM) for client certificates. A connection with an invalid certificate is rejected.
+        ca: Option<PathBuf>, example "ca.pem", File;
+        /// Certificate revocation list (PEM or DER) for `ca`. Open connections with a revoked certificate are closed.
+        crl: Option<PathBuf>, example "crl.pem", File;
+        /// Reject TLS connections without a client certificate. Probes without a certificate can use `listen.metrics_urls`.
+        require_cert: bool, default false, Bool;
+        /// Authenticate requests without a token or password as the user in the common name of the client certificate. The user needs
+        /// the attribute `certificate`.
+        cert_auth: bool, default true, Bool;
+        /// Names of which a client certificate needs one: a host name, `*.example.com`, an IP address or `CN=name`. Default: any name.
+        allowed_names: Vec<String>, default [], TextList(texts::certificate_name);
+        /// Lowest accepted TLS version.
+        min_version: TlsVersion, default "tls1.2", Choice(TlsVersion::NAMES);
+        /// Cipher suites for TLS 1.2, such as "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384". Default: ECDHE with AES-GCM or ChaCha20-Poly1305.
+        cipher_suites: Vec<String>, default [], TextList(texts::cipher_suite);
         /// Handling of plaintext HTTP on the TLS port. Use "accept" while clients migrate to TLS.
         plain: PlainHttp, default "refuse", Choice(PlainHttp::NAMES);
     }
@@ -271,6 +303,20 @@ configuration! {
         /// secret.
         /// For rotation, list one secret per line: the first is used and all are accepted.
         secret_file: Option<PathBuf>, example "peer.secret", File;
+        /// Certificate chain (PEM) of this member, as an alternative to the secret. It must be valid for the host of the peer URL, as a
+        /// server and as a client.
+        cert: Option<PathBuf>, example "peer.pem", File;
+        /// Private key (PEM) for `cert`.
+        key: Option<PathBuf>, example "peer-key.pem", File;
+        /// CA certificates (PEM) for the certificates of peers. Required with `cert`.
+        ca: Option<PathBuf>, example "peer-ca.pem", File;
+        /// Certificate revocation list (PEM or DER) for `ca`.
+        crl: Option<PathBuf>, example "peer-crl.pem", File;
+        /// Names of which a peer certificate needs one: a host name, `*.example.com`, an IP address or `CN=name`. Set it if the CA also
+        /// signs certificates of other machines. Default: any name.
+        allowed_names: Vec<String>, default [], TextList(texts::certificate_name);
+        /// The credential that this member presents if both `secret_file` and `cert` are set. Both are accepted from peers.
+        present: PeerCredential, default "secret", Choice(PeerCredential::NAMES);
         /// Handling of plaintext peer connections. Use "accept" while enabling or disabling TLS with a rolling restart.
         plain: PlainHttp, default "refuse", Choice(PlainHttp::NAMES);
     }

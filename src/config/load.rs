@@ -111,7 +111,7 @@ fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError>
     let wrong = |path: &str, message| ConfigError::one(settings.origin(path), format!("{path}: {message}"));
     config.id_is_given = settings.is_given("node.id");
     // The cluster assigns an ID to a joining member without an explicit ID.
-    if !config.cluster.join.is_empty() && !config.id_is_given {
+    if config.cluster.joins() && !config.id_is_given {
         config.node.id = None;
     }
     // Earlier builds created a directory named `~`. Keep using it if it contains a member's data.
@@ -122,10 +122,18 @@ fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError>
         ("log.directory", &mut config.log.directory),
         ("cluster.join_ca", &mut config.cluster.join_ca),
         ("cluster.join_token_file", &mut config.cluster.join_token_file),
+        ("cluster.join_cert", &mut config.cluster.join_cert),
+        ("cluster.join_key", &mut config.cluster.join_key),
         ("auth.root_token_file", &mut config.auth.root_token_file),
         ("tls.client.cert", &mut config.tls_client.cert),
         ("tls.client.key", &mut config.tls_client.key),
+        ("tls.client.ca", &mut config.tls_client.ca),
+        ("tls.client.crl", &mut config.tls_client.crl),
         ("tls.peer.secret_file", &mut config.tls_peer.secret_file),
+        ("tls.peer.cert", &mut config.tls_peer.cert),
+        ("tls.peer.key", &mut config.tls_peer.key),
+        ("tls.peer.ca", &mut config.tls_peer.ca),
+        ("tls.peer.crl", &mut config.tls_peer.crl),
     ] {
         if let Some(path) = path {
             *path = expand_home(path).map_err(|error| wrong(name, error))?;
@@ -133,7 +141,7 @@ fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError>
     }
     config.cluster.members.sort_by_key(|member| member.id);
     advertise(config, settings)?;
-    if let (Some(id), true, true) = (config.node.id, config.cluster.join.is_empty(), config.cluster.members.is_empty()) {
+    if let (Some(id), false, true) = (config.node.id, config.cluster.joins(), config.cluster.members.is_empty()) {
         let peer_url = config.advertise.peer_url.clone();
         config.cluster.members = vec![InitialMember { id, peer_url }];
     }

@@ -37,7 +37,10 @@ pub use load::{Loaded, Sources, load};
 pub use show::show;
 pub use template::template;
 pub use texts::peer_url as parse_peer_url;
-pub use types::{InitialMember, InsecurePort, LogFormat, LogPeriod, LogRotation, PlainHttp, StoreBackend, Ui, WalEngine};
+pub use types::{
+    InitialMember, InsecurePort, ListenUrl, LogFormat, LogPeriod, LogRotation, PeerCredential, PlainHttp, StoreBackend, TlsVersion, Ui,
+    WalEngine,
+};
 
 /// The documented configuration: every key with its default.
 pub const DEFAULTS: &str = include_str!("../../config/metcd.toml");
@@ -49,6 +52,40 @@ impl Config {
     /// Returns the configured member name or `node<id>`. Returns `None` for a joining member without a name or an ID.
     pub fn name(&self) -> Option<String> {
         self.node.name.clone().or_else(|| self.node.id.map(default_name))
+    }
+
+    /// Returns all listeners for client requests, starting with `listen.client`.
+    pub fn client_listeners(&self) -> impl Iterator<Item = ListenUrl> + '_ {
+        let first = ListenUrl {
+            is_secure: self.tls_client.cert.is_some(),
+            address: self.listen.client,
+        };
+        std::iter::once(first).chain(self.listen.extra_client_urls.iter().copied())
+    }
+
+    /// Returns all addresses for peer traffic, starting with `listen.peer`.
+    pub fn peer_listeners(&self) -> impl Iterator<Item = std::net::SocketAddr> + '_ {
+        std::iter::once(self.listen.peer).chain(self.listen.extra_peers.iter().copied())
+    }
+
+    /// Returns the first client listener that other machines can use without a client certificate.
+    pub fn open_client_listener(&self) -> Option<std::net::SocketAddr> {
+        let is_open = |url: &ListenUrl| !(url.address.ip().to_canonical().is_loopback() || url.is_secure && self.tls_client.require_cert);
+        self.client_listeners().find(is_open).map(|url| url.address)
+    }
+}
+
+impl ClusterConfig {
+    /// Whether a member with an empty data directory joins a running cluster instead of creating one.
+    pub fn joins(&self) -> bool {
+        !self.join.is_empty() || !self.join_peers.is_empty()
+    }
+}
+
+impl TlsPeerConfig {
+    /// Whether peers use TLS and authenticate each other.
+    pub fn is_enabled(&self) -> bool {
+        self.secret_file.is_some() || self.cert.is_some()
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use url::Url;
 
-use super::types::LogRotation;
+use super::types::{ListenUrl, LogRotation};
 use super::{MAX_NAME_BYTES, filter};
 use crate::member_url::{Flaw, MemberUrl, without_password};
 
@@ -30,6 +30,30 @@ pub(super) fn address(text: &str) -> Result<String, String> {
         format!("{text:?} is not an address to listen on: write an IP address and a port, like \"127.0.0.1:3379\" or \"[::1]:3379\"")
     })?;
     Ok(address.to_string())
+}
+
+pub(super) fn listen_url(text: &str) -> Result<String, String> {
+    text.parse().map(|url: ListenUrl| url.to_string())
+}
+
+/// Validates an entry of `allowed_names`.
+pub(super) fn certificate_name(text: &str) -> Result<String, String> {
+    if text.strip_prefix("CN=").is_some_and(|name| !name.is_empty()) || text.parse::<std::net::IpAddr>().is_ok() {
+        return Ok(text.to_owned());
+    }
+    host(text)
+        .map_err(|_| format!("{text:?} is not a certificate name: write a host name, \"*.example.com\", an IP address or \"CN=name\""))
+}
+
+pub(super) fn cipher_suite(text: &str) -> Result<String, String> {
+    let supported = crate::tls::cipher_suites();
+    match supported.contains(&text) {
+        true => Ok(text.to_owned()),
+        false => Err(format!(
+            "{text:?} is not a supported cipher suite: choose from {}",
+            supported.join(", ")
+        )),
+    }
 }
 
 pub(super) fn rotation(text: &str) -> Result<String, String> {

@@ -1,6 +1,7 @@
 //! Enums and structured types of settings.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -88,6 +89,75 @@ choice! {
     ReadOnly = "read-only",
     /// Disabled.
     Off = "off",
+}
+
+choice! {
+    /// A version of TLS.
+    TlsVersion:
+    /// TLS 1.2.
+    V12 = "tls1.2",
+    /// TLS 1.3.
+    V13 = "tls1.3",
+}
+
+choice! {
+    /// The credential that a member presents to its peers.
+    PeerCredential:
+    /// The key that is derived from `tls.peer.secret_file`.
+    Secret = "secret",
+    /// `tls.peer.cert`.
+    Cert = "cert",
+}
+
+/// A listen address with its protocol, such as `https://10.0.0.1:2379`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct ListenUrl {
+    /// The scheme is `https`.
+    pub is_secure: bool,
+    /// IP address and port.
+    pub address: SocketAddr,
+}
+
+/// The host is an IP address or `localhost`.
+impl FromStr for ListenUrl {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse = || {
+            let (scheme, address) = text.split_once("://")?;
+            let address = address.trim_end_matches('/');
+            let address = match address.strip_prefix("localhost:") {
+                Some(port) => SocketAddr::from(([127, 0, 0, 1], port.parse().ok()?)),
+                None => address.parse().ok()?,
+            };
+            let is_secure = scheme == "https";
+            (is_secure || scheme == "http").then_some(ListenUrl { is_secure, address })
+        };
+        parse().ok_or_else(|| {
+            format!("{text:?} is not a listen URL: write http or https, an IP address and a port, like \"http://127.0.0.1:3381\"")
+        })
+    }
+}
+
+impl fmt::Display for ListenUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", if self.is_secure { "https" } else { "http" }, self.address)
+    }
+}
+
+impl TryFrom<String> for ListenUrl {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<ListenUrl> for String {
+    fn from(url: ListenUrl) -> Self {
+        url.to_string()
+    }
 }
 
 /// An initial member of the cluster.

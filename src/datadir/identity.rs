@@ -50,7 +50,7 @@ pub struct Identity {
 
 impl Identity {
     /// Reads `identity.toml`; `None` if there is none.
-    pub(super) fn read(data_dir: &Path) -> Result<Option<Self>, DataDirError> {
+    pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, DataDirError> {
         let path = data_dir.join(IDENTITY_NAME);
         let Some(text) = read_text(&path)? else { return Ok(None) };
         reject_newer(&path, &text)?;

@@ -27,17 +27,24 @@ pub(super) struct Head<'a> {
     pub(super) headers: &'a HeaderMap,
     pub(super) address: Option<SocketAddr>,
     pub(super) claimed_user: Option<&'a ClaimedUser>,
+    certificate_user: Option<&'a Arc<Credentials>>,
 }
 
 impl<'a> Head<'a> {
     /// `headers` are the request headers or, for JSON, their translation to gRPC metadata.
     pub(super) fn of(parts: &'a Parts, headers: &'a HeaderMap) -> Head<'a> {
-        let address = parts.extensions.get::<Remote>().map(|remote| remote.addr);
+        let remote = parts.extensions.get::<Remote>();
         Head {
             headers,
-            address,
+            address: remote.map(|remote| remote.addr),
             claimed_user: parts.extensions.get(),
+            certificate_user: remote.and_then(|remote| remote.certificate_user.as_ref()),
         }
+    }
+
+    /// Returns the unverified caller. A token takes precedence over the client certificate.
+    pub(super) fn caller(&self) -> Caller {
+        token_caller(self.headers).or_certificate(self.certificate_user)
     }
 }
 
@@ -49,8 +56,13 @@ pub(super) struct RpcCall {
     stages: Stages,
 }
 
-/// Returns the unverified caller. A malformed token yields invalid credentials and is never treated as anonymous.
-pub fn caller_of(headers: &HeaderMap) -> Caller {
+/// Returns the unverified caller of a gRPC call.
+pub fn caller_of(parts: &Parts) -> Caller {
+    Head::of(parts, &parts.headers).caller()
+}
+
+/// A malformed token yields invalid credentials and is never treated as anonymous.
+fn token_caller(headers: &HeaderMap) -> Caller {
     let Some(value) = headers.get(&TOKEN).or_else(|| headers.get(AUTHORIZATION)) else {
         return Caller::Anonymous;
     };
@@ -204,7 +216,7 @@ mod tests {
     #[test]
     fn token_is_accepted_in_both_headers_with_optional_scheme() {
         let caller = |name: &'static str, value| {
-            caller_of(&HeaderMap::from_iter([(
+            token_caller(&HeaderMap::from_iter([(
                 HeaderName::from_static(name),
                 HeaderValue::from_static(value),
             )]))

@@ -102,7 +102,7 @@ fn auth(rejection: &AuthError) -> Status {
     match rejection {
         AuthError::NoCredentials => invalid("user name is empty"),
         AuthError::WrongCredentials => known(Code::Unauthenticated, NO_TOKEN),
-        AuthError::Denied(_) => known(Code::PermissionDenied, NO_RIGHT),
+        AuthError::Denied(_) | AuthError::NoCertificateUser => known(Code::PermissionDenied, NO_RIGHT),
         AuthError::NoSuchUser(_) => known(Code::FailedPrecondition, "user name not found"),
         AuthError::NoSuchRole(_) => known(Code::FailedPrecondition, "role name not found"),
         AuthError::NoSuchToken(_) | AuthError::Changed { .. } | AuthError::LastAdmin | AuthError::Invalid(_) => {

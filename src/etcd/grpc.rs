@@ -72,7 +72,7 @@ impl Etcd {
         let name = parts.uri.path().strip_prefix('/').unwrap_or_default();
         let front = &self.front;
         // Callers without permissions get no read-ahead memory and keep the write timeout.
-        let is_accepted = || front.may_buffer_for(&caller_of(&parts.headers));
+        let is_accepted = || front.may_buffer_for(&caller_of(&parts));
         if has_request_stream(name) && is_accepted() {
             body = front.shared.read_ahead.wrap(body);
         }

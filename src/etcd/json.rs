@@ -19,7 +19,7 @@ use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
 use serde_json::json;
 
 use super::auth::authenticated_by;
-use super::call::{Head, caller_of};
+use super::call::Head;
 use super::message::ResponseFrames;
 use super::services::has_request_stream;
 use super::status::{Code, Status};
@@ -106,25 +106,14 @@ pub(super) fn named(path: &str) -> Option<(&'static str, &'static str)> {
 }
 
 /// Returns the unverified caller of a gateway request.
-pub fn caller_of_json(headers: &HeaderMap) -> Caller {
-    caller_of(&metadata(headers))
+pub fn caller_of_json(parts: &Parts) -> Caller {
+    Head::of(parts, &metadata(&parts.headers)).caller()
 }
 
 /// Returns the descriptors of all services and messages.
 pub(super) fn descriptions() -> DescriptorPool {
     // The descriptors are compiled in and checked by a test.
     DescriptorPool::decode(DESCRIPTORS).unwrap_or_default()
-}
-
-/// Returns the gRPC name of each method and whether it is streaming.
-pub(super) fn names(descriptions: &DescriptorPool) -> impl Iterator<Item = (String, bool)> {
-    let methods = descriptions.services().flat_map(|service| service.methods().collect::<Vec<_>>());
-    methods.map(|method| {
-        (
-            format!("{}/{}", method.parent_service().full_name(), method.name()),
-            is_stream(&method),
-        )
-    })
 }
 
 fn is_stream(method: &MethodDescriptor) -> bool {
@@ -187,7 +176,7 @@ impl Etcd {
         }
         let headers = metadata(&parts.headers);
         let head = Head::of(parts, &headers);
-        if parts.version == Version::HTTP_2 && has_request_stream(&call.name) && self.front.accepts(&caller_of(&headers)) {
+        if parts.version == Version::HTTP_2 && has_request_stream(&call.name) && self.front.accepts(&Head::of(parts, &headers).caller()) {
             body = self.front.shared.read_ahead.wrap(body);
         }
         if call.is_stream {

@@ -1,104 +1,30 @@
-//! Metrics with the names that etcd's dashboards and alerts use.
+//! Metrics with the names, labels and units that etcd's dashboards and alerts use.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::{StreamExt as _, stream};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, MetricEncoder, NoLabelSet};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::Etcd;
-use super::message::{ResponseFrames, Stream};
-use super::status::{CODES, Code, Status};
-use crate::api::{MemberMetrics, Status as MemberStatus};
-
-/// Completed calls by method and status code.
-pub(super) struct Handled(BTreeMap<String, Counts>);
-
-#[derive(Default)]
-struct Counts {
-    is_stream: bool,
-    by_code: [AtomicU64; CODES.len()],
-}
-
-impl Handled {
-    /// Creates counters from method names and their streaming flags.
-    pub(super) fn new(calls: impl Iterator<Item = (String, bool)>) -> Handled {
-        let counts = calls.map(|(name, is_stream)| {
-            let by_code = Default::default();
-            (name, Counts { is_stream, by_code })
-        });
-        Handled(counts.collect())
-    }
-
-    fn note(&self, name: &str, code: Code) {
-        if let Some(counts) = self.0.get(name) {
-            counts.by_code[code as usize].fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Counts a completed call. A stream is counted when it ends or its client disconnects.
-    pub(super) fn count(self: &Arc<Self>, name: &str, response: Result<ResponseFrames, Status>) -> Result<ResponseFrames, Status> {
-        match response {
-            Ok(ResponseFrames::Many(frames)) => {
-                let call = Ending {
-                    handled: self.clone(),
-                    name: name.to_owned(),
-                    code: Code::Cancelled,
-                };
-                Ok(ResponseFrames::Many(counted(frames, call)))
-            }
-            response => {
-                self.note(name, response.as_ref().err().map_or(Code::Ok, |status| status.code));
-                response
-            }
-        }
-    }
-}
-
-fn counted<T: Send + 'static>(items: Stream<T>, call: Ending) -> Stream<T> {
-    let items = stream::unfold((items, call), |(mut items, mut call)| async {
-        let item = items.next().await;
-        match &item {
-            None => call.code = Code::Ok,
-            Some(Err(status)) => call.code = status.code,
-            Some(Ok(_)) => {}
-        }
-        Some((item?, (items, call)))
-    });
-    items.boxed()
-}
-
-/// Counts a stream when dropped.
-struct Ending {
-    handled: Arc<Handled>,
-    name: String,
-    code: Code,
-}
-
-impl Drop for Ending {
-    fn drop(&mut self) {
-        self.handled.note(&self.name, self.code);
-    }
-}
+use super::call_metrics::CallMetrics;
+use crate::api::{HistogramView, MemberMetrics, PeerMetrics, Role, Status};
 
 /// One scrape.
 struct Scrape {
-    handled: Arc<Handled>,
-    status: MemberStatus,
+    calls: Arc<CallMetrics>,
+    status: Status,
     metrics: MemberMetrics,
 }
 
 impl Etcd {
     /// Returns a collector of the current values, for a registry without a name prefix.
-    pub fn metrics(&self, status: MemberStatus, metrics: MemberMetrics) -> Box<dyn Collector> {
+    pub fn metrics(&self, status: Status, metrics: MemberMetrics) -> Box<dyn Collector> {
         Box::new(Scrape {
-            handled: self.handled.clone(),
+            calls: self.calls.clone(),
             status,
             metrics,
         })
@@ -112,75 +38,81 @@ impl fmt::Debug for Scrape {
 }
 
 impl Collector for Scrape {
-    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let (status, metrics) = (&self.status, &self.metrics);
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        self.encode_server(&mut encoder)?;
+        self.encode_peers(&mut encoder)?;
+        self.calls.encode(&mut encoder)
+    }
+}
+
+fn encode_histogram(mut encoder: MetricEncoder<'_>, view: &HistogramView) -> fmt::Result {
+    encoder.encode_histogram::<NoLabelSet>(view.sum_seconds, view.count, &view.buckets, None)
+}
+
+impl Scrape {
+    fn encode_server(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let (node, bytes, metrics) = (&self.status.node, self.status.store_bytes, &self.metrics);
         // etcd's alerts divide by the quota, so "no limit" must not be zero.
-        let quota = if metrics.max_store_bytes == 0 {
-            u64::MAX
-        } else {
-            metrics.max_store_bytes
-        };
+        let quota = Some(metrics.max_store_bytes).filter(|quota| *quota != 0).unwrap_or(u64::MAX);
+        #[rustfmt::skip]
         let gauges = [
-            (
-                "etcd_server_has_leader",
-                "1 if a leader is known",
-                u64::from(status.node.leader.is_some()),
-            ),
+            ("etcd_server_has_leader", "1 if a leader is known", u64::from(node.leader.is_some())),
+            ("etcd_server_is_leader", "1 if this member is the leader", u64::from(node.role == Role::Leader)),
+            // These two are gauges in etcd, despite their suffix.
+            ("etcd_server_proposals_committed_total", "Commit index", node.commit_index),
+            ("etcd_server_proposals_applied_total", "Applied index", node.applied_index),
+            ("etcd_server_proposals_pending", "Same as metcd_proposals_pending", node.proposals_pending as u64),
             ("etcd_server_quota_backend_bytes", "limits.max_store_bytes", quota),
-            ("etcd_mvcc_db_total_size_in_bytes", "Same as metcd_store_bytes", status.store_bytes),
-            (
-                "etcd_mvcc_db_total_size_in_use_in_bytes",
-                "Same as metcd_store_bytes",
-                status.store_bytes,
-            ),
+            ("etcd_mvcc_db_total_size_in_bytes", "Same as metcd_store_bytes", bytes),
+            ("etcd_mvcc_db_total_size_in_use_in_bytes", "Same as metcd_store_bytes", bytes),
         ];
         for (name, help, value) in gauges {
             let gauge = ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
             gauge.encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
+        #[rustfmt::skip]
         let counters = [
-            (
-                "etcd_server_leader_changes_seen",
-                "Same as metcd_raft_leader_changes_total",
-                metrics.leader_changes,
-            ),
-            (
-                "etcd_server_proposals_failed",
-                "Writes that found no leader or timed out",
-                metrics.failed_proposals,
-            ),
+            ("etcd_server_leader_changes_seen", "Number of times that this member learned of a leader", metrics.leaders_seen),
+            ("etcd_server_proposals_failed", "Writes that found no leader or timed out", metrics.failed_proposals),
         ];
         for (name, help, value) in counters {
             ConstCounter::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
-        let (name, help) = ("etcd_disk_wal_fsync_duration_seconds", "Same as metcd_wal_sync_duration_seconds");
-        let syncs = &metrics.wal_syncs;
-        encoder
-            .encode_descriptor(name, help, None, MetricType::Histogram)?
-            .encode_histogram::<NoLabelSet>(syncs.sum_seconds, syncs.count, &syncs.buckets, None)?;
-        self.encode_handled(&mut encoder)
+        #[rustfmt::skip]
+        let histograms = [
+            ("etcd_disk_wal_fsync_duration_seconds", "Same as metcd_wal_sync_duration_seconds", &metrics.wal_syncs),
+            ("etcd_disk_backend_commit_duration_seconds", "Same as metcd_apply_duration_seconds", &metrics.applies),
+        ];
+        for (name, help, view) in histograms {
+            encode_histogram(encoder.encode_descriptor(name, help, None, MetricType::Histogram)?, view)?;
+        }
+        Ok(())
     }
-}
 
-impl Scrape {
-    fn encode_handled(&self, encoder: &mut DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let help = "Completed calls of the etcd API, including the JSON gateway";
-        let mut family = encoder.encode_descriptor("grpc_server_handled", help, None, MetricType::Counter)?;
-        for (call, counts) in &self.handled.0 {
-            let (service, method) = call.split_once('/').unwrap_or_default();
-            let kind = if counts.is_stream { "stream" } else { "unary" };
-            for (code, count) in CODES.iter().zip(&counts.by_code) {
-                let count = count.load(Ordering::Relaxed);
-                if count > 0 {
-                    let labels = [
-                        ("grpc_type", kind),
-                        ("grpc_service", service),
-                        ("grpc_method", method),
-                        ("grpc_code", *code),
-                    ];
-                    ConstCounter::new(count).encode(family.encode_family(&labels)?)?;
-                }
+    /// etcd writes member IDs in hexadecimal.
+    fn encode_peers(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        /// Name, help, label and value.
+        type Counter = (&'static str, &'static str, &'static str, fn(&PeerMetrics) -> u64);
+        #[rustfmt::skip]
+        let counters: [Counter; 3] = [
+            ("etcd_network_peer_sent_bytes", "Bytes of Raft messages sent to a peer", "To", |peer| peer.control.bytes + peer.append.bytes),
+            ("etcd_network_peer_received_bytes", "Bytes of Raft messages received from a peer", "From", |peer| peer.received_bytes),
+            ("etcd_network_peer_sent_failures", "Failed requests to a peer", "To", |peer| peer.control.failures + peer.append.failures),
+        ];
+        let peers = self.metrics.peers.iter().map(|peer| (format!("{:x}", peer.peer), peer));
+        for (name, help, label, value) in counters {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            for (id, peer) in peers.clone() {
+                ConstCounter::new(value(peer)).encode(family.encode_family(&[(label, id)])?)?;
             }
+        }
+        let (name, help) = (
+            "etcd_network_peer_round_trip_time_seconds",
+            "Duration of control requests to a peer",
+        );
+        let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        for (id, peer) in peers {
+            encode_histogram(family.encode_family(&[("To", id)])?, &peer.round_trips)?;
         }
         Ok(())
     }

@@ -11,6 +11,7 @@
 
 mod auth;
 mod call;
+mod call_metrics;
 mod changes;
 pub(crate) mod client;
 mod cluster;
@@ -56,7 +57,7 @@ pub(crate) const VERSION: &str = "3.7.0";
 pub struct Etcd {
     front: Front,
     json: Arc<json::Calls>,
-    handled: Arc<metrics::Handled>,
+    calls: Arc<call_metrics::CallMetrics>,
 }
 
 /// State shared by the handlers.
@@ -94,7 +95,7 @@ impl Etcd {
                 shared: Arc::default(),
             },
             json: Arc::new(json::Calls::new(&descriptions)),
-            handled: Arc::new(metrics::Handled::new(json::names(&descriptions))),
+            calls: Arc::new(call_metrics::CallMetrics::new(&descriptions)),
         }
     }
 }

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use prost::Message;
 
-use super::call::{Bounds, Head, caller_of};
+use super::call::{Bounds, Head};
+use super::call_metrics::Call;
 use super::message::{ResponseFrames, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
 use super::{Etcd, Front, error, health};
@@ -17,18 +18,19 @@ impl Etcd {
     /// Serves a method such as `etcdserverpb.KV/Range` within the client's deadline.
     pub(super) async fn answer(&self, name: &str, head: Head<'_>, messages: Stream<Bytes>) -> Result<ResponseFrames, Status> {
         let front = Front {
-            caller: caller_of(head.headers),
+            caller: head.caller(),
             address: head.address,
             claimed_user: head.claimed_user.cloned(),
             ..self.front.clone()
         };
+        let counted = self.calls.start(name);
         let answer = match Bounds::of(&front.api, head.headers) {
             Ok(bounds) => {
                 let served = async {
                     if !name.starts_with("grpc.health.") {
                         front.api.settle().await;
                     }
-                    front.serve(name, bounds, messages).await
+                    front.serve(name, bounds, messages, counted.as_ref()).await
                 };
                 bounds.bound(&front.api, served).await
             }
@@ -36,7 +38,10 @@ impl Etcd {
         };
         let answer = answer.map(|answer| front.keep_token_alive(answer));
         let answer = answer.inspect_err(|status| front.note_failure(name, status));
-        self.handled.count(name, answer)
+        match counted {
+            Some(counted) => counted.finish(answer),
+            None => answer,
+        }
     }
 }
 
@@ -148,7 +153,7 @@ impl Front {
         tracing::info!(target: AUDIT_TARGET, client, user, token, route = format!("/{name}"), refused = true);
     }
 
-    async fn serve(&self, name: &str, bounds: Bounds, messages: Stream<Bytes>) -> Result<ResponseFrames, Status> {
+    async fn serve(&self, name: &str, bounds: Bounds, messages: Stream<Bytes>, counted: Option<&Call>) -> Result<ResponseFrames, Status> {
         let front = self;
         let call = &front.call(bounds);
         if !front.api.is_auth_state_current() && !name.starts_with("grpc.health.") {
@@ -156,10 +161,14 @@ impl Front {
             Box::pin(front.api.wait_for_auth_state(&context)).await.map_err(error::refused)?;
         }
         if front.api.is_auth_enabled() && !OPEN.contains(&name) {
-            // The credentials are always a token, so authentication returns the same caller.
+            // The credentials are a token or a certificate, so authentication returns the same caller.
             front.api.authenticate_caller(&call.context()).await.map_err(error::refused)?;
         }
-        let messages = Requests { front, stream: messages };
+        let messages = Requests {
+            front,
+            stream: messages,
+            counted,
+        };
         match name {
             "etcdserverpb.KV/Range" => one(messages, |request| front.range(call, request)).await,
             "etcdserverpb.KV/RangeStream" => Ok(encode_all(front.range_stream(call, first(messages).await?).await?)),
@@ -167,10 +176,10 @@ impl Front {
             "etcdserverpb.KV/DeleteRange" => one(messages, |request| front.delete_range(call, request)).await,
             "etcdserverpb.KV/Txn" => one(messages, |request| front.txn(call, request)).await,
             "etcdserverpb.KV/Compact" => one(messages, |request| front.compact(call, request)).await,
-            "etcdserverpb.Watch/Watch" => Ok(ResponseFrames::Many(front.watch(decode_all(messages.stream)))),
+            "etcdserverpb.Watch/Watch" => Ok(ResponseFrames::Many(front.watch(decode_all(messages.into_stream())))),
             "etcdserverpb.Lease/LeaseGrant" => one(messages, |request| front.lease_grant(call, request)).await,
             "etcdserverpb.Lease/LeaseRevoke" => one(messages, |request| front.lease_revoke(call, request)).await,
-            "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(front.lease_keep_alive(decode_all(messages.stream)))),
+            "etcdserverpb.Lease/LeaseKeepAlive" => Ok(encode_all(front.lease_keep_alive(decode_all(messages.into_stream())))),
             "etcdserverpb.Lease/LeaseTimeToLive" => one(messages, |request| front.lease_time_to_live(call, request)).await,
             "etcdserverpb.Lease/LeaseLeases" => one(messages, |request| front.lease_leases(call, request)).await,
             "etcdserverpb.Cluster/MemberAdd" => one(messages, |request| front.member_add(call, request)).await,
@@ -209,6 +218,16 @@ impl Front {
 pub(super) struct Requests<'a> {
     front: &'a Front,
     stream: Stream<Bytes>,
+    counted: Option<&'a Call>,
+}
+
+impl Requests<'_> {
+    fn into_stream(self) -> Stream<Bytes> {
+        match self.counted {
+            Some(counted) => counted.receiving(self.stream),
+            None => self.stream,
+        }
+    }
 }
 
 /// Reads the single request message of a call.
@@ -218,7 +237,11 @@ pub(super) async fn first<Q: Message + Default>(mut messages: Requests<'_>) -> R
         message = messages.stream.next() => message,
         status = messages.front.idle() => return Err(status),
     };
-    decode(message.ok_or_else(|| Status::internal("the request has no message"))??)
+    let message = message.ok_or_else(|| Status::internal("the request has no message"))??;
+    if let Some(counted) = messages.counted {
+        counted.received(&message);
+    }
+    decode(message)
 }
 
 /// Serves a unary call.

@@ -31,6 +31,8 @@ struct Subject {
     user: Option<String>,
     claimed_user: Option<String>,
     token: Option<u64>,
+    /// Set if the credentials are a client certificate.
+    certificate: Option<bool>,
     is_administrator: bool,
 }
 
@@ -41,7 +43,11 @@ impl Subject {
             (Some(Authenticated(caller)), _) => (caller.clone(), None),
             (None, Some(login)) => (Caller::Anonymous, login.get().map(str::to_owned)),
             (None, None) => {
-                let name = caller.password_user().map(str::to_owned).or_else(|| basic_user(&parts.headers));
+                let name = caller
+                    .password_user()
+                    .or(caller.certificate_user())
+                    .map(str::to_owned)
+                    .or_else(|| basic_user(&parts.headers));
                 (caller, name)
             }
         };
@@ -52,6 +58,7 @@ impl Subject {
             claimed_user: claimed_user.filter(|name| user.is_none() && !name.contains("mct_")),
             user,
             token: caller.token(),
+            certificate: caller.certificate_user().map(|_| true),
             is_administrator: front.api.is_administrator(&caller),
         }
     }
@@ -89,6 +96,7 @@ pub(super) fn note(front: &Frontend, route: Route, parts: &Parts, response: &Res
         user = subject.user,
         claimed_user = subject.claimed_user.as_deref().map(truncated),
         token = subject.token,
+        certificate = subject.certificate,
         method = %truncated(parts.method.as_str()),
         route = route.template(),
         url = url.as_deref().map(|url| tracing::field::display(if is_served { url } else { truncated(url) })),
@@ -105,7 +113,7 @@ pub(super) fn note_grpc(front: &Frontend, parts: &Parts, response: &Response) ->
         .get(GRPC_STATUS)
         .and_then(|code| code.to_str().ok())
         .unwrap_or("0");
-    let (caller, kind) = (etcd::caller_of(&parts.headers), Kind::of(parts.uri.path()));
+    let (caller, kind) = (etcd::caller_of(parts), Kind::of(parts.uri.path()));
     // PermissionDenied, Unauthenticated
     let is_denied = matches!(code, "7" | "16") || lacks_credentials(front, kind, &caller);
     let is_served = code == "0" && !is_denied;
@@ -126,6 +134,7 @@ pub(super) fn note_grpc(front: &Frontend, parts: &Parts, response: &Response) ->
         user = subject.user,
         claimed_user = subject.claimed_user.as_deref().map(truncated),
         token = subject.token,
+        certificate = subject.certificate,
         route = truncated(parts.uri.path()),
         grpc_status = code,
         trace_id = %TraceContext::of(&parts.headers).trace,

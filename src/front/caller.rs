@@ -48,7 +48,7 @@ impl Frontend {
     /// Returns the claimed identity, using etcd's header syntax on etcd routes.
     pub(super) fn caller_at(&self, route: Route, parts: &Parts) -> Caller {
         if route == Route::Etcd {
-            etcd::caller_of_json(&parts.headers)
+            etcd::caller_of_json(parts)
         } else {
             self.http.caller_of(parts)
         }

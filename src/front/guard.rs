@@ -55,7 +55,7 @@ const LINKED_PAGES: [&str; 3] = ["/", "/ui", "/ui/"];
 pub(super) struct Guard {
     /// The advertised hosts and `http.allowed_hosts`, in lower case and without port. `.example.com` matches all subdomains.
     hosts: Vec<String>,
-    /// The listener is not on loopback. Names that cannot be registered are then allowed.
+    /// A listener is not on loopback. Names that cannot be registered are then allowed.
     is_public: bool,
     /// The advertised origin, in lower case.
     own_origin: String,
@@ -74,9 +74,10 @@ impl Guard {
             .chain(configured)
             .map(|host| host_of(host).trim_end_matches('.').to_ascii_lowercase());
         let origins = config.http.allowed_origins.iter();
+        let mut listeners = config.client_listeners().chain(config.listen.metrics_urls.iter().copied());
         Guard {
             hosts: hosts.collect(),
-            is_public: !config.listen.client.ip().to_canonical().is_loopback(),
+            is_public: listeners.any(|url| !url.address.ip().to_canonical().is_loopback()),
             own_origin: config.advertise.client_url.trim_end_matches('/').to_ascii_lowercase(),
             allowed_origins: origins.map(|origin| origin.trim_end_matches('/').to_ascii_lowercase()).collect(),
         }

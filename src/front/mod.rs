@@ -11,6 +11,7 @@ mod caller;
 mod compress;
 mod guard;
 mod metrics;
+mod monitoring;
 mod slow;
 mod starting;
 mod trace;
@@ -33,6 +34,7 @@ use serde_json::json;
 use tokio::time::Instant;
 use tracing::Instrument as _;
 
+pub use monitoring::Monitoring;
 pub use starting::Starting;
 
 use self::guard::Guard;
@@ -144,7 +146,7 @@ async fn serve_grpc(front: &Frontend, request: Request<Body>) -> Response {
     if is_auth_request && etcd::Kind::of(parts.uri.path()) == etcd::Kind::SignIn {
         parts.extensions.insert(ClaimedUser::default());
     }
-    protect_connection(front, is_auth_enabled, &parts, || etcd::caller_of(&parts.headers));
+    protect_connection(front, is_auth_enabled, &parts, || etcd::caller_of(&parts));
     let response = front.etcd.grpc(Request::from_parts(parts.clone(), body)).await;
     if is_auth_request {
         front.connections.expose_addresses();
@@ -285,6 +287,7 @@ async fn dispatch(
     }
     let params = Params::parse(parts.uri.query())?;
     let route = target.route;
+    let is_exempt = route == Route::Metrics && parts.extensions.get::<monitoring::OnMetricsListener>().is_some();
     let mut call = HttpCall {
         app: &front.http,
         parts,
@@ -294,7 +297,7 @@ async fn dispatch(
         params,
         stages,
         arrived,
-        caller: front.http.caller_of(parts),
+        caller: if is_exempt { Caller::Local } else { front.http.caller_of(parts) },
     };
     let call = &mut call;
     if !front.api.is_auth_state_current() {

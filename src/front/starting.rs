@@ -69,6 +69,11 @@ impl Starting {
         let _ = self.0.api.set(Some(api));
     }
 
+    /// Returns an error response with the common headers.
+    pub(super) fn reject(&self, parts: &Parts, error: ApiError) -> Response {
+        self.0.finish(parts, Err(error))
+    }
+
     /// Fails waiting and future requests after a failed startup.
     pub fn give_up(&self) {
         let _ = self.0.api.set(None);

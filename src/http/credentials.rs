@@ -23,9 +23,10 @@ const PROXY_HEADERS: [&str; 6] = [
 ];
 
 impl App {
-    /// Returns the claimed identity.
+    /// Returns the claimed identity. `Authorization` takes precedence over the client certificate.
     pub(crate) fn caller_of(&self, parts: &Parts) -> Caller {
-        let remembers = parts.extensions.get::<Remote>().zip(only(&parts.headers));
+        let remote = parts.extensions.get::<Remote>();
+        let remembers = remote.zip(only(&parts.headers));
         if let Some(credentials) = remembers.and_then(|(remote, header)| remote.token.get(header)) {
             return Caller::Known(credentials);
         }
@@ -45,7 +46,7 @@ impl App {
         {
             remote.token.set(header, credentials.clone());
         }
-        caller
+        caller.or_certificate(remote.and_then(|remote| remote.certificate_user.as_ref()))
     }
 
     /// Returns whether this is the admin token from the data directory, sent from this machine.

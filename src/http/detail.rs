@@ -17,6 +17,7 @@ pub(super) fn of(problem: &Problem) -> String {
         Problem::NoScheme => "the `Authorization` header needs a scheme and credentials: `Authorization: Bearer TOKEN`".to_owned(),
         Problem::UnknownRoute(None) => "unknown route; `/openapi.json` describes the API".to_owned(),
         Problem::UnknownRoute(Some(meant)) => format!("unknown route; did you mean `{meant}`?"),
+        Problem::MetricsOnly => "this listener serves only `/metrics`, `/health`, `/livez` and `/readyz`: use the client port".to_owned(),
         Problem::RequestTimeout => "timed out reading the request body".to_owned(),
         Problem::WeakTag { current, tag } => format!(
             "precondition failed: the key is at revision {current}. `{tag}` is a weak tag and never matches `If-Match`. \
@@ -110,6 +111,11 @@ fn of_users(rejection: &AuthError) -> String {
         }
         AuthError::WrongCredentials => {
             "the token or password is not valid: it is incorrect, expired or revoked, or belongs to another user".to_owned()
+        }
+        AuthError::NoCertificateUser => {
+            "the common name of the client certificate is not a user with certificate authentication: an administrator can run `metcd \
+             user add NAME --certificate` or `metcd user certificate NAME`"
+                .to_owned()
         }
         AuthError::Denied(needed) => format!("permission denied: the request requires {}", of_needed(needed)),
         AuthError::NoSuchUser(name) => format!("user `{}` not found", shown(name.as_bytes())),

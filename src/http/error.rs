@@ -32,6 +32,8 @@ pub(crate) enum Problem {
     UnknownHost(String),
     /// 404, with a similar route as a suggestion.
     UnknownRoute(Option<&'static str>),
+    /// 404: the request arrived on a metrics listener.
+    MetricsOnly,
     /// 405.
     MethodNotAllowed { allow: &'static str, detail: String },
     /// 405: the short URL of a key starts with a reserved segment.
@@ -58,7 +60,7 @@ impl Problem {
             Problem::NoScheme => (StatusCode::UNAUTHORIZED, "unauthenticated"),
             Problem::CrossOrigin(_) => (StatusCode::FORBIDDEN, "cross_origin"),
             Problem::UnknownHost(_) => (StatusCode::FORBIDDEN, "unknown_host"),
-            Problem::UnknownRoute(_) => (StatusCode::NOT_FOUND, "unknown_route"),
+            Problem::UnknownRoute(_) | Problem::MetricsOnly => (StatusCode::NOT_FOUND, "unknown_route"),
             Problem::MethodNotAllowed { .. } => (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed"),
             Problem::ReservedKey { .. } => (StatusCode::METHOD_NOT_ALLOWED, "reserved_key"),
             Problem::RequestTimeout => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
@@ -113,7 +115,9 @@ fn of_rejection(rejection: &RequestError) -> (StatusCode, &'static str) {
 
 fn of_users(rejection: &AuthError) -> (StatusCode, &'static str) {
     match rejection {
-        AuthError::NoCredentials | AuthError::WrongCredentials => (StatusCode::UNAUTHORIZED, "unauthenticated"),
+        AuthError::NoCredentials | AuthError::WrongCredentials | AuthError::NoCertificateUser => {
+            (StatusCode::UNAUTHORIZED, "unauthenticated")
+        }
         AuthError::Denied(_) => (StatusCode::FORBIDDEN, "permission_denied"),
         AuthError::NoSuchUser(_) => (StatusCode::NOT_FOUND, "user_not_found"),
         AuthError::NoSuchRole(_) => (StatusCode::NOT_FOUND, "role_not_found"),

@@ -65,7 +65,8 @@ pub struct Peer {
 /// Rejection of a sender. The response has status `412` and contains the code.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerRejection {
-    /// `cluster_mismatch`, `wrong_receiver`, `unknown_member`, `member_removed`, `member_leaving`, `member_reincarnated` or `member_outdated`.
+    /// `cluster_mismatch`, `wrong_receiver`, `unknown_member`, `member_removed`, `member_leaving`, `member_reincarnated`,
+    /// `member_outdated` or `certificate_mismatch`.
     pub code: &'static str,
     /// Human-readable message.
     pub detail: String,

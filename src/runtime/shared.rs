@@ -105,6 +105,8 @@ pub struct NodeMetrics {
     pub snapshots_installed: Histogram,
     /// Number of observed leader changes, including the loss of the leader.
     pub leader_changes: AtomicU64,
+    /// Number of observed leader changes, excluding the loss of the leader.
+    pub leaders_seen: AtomicU64,
 }
 
 /// Consensus status that the replica last published.
@@ -191,6 +193,7 @@ impl NodeShared {
                 snapshots_sent: Histogram::default(),
                 snapshots_installed: Histogram::default(),
                 leader_changes: AtomicU64::new(0),
+                leaders_seen: AtomicU64::new(0),
             },
         }
     }
@@ -279,6 +282,7 @@ impl NodeShared {
             let changed = *now != leadership;
             if now.1 != leadership.1 {
                 self.metrics.leader_changes.fetch_add(1, Ordering::Relaxed);
+                self.metrics.leaders_seen.fetch_add(u64::from(leadership.1 != 0), Ordering::Relaxed);
             }
             *now = leadership;
             changed

@@ -17,7 +17,8 @@ use hyper::body::Incoming;
 use hyper_util::{rt::TokioIo, server::conn::auto};
 use tokio::{
     net::TcpStream,
-    sync::{OwnedSemaphorePermit, Semaphore, SetOnce},
+    sync::{OwnedSemaphorePermit, Semaphore, SetOnce, watch},
+    task::JoinSet,
     time::{sleep, timeout},
 };
 use tokio_util::either::Either;
@@ -35,6 +36,7 @@ use super::{
     timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT, Timeouts},
     tls::{Accepted, Acceptor, Socket},
 };
+use crate::state::auth::Credentials;
 
 /// State shared by the connections of a listener.
 pub(super) struct ListenerShared {
@@ -96,11 +98,8 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// Performs the TLS handshake if TLS is configured. Returns `None` if the connection was rejected or closed.
-async fn secure(socket: TcpStream, remote: SocketAddr, shared: &ListenerShared) -> Option<Socket> {
-    let Some(tls) = &shared.tls else {
-        return Some(Either::Left(socket));
-    };
+/// Performs the TLS handshake. Returns `None` if the connection was rejected or closed.
+async fn secure(socket: TcpStream, remote: SocketAddr, tls: &Acceptor, shared: &ListenerShared) -> Option<Socket> {
     let shutdown = async {
         shared.draining.wait().await;
         sleep(DRAIN_TIMEOUT).await;
@@ -113,7 +112,10 @@ async fn secure(socket: TcpStream, remote: SocketAddr, shared: &ListenerShared) 
         Ok(Ok(Accepted::Served(socket))) => return Some(socket),
         Ok(Ok(Accepted::Plain(socket))) => problem::reject_plain(socket, remote, &shared.limits.member, tls).await,
         Ok(Err(error)) if tls.is_for_members() && tls.may_warn() => {
-            tracing::warn!(%remote, %error, "TLS handshake failed on the peer port: all members need the same tls.peer.secret_file");
+            tracing::warn!(%remote, %error, "TLS handshake failed on the peer port: all members need the same tls.peer.secret_file, or a certificate of tls.peer.ca");
+        }
+        Ok(Err(error)) if is_certificate_error(&error) && tls.may_warn() => {
+            tracing::warn!(%remote, %error, "client certificate is missing or invalid, connection rejected");
         }
         Ok(Err(error)) => tracing::debug!(%remote, %error, "TLS handshake failed"),
         Err(_elapsed) => shared.stats.note_head_timeout(),
@@ -121,20 +123,58 @@ async fn secure(socket: TcpStream, remote: SocketAddr, shared: &ListenerShared) 
     None
 }
 
-/// Serves one connection.
+fn is_certificate_error(error: &std::io::Error) -> bool {
+    use tokio_rustls::rustls::Error::{InvalidCertificate, NoCertificatesPresented};
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+    matches!(cause, Some(InvalidCertificate(_) | NoCertificatesPresented))
+}
+
+/// Serves one connection. `is_plaintext` skips TLS even if the listener has a certificate.
 pub(super) async fn run_connection<S: HttpService>(
-    socket: TcpStream,
-    client: Remote,
+    (socket, is_plaintext): (TcpStream, bool),
+    mut client: Remote,
     service: S,
     _place: ConnectionPermit,
     shared: Arc<ListenerShared>,
 ) {
-    let remote = client.addr;
-    let endings = shared.tls.as_ref().map(|tls| tls.endings());
-    let Some(socket) = secure(socket, remote, &shared).await else {
+    let Some(tls) = shared.tls.as_ref().filter(|_| !is_plaintext) else {
+        return serve_http(Either::Left(socket), client, service, None, &shared).await;
+    };
+    let (remote, endings, monitor) = (client.addr, Some(tls.endings()), tls.monitor());
+    let Some(socket) = secure(socket, remote, tls, &shared).await else {
         return;
     };
-    let is_plain = shared.tls.is_some() && matches!(socket, Either::Left(_));
+    let error = match monitor.certificate(&socket) {
+        Ok(None) => return serve_http(socket, client, service, endings, &shared).await,
+        Ok(Some(certificate)) => {
+            let user = certificate.common_name.as_deref().filter(|_| tls.authenticates_users);
+            client.certificate_user = user.map(|user| Arc::new(Credentials::certificate(user)));
+            let certificate = client.certificate.insert(Arc::new(certificate)).clone();
+            // A separate task keeps its timer and its channel off the path of each request.
+            let mut invalid = JoinSet::from_iter([monitor.invalid(certificate)]);
+            tokio::select! {
+                biased;
+                Some(Ok(error)) = invalid.join_next() => error,
+                () = serve_http(socket, client, service, endings, &shared) => return,
+            }
+        }
+        Err(error) => error,
+    };
+    if tls.may_warn() {
+        tracing::warn!(%remote, %error, "client certificate has become invalid, connection closed");
+    }
+}
+
+/// Serves the requests of an established connection. `endings` is set if the connection was accepted on a TLS port.
+async fn serve_http<S: HttpService>(
+    socket: Socket,
+    client: Remote,
+    service: S,
+    endings: Option<watch::Receiver<u64>>,
+    shared: &ListenerShared,
+) {
+    let remote = client.addr;
+    let is_plain = endings.is_some() && matches!(socket, Either::Left(_));
     let _plain = is_plain.then(|| shared.stats.note_plain());
     let activity = Arc::new(Activity::new(shared.draining.clone()));
     let service = Tracked {
@@ -142,8 +182,8 @@ pub(super) async fn run_connection<S: HttpService>(
         activity: activity.clone(),
         body_timeout: shared.limits.body_timeout,
         write_timeout: shared.limits.write_timeout,
+        exposes_remote: shared.limits.expose_remote_addr || client.certificate.is_some(),
         remote: client,
-        exposes_remote: shared.limits.expose_remote_addr,
         stats: shared.stats.clone(),
         secure: matches!(socket, Either::Right(_)).then_some(OverTls),
     };

@@ -9,6 +9,8 @@ use axum::http::HeaderValue;
 use parking_lot::Mutex;
 
 use super::Slot;
+use crate::state::auth::Credentials;
+use crate::tls::ClientCertificate;
 
 /// Request extension that describes the client of the connection.
 #[derive(Debug, Clone)]
@@ -19,6 +21,10 @@ pub struct Remote {
     pub token: Arc<LastToken>,
     /// Protects the connection from eviction.
     pub slot: Arc<Slot>,
+    /// The verified client certificate.
+    pub certificate: Option<Arc<ClientCertificate>>,
+    /// The credentials of requests without a token or password, if the client certificate names a user.
+    pub certificate_user: Option<Arc<Credentials>>,
 }
 
 impl Remote {
@@ -27,6 +33,8 @@ impl Remote {
             addr,
             token: Arc::default(),
             slot,
+            certificate: None,
+            certificate_user: None,
         }
     }
 }

@@ -3,6 +3,7 @@
 //! - The first byte distinguishes TLS from plaintext HTTP, which is rejected with an explanation or served ([`Acceptor::new`]).
 //! - Handshakes use a limited number of threads, which leaves CPU time for requests. The connection limit bounds their queue.
 //! - All connections can be closed gracefully while the listener stays open ([`Acceptor::end_connections`]).
+//! - A connection is aborted when its client certificate expires, is revoked or loses its CA ([`Acceptor::verify_with`]).
 
 use std::{
     future::{Future as _, poll_fn},
@@ -19,10 +20,15 @@ use tokio::{
     sync::{Semaphore, watch},
     time::Instant,
 };
-use tokio_rustls::{TlsAcceptor, rustls::ServerConfig, server::TlsStream};
+use tokio_rustls::{
+    TlsAcceptor,
+    rustls::{self, HandshakeKind, ServerConfig, server::danger::ClientCertVerifier},
+    server::TlsStream,
+};
 use tokio_util::either::Either;
 
 use super::{connection::background_turns, turns::Turns};
+use crate::tls::{ClientCertificate, time::seconds_until};
 
 /// A plaintext or TLS connection.
 pub(super) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
@@ -39,6 +45,10 @@ pub(super) fn tcp(socket: &Socket) -> &TcpStream {
 pub(super) const TLS_HANDSHAKE: u8 = 22;
 
 const WARN_EVERY: Duration = Duration::from_secs(60);
+/// Maximum interval between verifications of a client certificate. It covers changes of the wall clock and the expiry of intermediates.
+const VERIFY_EVERY_SECONDS: i64 = 60;
+
+type Verifier = Option<Arc<dyn ClientCertVerifier>>;
 
 /// TLS state of one listener.
 pub struct Acceptor {
@@ -50,6 +60,10 @@ pub struct Acceptor {
     /// Incremented to close all connections.
     endings: watch::Sender<u64>,
     warned_at: Mutex<Option<Instant>>,
+    /// Verifies the client certificates of open connections.
+    verifier: watch::Sender<Verifier>,
+    /// The common name of a client certificate is a user name.
+    pub(super) authenticates_users: bool,
 }
 
 /// Settings of the peer port.
@@ -78,7 +92,29 @@ impl Acceptor {
             members: None,
             endings: watch::Sender::new(0),
             warned_at: Mutex::default(),
+            verifier: watch::Sender::new(None),
+            authenticates_users: false,
         }
+    }
+
+    /// Selects whether a client certificate authenticates the user in its common name.
+    #[must_use]
+    pub fn authenticating_users(self, authenticates_users: bool) -> Acceptor {
+        Acceptor {
+            authenticates_users,
+            ..self
+        }
+    }
+
+    /// Verifies the client certificates of open connections with `verifier` from now on. Call it after [`replace`](Self::replace), so that
+    /// no handshake with the previous configuration is missed.
+    pub fn verify_with(&self, verifier: Arc<dyn ClientCertVerifier>) {
+        self.verifier.send_replace(Some(verifier));
+    }
+
+    /// Returns the monitor for a new connection. Call it before the handshake.
+    pub(super) fn monitor(&self) -> Monitor {
+        Monitor(self.verifier.subscribe())
     }
 
     /// Configures the acceptor for the peer port. It shares a thread with Raft, so at most one handshake starts per `pause`. Clients are
@@ -149,5 +185,40 @@ impl Acceptor {
             handshake.as_mut().poll(cx)
         });
         Ok(Accepted::Served(Either::Right(Box::new(stream.await?))))
+    }
+}
+
+/// Tracks the validity of the client certificate of one connection.
+pub(super) struct Monitor(watch::Receiver<Verifier>);
+
+impl Monitor {
+    /// Returns the client certificate of the connection, if the listener has a CA.
+    pub(super) fn certificate(&self, socket: &Socket) -> Result<Option<ClientCertificate>, rustls::Error> {
+        let (Either::Right(tls), Some(verifier)) = (socket, self.0.borrow().clone()) else {
+            return Ok(None);
+        };
+        let session = tls.get_ref().1;
+        let Some(chain) = session.peer_certificates() else {
+            return Ok(None);
+        };
+        let certificate = ClientCertificate::of(chain).ok_or(rustls::CertificateError::BadEncoding)?;
+        // The handshake of a resumed session verifies no certificate.
+        if session.handshake_kind() == Some(HandshakeKind::Resumed) || self.0.has_changed().unwrap_or(false) {
+            certificate.verify(&*verifier)?;
+        }
+        Ok(Some(certificate))
+    }
+
+    /// Resolves when the certificate has become invalid.
+    pub(super) async fn invalid(mut self, certificate: Arc<ClientCertificate>) -> rustls::Error {
+        loop {
+            let seconds = seconds_until(certificate.expires).saturating_add(1).clamp(1, VERIFY_EVERY_SECONDS);
+            // The connection keeps the acceptor, and therefore the sender, alive.
+            let _ = tokio::time::timeout(Duration::from_secs(seconds.unsigned_abs()), self.0.changed()).await;
+            let verifier = self.0.borrow_and_update().clone();
+            if let Some(Err(error)) = verifier.map(|verifier| certificate.verify(&*verifier)) {
+                return error;
+            }
+        }
     }
 }

@@ -1,21 +1,24 @@
-//! The client listener. It accepts requests during startup and reports a failed start: see [`front::Starting`].
+//! The client and metrics listeners. They accept requests during startup and report a failed start: see [`front::Starting`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::{Descriptors, ServerError, bind, certificate, serve_limits};
-use crate::config::Config;
+use crate::config::{Config, ListenUrl};
 use crate::front;
 use crate::runtime::{NodeShared, Phase};
 use crate::serve::{self, ServeLimits, ServeStats};
 
 /// Time for sending the last responses after a failed start.
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+/// These connections use descriptors that are reserved for peers.
+const MAX_METRICS_CONNECTIONS: usize = 32;
 
 /// Serves clients while the member starts.
 pub(super) struct Clients {
@@ -27,30 +30,57 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Binds the listener. `id` is `None` if the member ID is not assigned yet.
+    /// Binds the listeners. `id` is `None` if the member ID is not assigned yet.
     pub async fn listen(config: &Config, id: Option<u64>) -> Result<Clients, ServerError> {
-        let listener = bind("clients", "--listen-client", config.listen.client).await?;
+        let mut listeners = Vec::new();
+        for (position, url) in config.client_listeners().enumerate() {
+            let setting = if position == 0 {
+                "--listen-client"
+            } else {
+                "listen.extra_client_urls"
+            };
+            listeners.push(listener("clients", setting, url).await?);
+        }
+        let mut metrics_listeners = Vec::new();
+        for url in &config.listen.metrics_urls {
+            metrics_listeners.push(listener("metrics", "listen.metrics_urls", *url).await?);
+        }
         let member = Arc::new(AtomicU64::new(id.unwrap_or(0)));
         let api = front::Starting::new(config, member.clone());
         let stats = Arc::new(ServeStats::default());
+        let tls = certificate::acceptor(&config.tls_client, &stats)?;
         let (running, is_running) = oneshot::channel();
-        let server = tokio::spawn(serve::serve_with(
-            listener,
-            certificate::acceptor(&config.tls_client, &stats)?,
-            api.clone(),
-            ServeLimits {
-                open_files: Descriptors::of(config).clients,
-                idle_timeout: config.limits.idle_timeout,
-                ..serve_limits(config, member.clone())
-            },
-            stats.clone(),
-            async {
-                // The channel is closed if the start fails.
-                if let Ok(shared) = is_running.await {
-                    stopping(shared).await;
-                }
-            },
-        ));
+        let shutdown = async {
+            // The channel is closed if the start fails.
+            if let Ok(shared) = is_running.await {
+                stopping(shared).await;
+            }
+        };
+        let shutdown = shutdown.shared();
+        let descriptors = Descriptors::of(config);
+        let limits = ServeLimits {
+            open_files: descriptors.clients,
+            idle_timeout: config.limits.idle_timeout,
+            ..serve_limits(config, member.clone())
+        };
+        if !metrics_listeners.is_empty() {
+            // Separate limits keep the probes working while clients use all their connections.
+            let limits = ServeLimits {
+                max_connections: MAX_METRICS_CONNECTIONS,
+                open_files: descriptors.peers,
+                ..limits.clone()
+            };
+            let (service, stats) = (front::Monitoring(api.clone()), Arc::default());
+            tokio::spawn(serve::serve_all(
+                metrics_listeners,
+                tls.clone(),
+                service,
+                limits,
+                stats,
+                shutdown.clone(),
+            ));
+        }
+        let server = tokio::spawn(serve::serve_all(listeners, tls, api.clone(), limits, stats.clone(), shutdown));
         Ok(Clients {
             api,
             member,
@@ -85,6 +115,13 @@ impl Clients {
         // Remaining connections are closed at exit.
         let _ = timeout(LAST_ANSWERS_WITHIN, self.server).await;
     }
+}
+
+async fn listener(what: &'static str, setting: &'static str, url: ListenUrl) -> Result<serve::Listener, ServerError> {
+    Ok(serve::Listener {
+        socket: bind(what, setting, url.address).await?,
+        is_plaintext: !url.is_secure,
+    })
 }
 
 /// Records client addresses once authentication is enabled.

@@ -10,7 +10,7 @@ pub fn problems(config: &Config) -> Vec<ServerError> {
         peer_tls::security(config).map(drop),
         first_admin::read_root_token(&config.auth).map(drop).map_err(ServerError::Refused),
         // These files may be deleted after the member has joined.
-        if config.is_to_join() {
+        if config.is_to_join() && !config.cluster.join.is_empty() {
             join::client(config).map(drop)
         } else {
             Ok(())

@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::cluster_check::probe;
-use super::{ServerError, peer_tls};
+use super::{ServerError, join_added, peer_tls};
 use crate::client::{Client, ClientError, NO_PROBLEM};
 use crate::config::Config;
 use crate::datadir::origin::Origin;
@@ -49,14 +49,19 @@ pub async fn settle(config: &Config, data_dir: &mut DataDir) -> Result<Settled, 
             founds: false,
         });
     }
-    if config.cluster.join.is_empty() {
+    if !config.cluster.joins() {
         return found(config, data_dir).await;
     }
-    let client = client(config)?;
-    // Fail before registering a member that cannot start.
-    peer_tls::security(config)?;
-    check_one_cluster(&config.cluster.join, &client).await?;
-    let (id, cluster_id) = register(config, data_dir.node_id(), data_dir.identity().incarnation, &client).await?;
+    let incarnation = data_dir.identity().incarnation;
+    // Fails for invalid TLS files, before a member that cannot start is registered.
+    let transport = probing_transport(config, data_dir, 0)?;
+    let (id, cluster_id) = if config.cluster.join.is_empty() {
+        join_added::find_own_record(config, incarnation, &transport).await?
+    } else {
+        let client = client(config)?;
+        check_one_cluster(&config.cluster.join, &client).await?;
+        register(config, data_dir.node_id(), incarnation, &client).await?
+    };
     data_dir.set_cluster(cluster_id, id)?;
     let origin = Origin {
         recovered_from: None,
@@ -98,6 +103,10 @@ pub(super) fn client(config: &Config) -> Result<Client, ServerError> {
     if let Some(file) = &config.cluster.join_ca {
         client = client.with_ca(read("cluster.join_ca", file)?).map_err(wrong)?;
     }
+    if let Some((cert, key)) = config.cluster.join_cert.as_ref().zip(config.cluster.join_key.as_ref()) {
+        let (cert, key) = (read("cluster.join_cert", cert)?, read("cluster.join_key", key)?);
+        client = client.with_certificate(cert, key).map_err(wrong)?;
+    }
     if let Some(file) = &config.cluster.join_token_file {
         client = client.with_token(&read("cluster.join_token_file", file)?).map_err(wrong)?;
     }
@@ -116,27 +125,25 @@ impl PeerEvents for NoEvents {
     fn refused(&self, _peer: u64, _code: &str, _detail: String) {}
 }
 
+fn probing_transport(config: &Config, data_dir: &DataDir, cluster_id: u64) -> Result<Transport, ServerError> {
+    let identity = Identity {
+        cluster_id,
+        member: data_dir.node_id().unwrap_or(0),
+        incarnation: data_dir.identity().incarnation,
+        boot: data_dir.boot(),
+        peer_url: config.advertise.peer_url.as_str().into(),
+    };
+    let (limits, security) = (TransportLimits::default(), peer_tls::security(config)?);
+    Transport::start(identity, limits, Arc::new(NoEvents), Handle::current(), security).map_err(super::no_transport)
+}
+
 async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerError> {
     let id = data_dir
         .node_id()
         .ok_or_else(|| ServerError::Refused("an initial member needs an ID: specify --id".into()))?;
     let cluster_id = initial_cluster_id(&config.cluster.name, &config.cluster.members);
-    let identity = Identity {
-        cluster_id,
-        member: id,
-        incarnation: data_dir.identity().incarnation,
-        boot: data_dir.boot(),
-        peer_url: config.advertise.peer_url.as_str().into(),
-    };
-    let own_incarnation = identity.incarnation;
-    let transport = Transport::start(
-        identity,
-        TransportLimits::default(),
-        Arc::new(NoEvents),
-        Handle::current(),
-        peer_tls::security(config)?,
-    )
-    .map_err(super::no_transport)?;
+    let own_incarnation = data_dir.identity().incarnation;
+    let transport = probing_transport(config, data_dir, cluster_id)?;
     for member in config.cluster.members.iter().filter(|member| member.id != id) {
         match transport.fetch_members(&member.peer_url, PROBE_TIMEOUT).await {
             Ok(table) => check_is_new(&table, id, own_incarnation).map_err(|what| {
@@ -270,7 +277,8 @@ async fn register_at(client: &Client, url: &str, request: &serde_json::Value) ->
 fn rejection<T>(url: &str, error: ClientError) -> Result<Result<T, String>, ServerError> {
     // `serve` has no --cacert flag.
     let as_setting = |text: &str| {
-        text.replace("--cacert FILE", "--cacert")
+        text.replace("--cert FILE and --key FILE", "cluster.join_cert and cluster.join_key")
+            .replace("--cacert FILE", "--cacert")
             .replace("--cacert", "--set cluster.join_ca=FILE")
     };
     if let ClientError::Unreachable(reason) = error {
@@ -290,10 +298,11 @@ fn rejection<T>(url: &str, error: ClientError) -> Result<Result<T, String>, Serv
 }
 
 /// Polls the cluster for peer URLs until the first snapshot arrives. A joining member needs them to respond to the leader.
-pub async fn find_peers(config: Arc<Config>, shared: Arc<NodeShared>) {
+pub async fn find_peers(config: Arc<Config>, cluster_id: u64, shared: Arc<NodeShared>, transport: Transport) {
     let mut phases = shared.phases();
     let client = client(&config);
-    if config.cluster.join.is_empty() {
+    let peer = |id, url| Peer { id, url, boot: 0 };
+    if !config.cluster.joins() {
         tracing::warn!("this member has no state yet and cluster.join is empty: specify --join until it has caught up");
     }
     let (begun, mut is_said) = (Instant::now(), false);
@@ -310,14 +319,18 @@ pub async fn find_peers(config: Arc<Config>, shared: Arc<NodeShared>) {
         if let Ok(client) = &client {
             match client.members().await {
                 Ok(cluster) => {
-                    let peers = cluster.members.into_iter().map(|member| Peer {
-                        id: member.id,
-                        url: member.peer_url,
-                        boot: 0,
-                    });
+                    let peers = cluster.members.into_iter().map(|member| peer(member.id, member.peer_url));
                     shared.send(Event::PeersFound(peers.collect()));
                 }
                 Err(error) => tracing::debug!(%error, "cannot get the member list"),
+            }
+        }
+        for url in &config.cluster.join_peers {
+            let remote = probe::peer(&transport, cluster_id, url).await;
+            if let Some(remote) = remote.filter(|remote| remote.cluster_id == cluster_id) {
+                let peers = remote.members.into_iter().map(|member| peer(member.id, member.peer_url));
+                shared.send(Event::PeersFound(peers.collect()));
+                break;
             }
         }
         // Shutdown interrupts the wait.

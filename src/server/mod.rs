@@ -9,11 +9,13 @@ pub mod files;
 mod first_admin;
 mod free_space;
 mod join;
+mod join_added;
 mod level;
 mod open_ports;
 mod peer_thread;
 mod peer_tls;
 mod peers;
+mod readiness;
 pub mod reload;
 mod stop;
 
@@ -186,7 +188,10 @@ async fn start(
     let config = Arc::new(config);
     let id = settled.id;
     clients.set_member(id);
-    let peer_listener = bind("peers", "--listen-peer", config.listen.peer).await?.into_std()?;
+    let mut peer_listeners = vec![bind("peers", "--listen-peer", config.listen.peer).await?.into_std()?];
+    for address in &config.listen.extra_peers {
+        peer_listeners.push(bind("peers", "listen.extra_peers", *address).await?.into_std()?);
+    }
     // Logged after the checks above, so that a rejected start prints only its error.
     tracing::info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.node.data_dir.display(), "starting");
 
@@ -215,7 +220,7 @@ async fn start(
 
     let (unknown_peers_tx, unknown_peers_rx) = channel(1);
     let security = peer_tls::security(&config)?;
-    let peer_tls = peer_tls::acceptor(&security, &config.advertise.client_url)?;
+    let peer_tls = peer_tls::acceptor(&security, &config)?;
     let peer_stats = Arc::new(ServeStats::of_peers(&security));
     let protocol = start_protocol(&config, data_dir, &identity, &name, found, unknown_peers_tx, security)?;
     let (shared, transport) = (protocol.shared, protocol.transport);
@@ -233,12 +238,17 @@ async fn start(
         protocol
             .peer_thread
             .handle()
-            .spawn(serve_peers(peer_listener, peer_tls, peer_app, limits, peer_stats, shared.clone()));
+            .spawn(serve_peers(peer_listeners, peer_tls, peer_app, limits, peer_stats, shared.clone()));
 
     tokio::spawn(peers::ask_unknown_peers(shared.clone(), transport.clone(), unknown_peers_rx));
     tokio::spawn(release_memory(shared.clone()));
     if applied_index == 0 {
-        tokio::spawn(join::find_peers(config.clone(), shared.clone()));
+        tokio::spawn(join::find_peers(
+            config.clone(),
+            settled.cluster_id,
+            shared.clone(),
+            transport.clone(),
+        ));
     }
     tokio::spawn(peers::ask_who_departed(shared.clone(), transport.clone()));
     tokio::spawn(free_space::watch(
@@ -263,12 +273,9 @@ async fn start(
     .await;
     tracing::info!(id, client = %config.advertise.client_url, peer = %config.advertise.peer_url, "serving");
     let administration = administration(&config, data_dir.path(), first_token, &node);
-    let api = front::Service::new(
-        Api::new(node.clone(), config.clone(), administration),
-        config,
-        clients.stats(),
-        Some(Arc::new(log)),
-    );
+    let api = Api::new(node.clone(), config.clone(), administration);
+    tokio::spawn(readiness::report(api.clone()));
+    let api = front::Service::new(api, config, clients.stats(), Some(Arc::new(log)));
     let running = Running {
         shared,
         node,
@@ -303,7 +310,7 @@ fn administration(config: &Config, data_dir: &std::path::Path, first_token: Opti
         }
     }
     tokio::spawn(open_ports::warn_without_authentication(
-        config.listen.client,
+        config.open_client_listener(),
         node.shared().clone(),
         awaits_auth.clone(),
     ));
@@ -396,7 +403,7 @@ fn start_protocol(
 
 /// Serves peers on the current runtime.
 async fn serve_peers<S: serve::HttpService>(
-    listener: std::net::TcpListener,
+    sockets: Vec<std::net::TcpListener>,
     tls: Option<Arc<Acceptor>>,
     app: S,
     limits: ServeLimits,
@@ -404,8 +411,10 @@ async fn serve_peers<S: serve::HttpService>(
     shared: Arc<NodeShared>,
 ) {
     // A listener is bound to the runtime that registers it.
-    match TcpListener::from_std(listener) {
-        Ok(listener) => serve::serve_with(listener, tls, app, limits, stats, closing(shared)).await,
+    let is_plaintext = false;
+    let register = |socket| TcpListener::from_std(socket).map(|socket| serve::Listener { socket, is_plaintext });
+    match sockets.into_iter().map(register).collect() {
+        Ok(listeners) => serve::serve_all(listeners, tls, app, limits, stats, closing(shared)).await,
         Err(error) => tracing::error!(%error, "cannot serve the peers"),
     }
 }

@@ -24,11 +24,9 @@ pub async fn warn_of(warnings: Vec<String>, shared: Arc<NodeShared>) {
     }
 }
 
-/// Warns about a non-loopback client listener without authentication: at startup, and after each `auth disable`.
-pub async fn warn_without_authentication(address: SocketAddr, shared: Arc<NodeShared>, awaits_auth: Option<Arc<AtomicBool>>) {
-    if address.ip().to_canonical().is_loopback() {
-        return;
-    }
+/// Warns about an open client listener without authentication: at startup, and after each `auth disable`.
+pub async fn warn_without_authentication(address: Option<SocketAddr>, shared: Arc<NodeShared>, awaits_auth: Option<Arc<AtomicBool>>) {
+    let Some(address) = address else { return };
     let mut was_open = false;
     while shared.life.is_running() {
         let is_awaiting = awaits_auth.as_ref().is_some_and(|flag| flag.load(Ordering::Relaxed));

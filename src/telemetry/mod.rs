@@ -10,6 +10,7 @@
 mod audit;
 mod files;
 mod format;
+mod histogram;
 
 use std::io;
 use std::path::Path;
@@ -27,6 +28,7 @@ pub use audit::admit_rejection;
 use files::RotatingFile;
 pub use files::reopen_files;
 use format::{JsonLines, NodeName, TextLines};
+pub use histogram::{Histogram, HistogramView};
 
 /// Target of access log events.
 pub const ACCESS_TARGET: &str = "access";

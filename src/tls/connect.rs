@@ -29,7 +29,7 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 pub enum Security {
     /// Plaintext without authentication.
     None,
-    /// Mutual TLS with keys derived from the peer secret.
+    /// Mutual TLS with the peer secret or with certificates.
     ByKeys {
         /// The keys, which can be reloaded at any time.
         keys: Arc<PeerKeys>,

@@ -1,23 +1,62 @@
-//! Loads the certificate and key of the client listener, at startup and on reload.
+//! Loads the certificate, key, CA and revocation list of a listener, at startup and on reload.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
+use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
-use tokio_rustls::rustls::{self, CertificateError, ServerConfig};
+use tokio_rustls::rustls::{self, CertificateError, ServerConfig, SupportedCipherSuite};
 use x509_parser::parse_x509_certificate;
 
-use super::{KeyError, pem, provider};
+use super::verify::Revoked;
+use super::{CaVerifier, KeyError, pem, provider};
 
-/// Paths of a certificate and its key.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The TLS files of a listener.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertFiles {
     /// Certificate chain (PEM), leaf first.
     pub cert: PathBuf,
     /// Private key (PEM).
     pub key: PathBuf,
+    /// CA certificates (PEM) for the certificates of the other side.
+    pub ca: Option<PathBuf>,
+    /// Certificate revocation lists (PEM or DER).
+    pub crl: Option<PathBuf>,
+    /// Requirements for the other side.
+    pub policy: Policy,
+}
+
+/// Requirements for the other side of a connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// A handshake without a certificate fails.
+    pub require_cert: bool,
+    /// A certificate needs one of these names, unless the list is empty.
+    pub allowed_names: Vec<String>,
+    /// TLS 1.2 is rejected.
+    pub require_tls13: bool,
+    /// The cipher suites for TLS 1.2. All are enabled if the list is empty.
+    pub cipher_suites: Vec<String>,
+}
+
+impl Policy {
+    fn provider(&self) -> Arc<CryptoProvider> {
+        let mut provider = CryptoProvider::clone(&provider());
+        let is_enabled = |suite: &SupportedCipherSuite| self.cipher_suites.iter().any(|name| suite.suite().as_str() == Some(name));
+        provider
+            .cipher_suites
+            .retain(|suite| self.cipher_suites.is_empty() || suite.tls13().is_some() || is_enabled(suite));
+        Arc::new(provider)
+    }
+}
+
+/// Returns the names of the supported cipher suites for TLS 1.2.
+pub fn cipher_suites() -> Vec<&'static str> {
+    let suites = provider().cipher_suites.clone().into_iter();
+    let suites = suites.filter(|suite| suite.tls13().is_none());
+    suites.filter_map(|suite| suite.suite().as_str()).collect()
 }
 
 /// Error loading a certificate and key.
@@ -39,6 +78,12 @@ pub enum CertError {
         /// The expected content.
         what: &'static str,
     },
+    /// The revocation list cannot be parsed.
+    #[error("{} is not a certificate revocation list in PEM or DER form", .0.display())]
+    RevocationList(PathBuf),
+    /// A peer certificate lacks a key usage.
+    #[error("{} cannot identify a member: a peer certificate needs the extended key usages serverAuth and clientAuth", .0.display())]
+    Usage(PathBuf),
     /// The key is missing or encrypted.
     #[error("{} {error}", path.display())]
     Key {
@@ -59,11 +104,13 @@ pub enum CertError {
     },
 }
 
-/// The contents of both files.
+/// The contents of the files.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Contents {
     cert: Vec<u8>,
     key: Vec<u8>,
+    ca: Option<Vec<u8>>,
+    crl: Option<Vec<u8>>,
 }
 
 /// A loaded server certificate.
@@ -72,6 +119,8 @@ pub struct Usable {
     pub config: Arc<ServerConfig>,
     /// Expiry time as a Unix timestamp.
     pub ends: i64,
+    /// Verifies client certificates, if a CA is configured.
+    pub verifier: Option<Arc<CaVerifier>>,
 }
 
 impl CertFiles {
@@ -82,7 +131,7 @@ impl CertFiles {
         mode & 0o004 != 0
     }
 
-    /// Reads both files.
+    /// Reads the files.
     ///
     /// # Errors
     /// Fails if a file cannot be read.
@@ -96,40 +145,75 @@ impl CertFiles {
         Ok(Contents {
             cert: read(&self.cert)?,
             key: read(&self.key)?,
+            ca: self.ca.as_deref().map(read).transpose()?,
+            crl: self.crl.as_deref().map(read).transpose()?,
         })
     }
 
     /// Builds the server configuration: TLS 1.3 and 1.2, HTTP/2 and HTTP/1.1 by ALPN, no early data.
     ///
     /// # Errors
-    /// Fails if the certificate or key is invalid, or if they do not match.
+    /// Fails if a file is invalid, or if the certificate and the key do not match.
     pub fn load(&self, contents: &Contents) -> Result<Usable, CertError> {
-        let empty = |path: &Path, what| CertError::Empty {
-            path: path.to_owned(),
-            what,
+        let (own, ends) = self.own(contents)?;
+        let verifier = self.verifier(contents)?.map(Arc::new);
+        let versions: &[_] = if self.policy.require_tls13 { &[&TLS13] } else { &[&TLS13, &TLS12] };
+        let builder = ServerConfig::builder_with_provider(self.policy.provider());
+        let builder = builder.with_protocol_versions(versions).map_err(|error| self.unusable(error))?;
+        let builder = match verifier.clone() {
+            Some(verifier) => builder.with_client_cert_verifier(verifier),
+            None => builder.with_no_client_auth(),
         };
-        let unusable = |error| CertError::Unusable {
-            cert: self.cert.clone(),
-            key: self.key.clone(),
-            error,
-        };
-        let chain = pem::certificates(&contents.cert).map_err(|_| empty(&self.cert, "certificate"))?;
-        let own = chain.first().ok_or_else(|| empty(&self.cert, "certificate"))?;
-        let ends = match parse_x509_certificate(own) {
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.ticketer = ring::Ticketer::new().map_err(|error| self.unusable(error))?;
+        let config = Arc::new(config);
+        Ok(Usable { config, ends, verifier })
+    }
+
+    /// Returns the certificate with its key, and its expiry time as a Unix timestamp.
+    pub(super) fn own(&self, contents: &Contents) -> Result<(CertifiedKey, i64), CertError> {
+        let chain = pem::certificates(&contents.cert).map_err(|_| no_certificate(&self.cert))?;
+        let leaf = chain.first().ok_or_else(|| no_certificate(&self.cert))?;
+        let ends = match parse_x509_certificate(leaf) {
             Ok((_, certificate)) => certificate.validity().not_after.timestamp(),
-            Err(_) => return Err(unusable(CertificateError::BadEncoding.into())),
+            Err(_) => return Err(self.unusable(CertificateError::BadEncoding.into())),
         };
         let key = pem::private_key(&contents.key).map_err(|error| CertError::Key {
             path: self.key.clone(),
             error,
         })?;
-        let builder = ServerConfig::builder_with_provider(provider());
-        let builder = builder.with_protocol_versions(&[&TLS13, &TLS12]).map_err(unusable)?;
-        let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(unusable)?;
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        config.ticketer = ring::Ticketer::new().map_err(unusable)?;
-        let config = Arc::new(config);
-        Ok(Usable { config, ends })
+        let own = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| self.unusable(error))?;
+        Ok((own, ends))
+    }
+
+    /// Returns the verifier for the other side, if a CA is configured.
+    pub(super) fn verifier(&self, contents: &Contents) -> Result<Option<CaVerifier>, CertError> {
+        let (Some(path), Some(ca)) = (&self.ca, &contents.ca) else {
+            return Ok(None);
+        };
+        let revoked = match (&self.crl, &contents.crl) {
+            (Some(path), Some(crl)) => Revoked::parse(crl).ok_or_else(|| CertError::RevocationList(path.clone()))?,
+            _ => Revoked::default(),
+        };
+        let authorities = pem::certificates(ca).map_err(|_| no_certificate(path))?;
+        let verifier = CaVerifier::new(authorities, revoked, self.policy.allowed_names.clone(), self.policy.require_cert);
+        verifier.map(Some).ok_or_else(|| no_certificate(path))
+    }
+
+    fn unusable(&self, error: rustls::Error) -> CertError {
+        CertError::Unusable {
+            cert: self.cert.clone(),
+            key: self.key.clone(),
+            error,
+        }
+    }
+}
+
+fn no_certificate(path: &Path) -> CertError {
+    CertError::Empty {
+        path: path.to_owned(),
+        what: "certificate",
     }
 }
 
@@ -144,6 +228,7 @@ mod tests {
         let files = CertFiles {
             cert: directory.path().join("cert.pem"),
             key: directory.path().join("key.pem"),
+            ..CertFiles::default()
         };
         let (authority, _) = Authority::create().unwrap();
         let [one, other] = [1, 2].map(|_| authority.sign_server(&["localhost".to_owned()], 7).unwrap());

@@ -1,9 +1,12 @@
-//! Creates a private CA and issues server certificates.
+//! Creates a private CA and issues certificates and revocation lists.
 
 use rand::RngExt as _;
-use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose};
+use rcgen::{
+    BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
+    KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber,
+};
 use time::Duration;
-use x509_parser::parse_x509_certificate;
+use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
 use super::time::now;
 use super::{KeyError, pem};
@@ -26,6 +29,12 @@ pub enum IssueError {
     /// Certificates signed with this key would not verify.
     #[error("the key does not match the CA certificate: use the key that was created with it")]
     Mismatch,
+    /// The certificate to revoke is malformed or belongs to another CA.
+    #[error("the file contains no certificate of this CA")]
+    Foreign,
+    /// The existing revocation list is malformed or belongs to another CA.
+    #[error("the existing revocation list is corrupted or belongs to another CA")]
+    RevocationList,
 }
 
 /// A certificate and its key, both as PEM.
@@ -37,7 +46,11 @@ pub struct Issued {
 }
 
 /// A CA with its signing key.
-pub struct Authority(Issuer<'static, KeyPair>);
+pub struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    /// The subject of the CA certificate, as text.
+    subject: String,
+}
 
 impl Authority {
     /// Creates a CA and returns it with its certificate and key.
@@ -52,7 +65,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = new_key()?;
         let files = issued(&params.self_signed(&key)?, &key);
-        Ok((Authority(Issuer::new(params, key)), files))
+        Ok((Authority::load(&files)?, files))
     }
 
     /// Loads a CA.
@@ -67,7 +80,10 @@ impl Authority {
         if *parsed.public_key().subject_public_key.data != *key.public_key_raw() {
             return Err(IssueError::Mismatch);
         }
-        Ok(Authority(Issuer::from_ca_cert_der(certificate, key)?))
+        Ok(Authority {
+            issuer: Issuer::from_ca_cert_der(certificate, key)?,
+            subject: parsed.subject().to_string(),
+        })
     }
 
     /// Issues a server certificate for the given host names and IP addresses. The first name is the common name.
@@ -75,14 +91,86 @@ impl Authority {
     /// # Errors
     /// Fails if a name is invalid.
     pub fn sign_server(&self, names: &[String], days: u16) -> Result<Issued, IssueError> {
-        let mut params = valid_for(names.first().map_or("metcd", String::as_str), days.into());
+        self.sign(first(names), names, vec![ExtendedKeyUsagePurpose::ServerAuth], days)
+    }
+
+    /// Like [`sign_server`](Self::sign_server), for a peer, which is both a server and a client.
+    ///
+    /// # Errors
+    /// Fails if a name is invalid.
+    pub fn sign_peer(&self, names: &[String], days: u16) -> Result<Issued, IssueError> {
+        let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        self.sign(first(names), names, usages, days)
+    }
+
+    /// Issues a client certificate with the user name as its common name.
+    ///
+    /// # Errors
+    /// Fails if the system random number generator is unavailable.
+    pub fn sign_client(&self, user: &str, days: u16) -> Result<Issued, IssueError> {
+        self.sign(user, &[], vec![ExtendedKeyUsagePurpose::ClientAuth], days)
+    }
+
+    fn sign(&self, common_name: &str, names: &[String], usages: Vec<ExtendedKeyUsagePurpose>, days: u16) -> Result<Issued, IssueError> {
+        let mut params = valid_for(common_name, days.into());
         params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
         params.is_ca = IsCa::ExplicitNoCa;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.extended_key_usages = usages;
         let key = new_key()?;
-        Ok(issued(&params.signed_by(&key, &self.0)?, &key))
+        Ok(issued(&params.signed_by(&key, &self.issuer)?, &key))
+    }
+
+    /// Returns a revocation list (PEM) with the entries of `list` and the first certificate in `certificate`.
+    ///
+    /// # Errors
+    /// Fails if the list or the certificate is malformed or belongs to another CA.
+    pub fn revoke(&self, list: Option<&[u8]>, certificate: &[u8]) -> Result<String, IssueError> {
+        let chain = pem::leading_certificates(certificate);
+        let parsed = chain.first().and_then(|leaf| parse_x509_certificate(leaf).ok());
+        let (_, parsed) = parsed
+            .filter(|(_, parsed)| parsed.issuer().to_string() == self.subject)
+            .ok_or(IssueError::Foreign)?;
+        let mut entries = match list {
+            Some(list) => self.entries_of(list).ok_or(IssueError::RevocationList)?,
+            None => Vec::new(),
+        };
+        let entry = revocation(parsed.raw_serial(), now());
+        if entries.iter().all(|known| known.serial_number != entry.serial_number) {
+            entries.push(entry);
+        }
+        let list = CertificateRevocationListParams {
+            this_update: now() - BACKDATED,
+            next_update: now() + Duration::days(CA_DAYS),
+            // Entries are never removed, so their count increases with each list.
+            crl_number: SerialNumber::from(entries.len() as u64),
+            issuing_distribution_point: None,
+            revoked_certs: entries,
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        Ok(list.signed_by(&self.issuer)?.pem()?)
+    }
+
+    fn entries_of(&self, list: &[u8]) -> Option<Vec<RevokedCertParams>> {
+        let [list] = <[_; 1]>::try_from(pem::revocation_lists(list).ok()?).ok()?;
+        let (_, list) = parse_x509_crl(&list).ok()?;
+        let entries = list.iter_revoked_certificates();
+        let entries = entries.map(|entry| revocation(entry.raw_serial(), entry.revocation_date.to_datetime()));
+        (list.issuer().to_string() == self.subject).then(|| entries.collect())
+    }
+}
+
+fn first(names: &[String]) -> &str {
+    names.first().map_or("metcd", String::as_str)
+}
+
+fn revocation(serial: &[u8], revocation_time: time::OffsetDateTime) -> RevokedCertParams {
+    RevokedCertParams {
+        serial_number: SerialNumber::from_slice(serial),
+        revocation_time,
+        reason_code: None,
+        invalidity_date: None,
     }
 }
 

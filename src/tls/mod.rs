@@ -14,6 +14,7 @@ mod probe;
 mod secret;
 pub(crate) mod time;
 mod trust;
+mod verify;
 
 use std::sync::{Arc, LazyLock};
 
@@ -21,13 +22,14 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
 pub use connect::{Connection, Connector, Counted, Gauge, Security, Socket, secure};
 pub use describe::{Description, describe, describe_pem, describe_server_pem};
-pub use files::{CertError, CertFiles, Contents, Usable};
+pub use files::{CertError, CertFiles, Contents, Policy, Usable, cipher_suites};
 pub use issue::{Authority, IssueError, Issued, SERVER_DAYS};
-pub use peer::{PeerKeyError, PeerKeys};
+pub use peer::{PeerFiles, PeerKeyError, PeerKeys};
 pub use pem::{KeyError, private_key};
 pub use probe::presented_by;
 pub use secret::{PeerSecret, SecretError};
 pub use trust::{Trust, TrustError, no_server_config, verdict_of};
+pub use verify::{CaVerifier, ClientCertificate};
 
 /// Returns the ring crypto provider.
 #[expect(

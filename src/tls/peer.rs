@@ -1,7 +1,10 @@
-//! Mutual authentication of peers with an Ed25519 key derived from the shared secret.
+//! Mutual authentication of peers, with a shared secret, with certificates of a CA, or with both during a migration.
 //!
-//! A peer proves membership by signing the handshake with this key. The certificate only carries the public key, so there is no CA, and
-//! names and validity dates are ignored.
+//! With the secret, a peer signs the handshake with an Ed25519 key that is derived from it. The certificate only carries the public key, so
+//! there is no CA, and names and validity dates are ignored.
+//!
+//! With a CA, the certificate must be valid for the host of the peer's URL. The handshake checks this for outgoing connections, and the
+//! transport checks it for each incoming request.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -23,8 +26,8 @@ use tokio_rustls::rustls::{
 };
 use x509_parser::parse_x509_certificate;
 
-use super::provider;
 use super::secret::{PeerSecret, SecretError};
+use super::{CaVerifier, CertError, CertFiles, Contents, provider};
 
 /// Key derivation context. Changing it breaks compatibility with other releases.
 const PURPOSE: &str = "metcd: Ed25519 key of members for TLS, version 1";
@@ -33,8 +36,8 @@ const PKCS8_HEAD: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
 
-/// Common name of all peer certificates. Clients use it to detect that they connected to a peer port.
-const NAME: &str = "a member of a metcd cluster";
+/// Common name of the certificates that are derived from a secret. Clients use it to detect that they connected to a peer port.
+pub(super) const NAME: &str = "a member of a metcd cluster";
 
 /// Error loading the peer keys.
 #[derive(Debug, thiserror::Error)]
@@ -58,28 +61,48 @@ pub enum PeerKeyError {
     /// Key derivation failed.
     #[error("cannot derive a key from the secret: {0}")]
     Key(String),
+    /// A certificate file is unusable.
+    #[error(transparent)]
+    Certificate(#[from] CertError),
 }
 
-/// Keys derived from a secret file. The first key is presented and all are accepted. They can be reloaded while in use.
+/// The files that authenticate peers. At least one of `secret` and `certificate` is set.
+#[derive(Debug, Clone, Default)]
+pub struct PeerFiles {
+    /// The secret file. Its first secret is presented, and all are accepted.
+    pub secret: Option<PathBuf>,
+    /// The certificate of this member and the CA of its peers.
+    pub certificate: Option<CertFiles>,
+    /// If both are set, this member presents the certificate instead of the secret.
+    pub prefers_certificate: bool,
+}
+
+/// The contents of the secret file and of the certificate files.
+type FileContents = (Option<String>, Option<Contents>);
+
+/// The credentials of this member and the means to verify its peers. They can be reloaded while in use.
 pub struct PeerKeys {
-    file: PathBuf,
-    text: Mutex<String>,
+    files: PeerFiles,
+    contents: Mutex<FileContents>,
     keys: RwLock<Arc<Keys>>,
-    /// Incremented whenever the secrets change.
+    /// Incremented whenever a file changes.
     version: AtomicU64,
 }
 
 /// Omits the secrets, because the `Debug` output of a TLS configuration includes this type.
 impl fmt::Debug for PeerKeys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PeerKeys").field("file", &self.file).finish_non_exhaustive()
+        f.debug_struct("PeerKeys").field("files", &self.files).finish_non_exhaustive()
     }
 }
 
 struct Keys {
     own: Arc<CertifiedKey>,
-    /// Public keys.
+    /// Public keys of the secrets.
     accepted: Vec<Vec<u8>>,
+    ca: Option<CaVerifier>,
+    /// Expiry time of the certificate file as a Unix timestamp.
+    expires: Option<i64>,
 }
 
 impl PeerKeys {
@@ -87,35 +110,51 @@ impl PeerKeys {
     ///
     /// # Errors
     /// Fails if the file is unreadable or invalid.
-    pub fn open(file: &Path) -> Result<Arc<PeerKeys>, PeerKeyError> {
-        let text = read(file)?;
+    pub fn open(secret: &Path) -> Result<Arc<PeerKeys>, PeerKeyError> {
+        PeerKeys::load(PeerFiles {
+            secret: Some(secret.to_owned()),
+            ..PeerFiles::default()
+        })
+    }
+
+    /// Loads the files.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or invalid.
+    pub fn load(files: PeerFiles) -> Result<Arc<PeerKeys>, PeerKeyError> {
+        let contents = files.read()?;
         Ok(Arc::new(PeerKeys {
-            keys: RwLock::new(Arc::new(keys_of(file, &text)?)),
-            file: file.to_owned(),
-            text: Mutex::new(text),
+            keys: RwLock::new(Arc::new(files.keys(&contents)?)),
+            files,
+            contents: Mutex::new(contents),
             version: AtomicU64::new(0),
         }))
     }
 
-    /// Reloads the file and returns whether it changed.
+    /// Reloads the files and returns whether one of them changed.
     ///
     /// # Errors
-    /// See [`open`](Self::open). The previous keys remain in use.
+    /// See [`load`](Self::load). The previous keys remain in use.
     pub fn refresh(&self) -> Result<bool, PeerKeyError> {
-        let text = read(&self.file)?;
-        if *self.text.lock() == text {
+        let contents = self.files.read()?;
+        if *self.contents.lock() == contents {
             return Ok(false);
         }
-        let keys = keys_of(&self.file, &text)?;
+        let keys = self.files.keys(&contents)?;
         *self.keys.write() = Arc::new(keys);
-        *self.text.lock() = text;
+        *self.contents.lock() = contents;
         self.version.fetch_add(1, Relaxed);
         Ok(true)
     }
 
-    /// Returns the version of the secrets. Connections established with an older version must be reopened.
+    /// Returns the version of the files. Connections established with an older version must be reopened.
     pub fn version(&self) -> u64 {
         self.version.load(Relaxed)
+    }
+
+    /// Returns the expiry time of this member's certificate as a Unix timestamp, or `None` without certificate files.
+    pub fn expires(&self) -> Option<i64> {
+        self.keys.read().expires
     }
 
     /// Returns the TLS configuration for outgoing peer connections.
@@ -149,16 +188,59 @@ impl PeerKeys {
         self.keys.read().own.clone()
     }
 
-    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+    /// Accepts a certificate that is derived from a secret. Any other certificate must pass `by_ca`.
+    fn check(&self, certificate: &CertificateDer<'_>, by_ca: impl FnOnce(&CaVerifier) -> Result<(), Error>) -> Result<(), Error> {
         let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
         let shown = &parsed.public_key().subject_public_key.data;
         let keys = self.keys.read().clone();
         if keys.accepted.iter().any(|accepted| accepted.as_slice() == shown.as_ref()) {
-            Ok(())
-        } else {
-            Err(CertificateError::ApplicationVerificationFailure.into())
+            return Ok(());
+        }
+        match &keys.ca {
+            // The name is reserved for the secret, because it exempts a peer from the host check.
+            Some(ca) if !is_of_member(certificate) => by_ca(ca),
+            Some(_) | None => Err(CertificateError::ApplicationVerificationFailure.into()),
         }
     }
+}
+
+impl PeerFiles {
+    fn read(&self) -> Result<FileContents, PeerKeyError> {
+        let secret = self.secret.as_deref().map(read).transpose()?;
+        Ok((secret, self.certificate.as_ref().map(CertFiles::read).transpose()?))
+    }
+
+    fn keys(&self, (secret, certificate): &FileContents) -> Result<Keys, PeerKeyError> {
+        let pairs = match self.secret.as_ref().zip(secret.as_ref()) {
+            Some((path, text)) => key_pairs(path, text)?,
+            None => Vec::new(),
+        };
+        let (mut own, mut ca, mut expires) = (pairs.first().map(wrapped).transpose()?, None, None);
+        if let Some((files, contents)) = self.certificate.as_ref().zip(certificate.as_ref()) {
+            let (certified, end) = files.own(contents)?;
+            if !certified.cert.first().is_some_and(has_both_usages) {
+                return Err(CertError::Usage(files.cert.clone()).into());
+            }
+            if self.prefers_certificate || own.is_none() {
+                own = Some(certified);
+            }
+            (ca, expires) = (files.verifier(contents)?, Some(end));
+        }
+        Ok(Keys {
+            own: Arc::new(own.ok_or_else(|| PeerKeyError::Key("the file contains no secret".to_owned()))?),
+            accepted: pairs.iter().map(|pair| pair.public_key_raw().to_vec()).collect(),
+            ca,
+            expires,
+        })
+    }
+}
+
+/// A certificate without the extension has all usages.
+fn has_both_usages(certificate: &CertificateDer<'_>) -> bool {
+    parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| {
+        let usages = parsed.extended_key_usage();
+        usages.is_ok_and(|usages| usages.is_none_or(|usages| usages.value.server_auth && usages.value.client_auth))
+    })
 }
 
 fn read(path: &Path) -> Result<String, PeerKeyError> {
@@ -168,19 +250,12 @@ fn read(path: &Path) -> Result<String, PeerKeyError> {
     })
 }
 
-fn keys_of(path: &Path, text: &str) -> Result<Keys, PeerKeyError> {
+fn key_pairs(path: &Path, text: &str) -> Result<Vec<KeyPair>, PeerKeyError> {
     let secrets = PeerSecret::read_all(text).map_err(|error| PeerKeyError::Secret {
         path: path.to_owned(),
         error,
     })?;
-    let pairs: Vec<KeyPair> = secrets.iter().map(key_of).collect::<Result<_, _>>()?;
-    let first = pairs
-        .first()
-        .ok_or_else(|| PeerKeyError::Key("the file contains no secret".to_owned()))?;
-    Ok(Keys {
-        own: Arc::new(wrapped(first)?),
-        accepted: pairs.iter().map(|pair| pair.public_key_raw().to_vec()).collect(),
-    })
+    secrets.iter().map(key_of).collect()
 }
 
 fn key_of(secret: &PeerSecret) -> Result<KeyPair, PeerKeyError> {
@@ -189,7 +264,7 @@ fn key_of(secret: &PeerSecret) -> Result<KeyPair, PeerKeyError> {
     pair.map_err(|error| PeerKeyError::Key(error.to_string()))
 }
 
-/// Whether the certificate has the common name of a peer port. For diagnostics only, not for authentication.
+/// Whether the certificate has the common name of the certificates that are derived from a secret. The name authenticates no peer.
 pub(super) fn is_of_member(certificate: &CertificateDer<'_>) -> bool {
     parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| {
         let mut names = parsed.subject().iter_common_name();
@@ -246,7 +321,7 @@ macro_rules! verify_signatures {
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            vec![SignatureScheme::ED25519]
+            provider().signature_verification_algorithms.supported_schemes()
         }
     };
 }
@@ -255,12 +330,13 @@ impl ServerCertVerifier for PeerKeys {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
-        _others: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
+        others: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
         _ocsp: &[u8],
-        _now: UnixTime,
+        now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.check(own).map(|()| ServerCertVerified::assertion())
+        self.check(own, |ca| ca.verify_server(own, others, name, now))
+            .map(|()| ServerCertVerified::assertion())
     }
 
     verify_signatures!();
@@ -274,10 +350,11 @@ impl ClientCertVerifier for PeerKeys {
     fn verify_client_cert(
         &self,
         own: &CertificateDer<'_>,
-        _others: &[CertificateDer<'_>],
-        _now: UnixTime,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(own).map(|()| ClientCertVerified::assertion())
+        self.check(own, |ca| ca.verify_client_cert(own, others, now).map(drop))
+            .map(|()| ClientCertVerified::assertion())
     }
 
     verify_signatures!();

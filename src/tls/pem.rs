@@ -1,7 +1,7 @@
 //! Reads PEM files, including files with a byte-order mark or in UTF-16.
 
 use tokio_rustls::rustls::pki_types::pem::{Error, PemObject as _};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use crate::text::{BOM, to_utf8};
 
@@ -28,6 +28,11 @@ fn normalize(pem: &[u8]) -> String {
 /// Returns the certificates in file order.
 pub(super) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
     CertificateDer::pem_slice_iter(normalize(pem).as_bytes()).collect()
+}
+
+/// Returns the certificate revocation lists in file order.
+pub(super) fn revocation_lists(pem: &[u8]) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
+    CertificateRevocationListDer::pem_slice_iter(normalize(pem).as_bytes()).collect()
 }
 
 /// Returns the certificates that precede the first malformed section.

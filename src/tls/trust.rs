@@ -11,7 +11,8 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::ParsedCertificate;
 use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::{
-    self, CertificateError, ClientConfig, DigitallySignedStruct, InvalidMessage, OtherError, RootCertStore, SignatureScheme,
+    self, AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, InvalidMessage, OtherError, RootCertStore,
+    SignatureScheme,
 };
 use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
@@ -25,6 +26,8 @@ pub struct Trust(Arc<Inner>);
 
 struct Inner {
     anchors: Anchors,
+    /// The client certificate and its key.
+    identity: Option<Arc<CertifiedKey>>,
     /// Built on first use, so that plaintext clients do not load certificates.
     config: OnceLock<Result<Arc<ClientConfig>, TrustError>>,
 }
@@ -71,6 +74,12 @@ pub enum TrustError {
     /// The client connected to a peer port.
     #[error("this is a peer port: connect to the client port (3379 by default)")]
     ForMembers,
+    /// The server requires a client certificate.
+    #[error("the server requires a client certificate: specify it with --cert FILE and --key FILE")]
+    CertificateRequired,
+    /// The server sent this alert for the client certificate.
+    #[error("the server rejected the client certificate: {0}")]
+    CertificateRejected(&'static str),
     /// Another check failed, such as the validity period, host name or key usage.
     #[error("the server certificate was rejected: {0}")]
     Refused(String),
@@ -100,8 +109,8 @@ impl Trust {
     }
 
     fn new(anchors: Anchors) -> Trust {
-        let config = OnceLock::new();
-        Trust(Arc::new(Inner { anchors, config }))
+        let (identity, config) = (None, OnceLock::new());
+        Trust(Arc::new(Inner { anchors, identity, config }))
     }
 
     fn checked(anchors: Anchors) -> Result<Trust, TrustError> {
@@ -115,22 +124,52 @@ impl Trust {
     /// # Errors
     /// Fails if the certificate or key is unusable.
     pub fn for_http2(&self, identity: Option<(&[u8], &[u8])>) -> Result<Trust, TrustError> {
-        let mut config = (*self.config()?).clone();
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        if let Some((certificate, key)) = identity {
-            let unusable = |error: &dyn fmt::Display| TrustError::Unusable(error.to_string());
-            let key = pem::private_key(key).map_err(|error| unusable(&format!("its key file {error}")))?;
-            let own = CertifiedKey::from_der(certificates(certificate)?, key, &provider()).map_err(|error| unusable(&error))?;
-            config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(own));
+        let trust = match identity {
+            Some((certificate, key)) => self.with_identity(certificate, key)?,
+            None => self.clone(),
+        };
+        trust.changed(|config| config.alpn_protocols = vec![b"h2".to_vec()])
+    }
+
+    /// Returns a copy that presents a client certificate. Both arguments are PEM.
+    ///
+    /// # Errors
+    /// Fails if the certificate or key is unusable.
+    pub fn with_identity(&self, certificate: &[u8], key: &[u8]) -> Result<Trust, TrustError> {
+        let unusable = |error: &dyn fmt::Display| TrustError::Unusable(error.to_string());
+        let key = pem::private_key(key).map_err(|error| unusable(&format!("its key file {error}")))?;
+        let own = CertifiedKey::from_der(certificates(certificate)?, key, &provider()).map_err(|error| unusable(&error))?;
+        Ok(self.presenting(Some(Arc::new(own))))
+    }
+
+    /// Returns a copy that presents the client certificate of `other`, unless it has its own.
+    #[must_use]
+    pub fn or_identity_of(self, other: &Trust) -> Trust {
+        match (&self.0.identity, &other.0.identity) {
+            (None, Some(identity)) => self.presenting(Some(identity.clone())),
+            _ => self,
         }
-        let trust = Trust::new(self.0.anchors.clone());
+    }
+
+    fn presenting(&self, identity: Option<Arc<CertifiedKey>>) -> Trust {
+        let (anchors, config) = (self.0.anchors.clone(), OnceLock::new());
+        Trust(Arc::new(Inner { anchors, identity, config }))
+    }
+
+    fn changed(&self, change: impl FnOnce(&mut ClientConfig)) -> Result<Trust, TrustError> {
+        let mut config = (*self.config()?).clone();
+        change(&mut config);
+        let trust = self.presenting(self.0.identity.clone());
         // Cannot fail, because the cell is new.
         let _ = trust.0.config.set(Ok(Arc::new(config)));
         Ok(trust)
     }
 
     pub(super) fn config(&self) -> Result<Arc<ClientConfig>, TrustError> {
-        self.0.config.get_or_init(|| client_config(&self.0.anchors)).clone()
+        self.0
+            .config
+            .get_or_init(|| client_config(&self.0.anchors, self.0.identity.clone()))
+            .clone()
     }
 }
 
@@ -141,7 +180,7 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TrustError> 
         .ok_or(TrustError::NoCertificate)
 }
 
-fn client_config(anchors: &Anchors) -> Result<Arc<ClientConfig>, TrustError> {
+fn client_config(anchors: &Anchors, identity: Option<Arc<CertifiedKey>>) -> Result<Arc<ClientConfig>, TrustError> {
     let unusable = |error: &dyn fmt::Display| TrustError::Unusable(error.to_string());
     let mut roots = RootCertStore::empty();
     let mut named = Vec::new();
@@ -173,6 +212,9 @@ fn client_config(anchors: &Anchors) -> Result<Arc<ClientConfig>, TrustError> {
     let builder = builder.map_err(|error| unusable(&error))?.dangerous();
     let mut config = builder.with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    if let Some(identity) = identity {
+        config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+    }
     Ok(Arc::new(config))
 }
 
@@ -282,6 +324,9 @@ pub(super) fn verdict(error: &io::Error) -> Option<TrustError> {
     if matches!(error, rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) {
         return Some(TrustError::Plain);
     }
+    if let rustls::Error::AlertReceived(alert) = error {
+        return rejection_of_client(*alert);
+    }
     let rustls::Error::InvalidCertificate(reason) = error else {
         return None;
     };
@@ -297,6 +342,27 @@ pub(super) fn verdict(error: &io::Error) -> Option<TrustError> {
     } else {
         TrustError::Refused(reason.to_string())
     })
+}
+
+/// Interprets the alerts that only a failed handshake causes. With TLS 1.3 they arrive after the request was sent, but the server has not
+/// read it.
+fn rejection_of_client(alert: AlertDescription) -> Option<TrustError> {
+    const REASONS: [(AlertDescription, &str); 6] = [
+        (AlertDescription::UnknownCA, "it is not signed by the CA that the server trusts"),
+        (AlertDescription::CertificateExpired, "it has expired or is not valid yet"),
+        (AlertDescription::CertificateRevoked, "it was revoked"),
+        (
+            AlertDescription::UnsupportedCertificate,
+            "it lacks the extended key usage clientAuth",
+        ),
+        (AlertDescription::BadCertificate, "the log of the server has the reason"),
+        (AlertDescription::CertificateUnknown, "the log of the server has the reason"),
+    ];
+    if alert == AlertDescription::CertificateRequired {
+        return Some(TrustError::CertificateRequired);
+    }
+    let (_, reason) = REASONS.iter().find(|(known, _)| *known == alert)?;
+    Some(TrustError::CertificateRejected(reason))
 }
 
 #[cfg(test)]

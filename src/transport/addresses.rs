@@ -79,6 +79,14 @@ impl PeerAddresses {
         self.0.lock().now.base.clone()
     }
 
+    /// Whether the registered or the configured address satisfies `predicate`. The advertised address is unverified and does not count.
+    pub(super) fn any_trusted(&self, predicate: impl Fn(&Url) -> bool) -> bool {
+        let inner = self.0.lock();
+        std::iter::once(&inner.known)
+            .chain(&inner.listed)
+            .any(|address| predicate(&address.url))
+    }
+
     /// Whether the peer has only one address.
     pub(super) fn is_single(&self) -> bool {
         let inner = self.0.lock();

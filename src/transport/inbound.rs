@@ -17,6 +17,7 @@ use axum::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::Full;
+use reqwest::Url;
 use serde_json::json;
 
 use super::{
@@ -31,7 +32,8 @@ use super::{
 };
 use crate::{
     replica::LeaderRequest,
-    serve::{ReadBodyError, read_body},
+    serve::{ReadBodyError, Remote, read_body},
+    tls::ClientCertificate,
 };
 
 /// Maximum body size of `POST /raft/call`.
@@ -176,6 +178,9 @@ impl Inner {
         }
         let addressing =
             Addressing::parse(&head.headers).ok_or_else(|| Problem::invalid("the metcd-peer header is missing or malformed"))?;
+        if let Some(certificate) = head.extensions.get::<Remote>().and_then(|remote| remote.certificate.as_deref()) {
+            self.check_certificate(&addressing, certificate)?;
+        }
         self.check_cluster(&addressing)?;
         if wanted == Method::GET {
             // Receiver 0 matches any member.
@@ -200,6 +205,25 @@ impl Inner {
                 Ok(empty_response())
             }
         }
+    }
+
+    /// A CA can also sign certificates of clients and of other members. The certificate must therefore be valid for the registered or the
+    /// configured host of the sender. Only a sender without a known address can use the URL that it advertises.
+    fn check_certificate(&self, addressing: &Addressing<'_>, certificate: &ClientCertificate) -> Result<(), PeerRejection> {
+        let sender = &addressing.sender;
+        let is_valid = |url: &Url| url.host_str().is_some_and(|host| certificate.identifies_peer(host));
+        let own_cluster = self.transport.as_ref().filter(|_| sender.cluster_id == self.identity.cluster_id);
+        let known = own_cluster.and_then(|transport| transport.has_address(sender.member, is_valid));
+        let advertised = || sender.peer_url.and_then(|url| url.parse().ok()).is_some_and(|url| is_valid(&url));
+        if known.unwrap_or_else(advertised) {
+            return Ok(());
+        }
+        let detail = format!(
+            "the certificate of the sender is not valid for the peer URL of member {}. If the member has moved, run `metcd member update`",
+            sender.member
+        );
+        let code = "certificate_mismatch";
+        self.note(addressing, PeerRejection { code, detail })
     }
 
     fn check_cluster(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
@@ -283,6 +307,9 @@ impl Inner {
         let position = StreamPosition::parse(headers).map_err(Problem::invalid)?;
         // Use a dedicated buffer of the body's size, because the entries reference it for as long as Raft keeps them.
         let body = read_body(body, self.limits.max_body_bytes).await.map_err(body_problem)?;
+        if let Some(link) = self.transport.as_ref().and_then(|transport| transport.link(from)) {
+            link.note_received(body.len());
+        }
         let messages = wire::decode_batch(&body).map_err(Problem::invalid)?;
         for message in &messages {
             validate::check(message, from, self.identity.member).map_err(Problem::invalid)?;

@@ -3,7 +3,10 @@
 use std::{
     collections::{BTreeMap, HashMap},
     error::Error as StdError,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -29,6 +32,7 @@ use super::{
 };
 use crate::consensus::is_response;
 use crate::replica::{LeaderError, LeaderReply, LeaderRequest};
+use crate::telemetry::HistogramView;
 use crate::tls::Security;
 
 /// Time added to the deadline of a relayed request for the response to arrive.
@@ -89,7 +93,7 @@ impl Drop for PeerHandle {
 }
 
 /// Metrics of the streams to one peer.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct PeerMetrics {
     /// ID of the peer.
     pub peer: u64,
@@ -97,6 +101,10 @@ pub struct PeerMetrics {
     pub control: StreamMetrics,
     /// Append stream.
     pub append: StreamMetrics,
+    /// Bytes of Raft messages received from the peer.
+    pub received_bytes: u64,
+    /// Durations of requests on the control stream.
+    pub round_trips: HistogramView,
 }
 
 /// Failure to fetch a peer's member table.
@@ -160,6 +168,11 @@ impl Transport {
         if let Some(url) = sender.peer_url {
             handle.destination.places.note_named(url);
         }
+    }
+
+    /// Whether the registered or the configured URL of a peer satisfies `predicate`. Returns `None` for an unknown peer.
+    pub(super) fn has_address(&self, peer: u64, predicate: impl Fn(&Url) -> bool) -> Option<bool> {
+        Some(self.0.peers.read().get(&peer)?.destination.places.any_trusted(predicate))
     }
 
     /// Whether the peer sent a request in the last `within`. A response does not prove that the peer can reach this member.
@@ -430,6 +443,8 @@ impl Transport {
             peer,
             control: handle.control.metrics(),
             append: handle.append.metrics(),
+            received_bytes: handle.link.received_bytes.load(Ordering::Relaxed),
+            round_trips: handle.link.round_trips.view(),
         };
         let mut all: Vec<_> = self.0.peers.read().iter().map(of).collect();
         all.sort_by_key(|metrics| metrics.peer);

@@ -27,6 +27,7 @@ use super::{
     validate,
     wire::{self, Addressing, Epoch, RECEIVER_BOOT, StreamPosition, decode_batch, encode_into, own_headers},
 };
+use crate::telemetry::Histogram;
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
@@ -114,6 +115,16 @@ pub(super) struct Link {
     pub(super) answer: Last,
     /// Last request from the peer. Only a request proves that the peer can reach this member.
     pub(super) request: Last,
+    /// Bytes of Raft messages from the peer, in requests and responses.
+    pub(super) received_bytes: AtomicU64,
+    /// Durations of successful requests on the control stream, which do not wait for a disk.
+    pub(super) round_trips: Histogram,
+}
+
+impl Link {
+    pub(super) fn note_received(&self, bytes: usize) {
+        self.received_bytes.fetch_add(bytes as u64, Relaxed);
+    }
 }
 
 /// Time of the last occurrence of an event.
@@ -214,8 +225,11 @@ impl PeerStream {
                 biased;
                 Some((id, epoch, outcome)) = in_flight.next(), if !in_flight.is_empty() => {
                     if let Some(at) = started.iter().position(|(started_id, _, _)| *started_id == id)
-                        && let Some((_, _, turn)) = started.remove(at)
+                        && let Some((_, sent, turn)) = started.remove(at)
                     {
+                        if self.queue.kind == StreamKind::Control && matches!(outcome, SendResult::Queued { .. }) {
+                            self.link.round_trips.observe(sent.elapsed());
+                        }
                         self.settle(epoch, turn, outcome);
                     }
                 }
@@ -314,6 +328,7 @@ impl PeerStream {
     /// Validates piggybacked messages like the messages of a request, and delivers them (rule 27).
     fn take_answer(&self, answer: PeerResponse) {
         let Destination { peer, identity, .. } = &self.destination;
+        self.link.note_received(answer.body.len());
         let sender = Addressing::parse(&answer.headers).filter(|addressing| {
             (addressing.sender.cluster_id, addressing.sender.member, addressing.to) == (identity.cluster_id, *peer, identity.member)
         });

@@ -452,6 +452,31 @@ const CASES: &[Case] = &[
         |stage| stage.fails(1, &["cert", "show", &stage.path("secure/member1/key.pem")], "no certificate"),
     ),
     (
+        "cert revoke",
+        |stage| {
+            succeeds(&["cert", "new", &stage.path("secure"), "--client", "alice"]);
+            let printed = succeeds(&[
+                "cert",
+                "revoke",
+                &stage.path("secure"),
+                &stage.path("secure/clients/alice/cert.pem"),
+            ]);
+            assert!(printed.contains("crl.pem"), "{printed}");
+        },
+        |stage| {
+            stage.fails(
+                1,
+                &["cert", "revoke", &stage.path("secure"), &stage.path("secure/root.token")],
+                "no certificate",
+            )
+        },
+    ),
+    (
+        "etcd",
+        |_| assert!(succeeds(&["etcd", "--version"]).starts_with("etcd Version")),
+        |stage| stage.fails(2, &["etcd", "--nmae=a"], "--name"),
+    ),
+    (
         "cert secret",
         |_| assert!(succeeds(&["cert", "secret"]).starts_with("mcp_")),
         |stage| stage.fails(1, &["cert", "secret", &stage.path("secure/member1/peer.secret")], "exists"),

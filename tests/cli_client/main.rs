@@ -2,9 +2,11 @@
 
 mod backup;
 mod certificates;
+mod client_certificates;
 mod cluster;
 mod conventions;
 mod coordination;
+mod etcd_mode;
 mod etcd_snapshots;
 mod every_command;
 mod from_etcd;

@@ -12,7 +12,7 @@ pub const SOON: Duration = Duration::from_secs(120);
 /// Replaces the default of 5 s, which is too short on a busy machine. A later `--timeout` overrides it.
 pub const TIMEOUT: [&str; 2] = ["--timeout", "60s"];
 /// Offline commands, which reject `--timeout`.
-const OFFLINE: [&str; 7] = ["cert", "completions", "config", "recover", "serve", "version", "wal"];
+const OFFLINE: [&str; 8] = ["cert", "completions", "config", "etcd", "recover", "serve", "version", "wal"];
 
 pub fn free_port() -> u16 {
     let [port] = free_ports();

@@ -37,6 +37,7 @@ mod grpc;
 mod hashes;
 mod membership;
 mod mixed;
+mod peer_certificates;
 mod proposal_shares;
 mod quarantine;
 mod recovery;

@@ -19,7 +19,7 @@ use crate::upgrade::Load;
 const WRITERS: u64 = 32;
 
 /// Restarts a member gracefully with these `[tls.peer]` settings.
-async fn restart(cluster: &mut Cluster, load: &Load, id: u64, settings: &[String]) {
+pub async fn restart(cluster: &mut Cluster, load: &Load, id: u64, settings: &[String]) {
     load.progress(50).await;
     let node = cluster.node(id);
     node.terminate();

@@ -1,6 +1,7 @@
 //! Authorization at apply, passwords and logins, and a comparison of permissions with a key-by-key model.
 
 mod bcrypt;
+mod certificates;
 mod lineage;
 mod shares;
 

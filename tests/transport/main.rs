@@ -170,7 +170,7 @@ async fn requests_to_a_paused_peer_time_out() {
     let (transport, events) = transport(1, limits, vec![peer]);
     transport.send(vec![append(1, 2, 1, 10), message(MessageType::MsgHeartbeat, 1, 2, 0)]);
     eventually("both streams to time out", || {
-        let streams = transport.metrics()[0];
+        let streams = transport.metrics().remove(0);
         streams.append.failures > 0 && streams.control.failures > 0
     })
     .await;

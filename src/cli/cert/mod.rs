@@ -1,5 +1,6 @@
 //! `metcd cert`: creates and inspects TLS certificates and peer secrets.
 
+mod client;
 mod new;
 mod show;
 
@@ -17,8 +18,10 @@ use crate::tls::PeerSecret;
 /// `metcd cert …`
 #[derive(Debug, Subcommand)]
 pub enum CertCommand {
-    /// Create certificates, secrets and a configuration file for each member of a secure cluster.
+    /// Create certificates, secrets and a configuration file for each member of a secure cluster, or a client certificate.
     New(new::NewArgs),
+    /// Add a certificate to the revocation list of the CA.
+    Revoke(client::RevokeArgs),
     /// Show a certificate and its problems. Exits with code 1 if there are any.
     #[command(
         after_help = "Examples:\n  metcd cert show secure/member1/cert.pem\n  metcd cert show https://127.0.0.1:3379 --cacert secure/ca.pem"
@@ -43,6 +46,7 @@ pub enum CertCommand {
 pub fn run(client: &ClientArgs, command: &CertCommand) -> Result<(), CliError> {
     match command {
         CertCommand::New(args) => new::run(args),
+        CertCommand::Revoke(args) => client::revoke(args),
         CertCommand::Show { what } => show::run(client, what),
         CertCommand::Secret { file: Some(file) } => write_new(file, &secret_line(), PRIVATE),
         CertCommand::Secret { file: None } => print(&secret_line()),

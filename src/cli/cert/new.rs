@@ -28,6 +28,7 @@ Examples:
       --member 2=https://10.0.0.2:3380 --member 3=https://10.0.0.3:3380
   metcd cert new secure --member 4=https://10.0.0.4:3380    # add a member to the cluster
   metcd cert new secure --renew                             # before the certificates expire
+  metcd cert new secure --client alice                      # a client certificate
 
 Copy each member's directory to its machine and start it there with `metcd serve --config member1/metcd.toml`. A running member takes
 new files of a certificate within ten seconds.")]
@@ -37,6 +38,9 @@ pub struct NewArgs {
     /// ID and peer URL of a member. Its client port is the peer port minus 1. Can be repeated.
     #[arg(long = "member", value_name = "ID=PEER_URL", value_parser = member)]
     members: Vec<Member>,
+    /// Issue a client certificate for this user into DIR/clients/USER. Can be repeated.
+    #[arg(long = "client", value_name = "USER", value_parser = super::client::user_name)]
+    clients: Vec<String>,
     /// Additional host name or IP address for the certificates, such as kv.example.com. Can be repeated.
     #[arg(long = "san", value_name = "NAME", value_delimiter = ',', value_parser = alternative_name)]
     names: Vec<String>,
@@ -121,6 +125,24 @@ fn alternative_name(text: &str) -> Result<String, String> {
 }
 
 pub(super) fn run(args: &NewArgs) -> Result<(), CliError> {
+    if args.clients.is_empty() || !args.members.is_empty() || args.renew {
+        create_members(args)?;
+    }
+    if args.clients.is_empty() {
+        return Ok(());
+    }
+    let ca = args.dir.join("ca.pem");
+    if !ca.exists() {
+        warn(&format!("created a new CA: set tls.client.ca to {} on each member", ca.display()));
+    }
+    make_directory(&args.dir)?;
+    let authority = authority(&args.dir)?;
+    check_validity(&ca, args.days)?;
+    let mut users = args.clients.iter();
+    users.try_for_each(|user| super::client::issue(&args.dir, &authority, user, args.days))
+}
+
+fn create_members(args: &NewArgs) -> Result<(), CliError> {
     if args.members.is_empty() && !args.renew {
         return Err(CliError::Usage(
             "no members specified: use --member 1=https://10.0.0.1:3380 once per member".to_owned(),
@@ -180,12 +202,12 @@ pub(super) fn run(args: &NewArgs) -> Result<(), CliError> {
     print(&what_next(&args.dir, &new, &there))
 }
 
-fn read(path: &Path) -> Result<String, CliError> {
+pub(super) fn read(path: &Path) -> Result<String, CliError> {
     crate::text::read_file(path).map_err(|error| failed(path, error))
 }
 
 /// Loads the CA of the directory, or creates it.
-fn authority(dir: &Path) -> Result<Authority, CliError> {
+pub(super) fn authority(dir: &Path) -> Result<Authority, CliError> {
     let (cert, key) = (dir.join("ca.pem"), dir.join("ca-key.pem"));
     if cert.exists() {
         let files = Issued {
@@ -319,6 +341,7 @@ peer_url = \"{peer_url}\"
 [tls.client]
 cert = \"cert.pem\"
 key = \"key.pem\"
+ca = \"ca.pem\"
 
 [tls.peer]
 secret_file = \"peer.secret\"

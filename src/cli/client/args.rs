@@ -19,6 +19,9 @@ const ENDPOINTS_VARIABLE: &str = "METCD_ENDPOINTS";
 /// There is no flag for the token, because command lines are visible to other users.
 const TOKEN_VARIABLE: &str = "METCD_TOKEN";
 const CACERT_VARIABLE: &str = "METCD_CACERT";
+/// `METCD_KEY` is taken: `metcd watch` passes the changed key in it.
+const CERT_VARIABLE: &str = "METCD_CLIENT_CERT";
+const KEY_VARIABLE: &str = "METCD_CLIENT_KEY";
 /// Likely misspellings of `METCD_ENDPOINTS`.
 const MISTAKEN_FOR_ENDPOINTS: [&str; 5] = ["METCD_ENDPOINT", "METCD_URL", "METCD_ADDR", "METCD_HOST", "METCD_SERVER"];
 
@@ -34,6 +37,12 @@ pub struct ClientArgs {
     /// CA certificate for verifying servers. Makes https the default scheme [env: METCD_CACERT].
     #[arg(long, global = true, overrides_with = "cacert", value_name = "FILE", help_heading = CLIENT_OPTIONS)]
     cacert: Option<PathBuf>,
+    /// Client certificate. A token takes precedence. Makes https the default scheme [env: METCD_CLIENT_CERT].
+    #[arg(long = "cert", global = true, overrides_with = "client_cert", value_name = "FILE", help_heading = CLIENT_OPTIONS)]
+    client_cert: Option<PathBuf>,
+    /// Private key of the client certificate [env: METCD_CLIENT_KEY].
+    #[arg(long = "key", global = true, overrides_with = "client_key", value_name = "FILE", help_heading = CLIENT_OPTIONS)]
+    client_key: Option<PathBuf>,
     /// Connect to the local member as root, with the address, certificate and admin token from its files [default file:
     /// /etc/metcd/metcd.toml].
     #[arg(
@@ -77,6 +86,11 @@ pub struct ClientArgs {
     serializable: bool,
 }
 
+fn file_or_variable(flag: Option<&PathBuf>, variable: &str) -> Option<PathBuf> {
+    let variable = || std::env::var_os(variable).filter(|path| !path.is_empty());
+    flag.cloned().or_else(|| variable().map(PathBuf::from))
+}
+
 impl ClientArgs {
     /// Validates the options for a command that is not a client command. `has_formats` allows `--output`.
     ///
@@ -86,6 +100,8 @@ impl ClientArgs {
         let given = [
             ("--endpoints", !self.endpoints.is_empty()),
             ("--cacert", self.cacert.is_some()),
+            ("--cert", self.client_cert.is_some()),
+            ("--key", self.client_key.is_some()),
             ("--local", self.local.is_some()),
             ("--output", self.output.is_some() && !has_formats),
             ("--timeout", self.timeout.is_some()),
@@ -120,7 +136,7 @@ impl ClientArgs {
                 if let Some(name) = MISTAKEN_FOR_ENDPOINTS.iter().find(|name| std::env::var_os(name).is_some()) {
                     warn(&format!("warning: {name} is ignored: did you mean {ENDPOINTS_VARIABLE}?"));
                 }
-                let scheme = if self.cacert().is_some() { "https" } else { "http" };
+                let scheme = if self.has_tls_files() { "https" } else { "http" };
                 vec![DEFAULT_ENDPOINT.replacen("http", scheme, 1)]
             }
             // An empty list is a mistake and must not select the default endpoint.
@@ -132,12 +148,12 @@ impl ClientArgs {
     /// Adds missing schemes. Credentials are sent to another machine in plaintext only if the endpoint starts with `http://`.
     fn spelled_out(&self, typed: &str) -> Vec<String> {
         let (plain, secure) = (spelled_out_as("http", typed), spelled_out_as("https", typed));
-        let (has_ca, has_secret) = (self.cacert().is_some(), self.sends_password || self.token().is_some());
+        let (has_files, has_secret) = (self.has_tls_files(), self.sends_password || self.token().is_some());
         let is_here = |url: &str| MemberUrl::parse(url).is_ok_and(|url| url.is_loopback());
         let pairs = plain.into_iter().zip(secure);
         pairs
             .map(|(plain, secure)| {
-                if has_ca || (has_secret && !is_here(&plain)) {
+                if has_files || (has_secret && !is_here(&plain)) {
                     secure
                 } else {
                     plain
@@ -147,12 +163,31 @@ impl ClientArgs {
     }
 
     fn cacert(&self) -> Option<PathBuf> {
-        let variable = || std::env::var_os(CACERT_VARIABLE).filter(|path| !path.is_empty());
-        self.cacert.clone().or_else(|| variable().map(PathBuf::from))
+        file_or_variable(self.cacert.as_ref(), CACERT_VARIABLE)
     }
 
-    /// Returns the certificates that are trusted when connecting to a server.
+    fn has_tls_files(&self) -> bool {
+        self.cacert().is_some() || file_or_variable(self.client_cert.as_ref(), CERT_VARIABLE).is_some()
+    }
+
+    /// Returns the TLS settings: the trusted certificates and the client certificate.
     pub fn trust(&self) -> Result<Trust, CliError> {
+        let cert = file_or_variable(self.client_cert.as_ref(), CERT_VARIABLE);
+        let (cert, key) = match (cert, file_or_variable(self.client_key.as_ref(), KEY_VARIABLE)) {
+            (Some(cert), Some(key)) => (cert, key),
+            (None, None) => return self.server_trust(),
+            (Some(_), None) => return Err(CliError::Usage("--cert requires --key, the file with its private key".to_owned())),
+            (None, Some(_)) => {
+                let message = "--key is the private key of a client certificate and requires --cert. A key of the store is an argument";
+                return Err(CliError::Usage(message.to_owned()));
+            }
+        };
+        let read = |file: &Path| std::fs::read(file).map_err(|error| CliError::Usage(format!("{}: {error}", file.display())));
+        let trust = self.server_trust()?.with_identity(&read(&cert)?, &read(&key)?);
+        trust.map_err(|error| CliError::Usage(format!("{} and {}: {error}", cert.display(), key.display())))
+    }
+
+    fn server_trust(&self) -> Result<Trust, CliError> {
         let (file, trust): (_, fn(&[u8]) -> _) = match (&self.certificate, self.cacert()) {
             (Some(own), _) => (own.clone(), Trust::exactly),
             (None, Some(authorities)) => (authorities, Trust::only),
@@ -169,8 +204,10 @@ impl ClientArgs {
             true => String::new(),
             false => format!(" --endpoints {}", self.endpoints().join(",")),
         };
-        if let Some(file) = &self.cacert {
-            flags += &format!(" --cacert {}", argument(file.as_os_str().as_bytes()));
+        for (flag, file) in [("cacert", &self.cacert), ("cert", &self.client_cert), ("key", &self.client_key)] {
+            if let Some(file) = file {
+                flags += &format!(" --{flag} {}", argument(file.as_os_str().as_bytes()));
+            }
         }
         flags
     }

@@ -60,6 +60,18 @@ pub enum UserCommand {
         /// Set a password, read from the terminal or from the first line of standard input.
         #[arg(long)]
         password: bool,
+        /// Accept client certificates with this name as their common name.
+        #[arg(long)]
+        certificate: bool,
+    },
+    /// Accept client certificates with the name of a user as their common name.
+    #[command(after_help = "Examples:\n  metcd user certificate alice\n  metcd user certificate alice --disable")]
+    Certificate {
+        /// User name.
+        name: String,
+        /// Reject all certificates of the user.
+        #[arg(long)]
+        disable: bool,
     },
     /// Change a password and revoke the user's logins. Reads the password from the terminal or standard input.
     #[command(after_help = "Examples:\n  metcd user password alice\n  metcd user password")]
@@ -275,14 +287,25 @@ pub(super) async fn user(session: &Session, command: &UserCommand) -> Result<(),
     let client = &session.client;
     let user = match command {
         UserCommand::List => return users(session, &client.users().await?),
-        UserCommand::Add { name, roles, password } => {
+        UserCommand::Add {
+            name,
+            roles,
+            password,
+            certificate,
+        } => {
             let added = if *password {
                 client.add_user_with_password(name, roles, &password::read_new(name)?).await?
             } else {
                 client.add_user(name, roles).await?
             };
-            added.ok_or_else(|| CliError::NotMet(format!("user {name} already exists: use `metcd user grant` to add roles")))?
+            let user = added.ok_or_else(|| CliError::NotMet(format!("user {name} already exists: use `metcd user grant` to add roles")))?;
+            if *certificate {
+                client.set_certificate_auth(name, true).await?
+            } else {
+                user
+            }
         }
+        UserCommand::Certificate { name, disable } => client.set_certificate_auth(name, !disable).await?,
         UserCommand::Password { name } => password::set(session, name.as_deref()).await?,
         UserCommand::Grant { name, role } => {
             client

@@ -61,7 +61,7 @@ pub(super) fn visible(bytes: &[u8], keep_lines: bool) -> String {
 }
 
 /// Quotes bytes as a shell argument. Uses `$'…'` (bash, zsh, ksh) for invisible characters.
-pub(super) fn argument(bytes: &[u8]) -> String {
+pub(in crate::cli) fn argument(bytes: &[u8]) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-._/:@%+=,".contains(c);
     let is_seen = |c: char| !c.is_control() && !is_unseen(c);
     match std::str::from_utf8(bytes) {

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::scanner::Scanner;
 use super::{RpcCall, codec, document, http_status};
-use crate::etcd::call::{Head, caller_of};
+use crate::etcd::call::Head;
 use crate::etcd::message::ResponseFrames;
 use crate::etcd::status::{Code, Status};
 use crate::etcd::{Etcd, error};
@@ -55,7 +55,7 @@ pub(super) async fn serve(etcd: &Etcd, call: &RpcCall, head: Head<'_>, body: Bod
     let mut response = document(StatusCode::OK, Body::from_stream(lines));
     // As in `/v1/watch`, a slow watcher catches up from the history.
     response.extensions_mut().insert(Background);
-    if etcd.front.may_buffer_for(&caller_of(head.headers)) {
+    if etcd.front.may_buffer_for(&head.caller()) {
         response.extensions_mut().insert(etcd.front.stream_write_timeout(&call.name));
     }
     response

@@ -16,6 +16,7 @@ async fn user_timeout_is_set_and_extended_for_long_write_timeouts() {
     start_connection(
         accepted,
         remote,
+        false,
         router,
         &listener_state(None, ServeLimits::default(), Arc::default()),
     )

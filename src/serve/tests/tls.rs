@@ -32,6 +32,7 @@ impl Pki {
         let files = CertFiles {
             cert: self.directory.path().join("cert.pem"),
             key: self.directory.path().join("key.pem"),
+            ..CertFiles::default()
         };
         std::fs::write(&files.cert, issued.cert).unwrap();
         std::fs::write(&files.key, issued.key).unwrap();

@@ -15,6 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub struct Remote {
     pub cluster_id: u64,
+    pub applied_index: u64,
     pub members: Vec<MemberRecord>,
     pub report: CheckReport,
 }
@@ -22,6 +23,8 @@ pub struct Remote {
 /// The relevant fields of `GET /raft/members`.
 #[derive(Deserialize)]
 struct Table {
+    #[serde(default)]
+    applied_index: u64,
     members: Vec<MemberRecord>,
     /// Missing in release 0.1.0, which never blocks requests.
     check: Option<CheckReport>,
@@ -37,13 +40,18 @@ pub async fn peer(transport: &Transport, own_cluster: u64, url: &str) -> Option<
         }
         Err(_) => return None,
     };
-    let Table { members, check } = Table::deserialize(table).ok()?;
+    let Table {
+        applied_index,
+        members,
+        check,
+    } = Table::deserialize(table).ok()?;
     let report = check.unwrap_or(CheckReport {
         state: CheckState::Serving,
         ..CheckReport::default()
     });
     Some(Remote {
         cluster_id,
+        applied_index,
         members,
         report,
     })

@@ -182,7 +182,7 @@ impl Local<'_> {
     }
 
     fn has_changed_first_list(&self) -> bool {
-        self.is_stuck && self.config.cluster.join.is_empty() && self.configured_cluster() != self.cluster_id
+        self.is_stuck && !self.config.cluster.joins() && self.configured_cluster() != self.cluster_id
     }
 
     /// Only a newly configured URL counts: the URL that this member joined through may have been reused since.

@@ -84,6 +84,7 @@ impl Auth {
         let (id, hash) = match &credentials.proof {
             Proof::Token(id, hash) => (*id, *hash),
             Proof::Compared(password) => return self.know_password(credentials, *password),
+            Proof::Certificate => return self.know_certificate(credentials),
             Proof::Nothing | Proof::Password(_) => return Err(AuthError::WrongCredentials),
         };
         let token = self.tokens.get(&id).filter(|token| !token.is_over(now_ms));
@@ -110,6 +111,15 @@ impl Auth {
         })
     }
 
+    fn know_certificate(&self, credentials: &Credentials) -> Result<CallerId, AuthError> {
+        let user = credentials.user.as_ref().and_then(|name| self.users.get(name));
+        let user = user.filter(|user| user.record.certificate).ok_or(AuthError::NoCertificateUser)?;
+        Ok(CallerId {
+            user: user.record.id,
+            ..CallerId::default()
+        })
+    }
+
     /// Resolves a caller's IDs if the user and its credentials are still valid.
     pub(super) fn who(&self, caller: CallerId, now_ms: u64) -> Result<Principal<'_>, AuthError> {
         if caller.is_local {
@@ -123,7 +133,7 @@ impl Auth {
         let is_valid = token.is_some_and(|token| token.user == caller.user && !token.is_over(now_ms));
         let user = self.name(caller.user).and_then(|name| self.users.get(name));
         let has_password = |user: &User| caller.token != 0 && user.record.password_id == caller.token;
-        user.filter(|user| is_valid || has_password(user))
+        user.filter(|user| is_valid || has_password(user) || caller.is_certificate() && user.record.certificate)
             .map(Principal::User)
             .ok_or(AuthError::WrongCredentials)
     }

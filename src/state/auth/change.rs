@@ -38,7 +38,7 @@ impl Auth {
     pub(in crate::state) fn change(&mut self, command: &AuthCommand, at: Moment) -> Result<Success, CommandError> {
         let before = self.clone();
         let changed = self.run(command, at);
-        let locks_out = self.meta.enabled && !self.has_admin() && (before.has_admin() || !before.meta.enabled);
+        let locks_out = self.meta.enabled && !self.has_admin(at.level) && (before.has_admin(at.level) || !before.meta.enabled);
         // Token expiry cannot be rejected.
         let is_asked_for = !matches!(command.change, Some(AuthChange::EndTokens(_)));
         let result = match changed {
@@ -92,10 +92,11 @@ impl Auth {
         }
     }
 
-    /// Returns whether an administrator has a password or a token without expiry.
-    fn has_admin(&self) -> bool {
+    /// Returns whether an administrator has a password, a token without expiry or the attribute `certificate`.
+    fn has_admin(&self, level: u32) -> bool {
         let mut admins = self.users.values().filter(|user| user.has(BuiltIn::Root));
-        admins.any(|user| user.record.password_id != 0 || self.tokens_of(user.record.id).any(|(_, token)| token.ends_ms == 0))
+        let has_token = |user: u64| self.tokens_of(user).any(|(_, token)| token.ends_ms == 0);
+        admins.any(|user| user.record.password_id != 0 || level >= THIRD && user.record.certificate || has_token(user.record.id))
     }
 
     // ---- users
@@ -296,6 +297,12 @@ impl Auth {
         let Principal::User(user) = self.who(caller, at.now_ms)? else {
             return Ok(0);
         };
+        // The state does not know when a certificate expires or is revoked, so its tokens would outlive it.
+        if caller.is_certificate() && !user.has(BuiltIn::Root) {
+            return Err(AuthError::Invalid(
+                "only administrators can create a token with a client certificate: use a password or a token",
+            ));
+        }
         let is_permanent = self
             .tokens
             .get(&caller.token)

@@ -18,7 +18,7 @@ const HASHED: &str = "blake3:";
 /// The ID of the token in `auth.root_token_file`.
 const FIRST_ID: u64 = 1;
 
-/// A token with an optional user name, or a user name and a password.
+/// A token with an optional user name, a user name and a password, or the user name in a client certificate.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     /// If present, the token must belong to this user.
@@ -56,6 +56,8 @@ pub(super) enum Proof {
     Password(String),
     /// The password with this ID was verified.
     Compared(u64),
+    /// The TLS handshake verified a client certificate with the name of the user.
+    Certificate,
 }
 
 impl Credentials {
@@ -69,6 +71,20 @@ impl Credentials {
             proof: token.unwrap_or_else(password),
             known: Known::default(),
         }
+    }
+
+    /// Returns the credentials of a verified client certificate.
+    pub fn certificate(user: &str) -> Credentials {
+        Credentials {
+            user: Some(user.to_owned()),
+            proof: Proof::Certificate,
+            known: Known::default(),
+        }
+    }
+
+    /// Returns the user name if the credentials are a client certificate.
+    pub fn certificate_user(&self) -> Option<&str> {
+        self.user.as_deref().filter(|_| self.proof == Proof::Certificate)
     }
 
     /// Returns whether the credentials are a token.
@@ -97,7 +113,7 @@ impl Credentials {
     pub fn password_id(&self) -> Option<u64> {
         match self.proof {
             Proof::Compared(id) => Some(id),
-            Proof::Nothing | Proof::Token(..) | Proof::Password(_) => None,
+            Proof::Nothing | Proof::Token(..) | Proof::Password(_) | Proof::Certificate => None,
         }
     }
 
@@ -105,7 +121,7 @@ impl Credentials {
     pub fn token_id(&self) -> Option<u64> {
         match self.proof {
             Proof::Token(id, _) => Some(id),
-            Proof::Nothing | Proof::Password(_) | Proof::Compared(_) => None,
+            Proof::Nothing | Proof::Password(_) | Proof::Compared(_) | Proof::Certificate => None,
         }
     }
 

@@ -10,12 +10,19 @@ pub struct CallerId {
     /// The user ID, or 0 for a request without credentials.
     #[prost(uint64, tag = "1")]
     pub user: u64,
-    /// The ID of the token or password that authenticated the user.
+    /// The ID of the token or password that authenticated the user, or 0 for a client certificate.
     #[prost(uint64, tag = "2")]
     pub token: u64,
     /// The caller presented the `admin-token` of the proposing member and has all permissions.
     #[prost(bool, tag = "3")]
     pub is_local: bool,
+}
+
+impl CallerId {
+    /// Returns whether a client certificate authenticated the user. Requires feature level 3.
+    pub fn is_certificate(&self) -> bool {
+        self.user != 0 && self.token == 0
+    }
 }
 
 /// A change of users, roles or tokens.

@@ -24,6 +24,8 @@ pub enum AuthError {
     NoCredentials,
     /// The token or password is invalid (401).
     WrongCredentials,
+    /// The common name of the client certificate is not a user with the attribute `certificate` (401). Never the result of a command.
+    NoCertificateUser,
     /// The caller lacks a permission (403).
     Denied(Needed),
     /// The user does not exist (404).

@@ -52,7 +52,11 @@ pub fn level(command: &Command) -> u32 {
         caller,
         body,
     } = command;
-    let mut highest = if caller.is_some() { USERS } else { FIRST };
+    let mut highest = match caller {
+        Some(caller) if caller.is_certificate() => super::level::THIRD,
+        Some(_) => USERS,
+        None => FIRST,
+    };
     if let Some(body) = body {
         let Ok(()) = describe(body, &mut |fact| {
             if let Fact::Level(level) = fact {

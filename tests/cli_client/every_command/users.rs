@@ -123,6 +123,16 @@ pub(super) const CASES: &[Case] = &[
         |stage| stage.fails(3, &["user", "grant", "alice", "none"], "role `none` not found"),
     ),
     (
+        "user certificate",
+        |stage| {
+            assert_eq!(
+                stage.server().json(&["user", "certificate", "alice"])["users"][0]["certificate"],
+                true
+            )
+        },
+        |stage| stage.fails(3, &["user", "certificate", "none"], "user `none` not found"),
+    ),
+    (
         "user revoke",
         |stage| assert_eq!(stage.ok(&["user", "revoke", "alice", "monitor"]), "alice app\n"),
         |stage| stage.fails(3, &["user", "revoke", "none", "monitor"], "user `none` not found"),

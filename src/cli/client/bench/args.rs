@@ -108,6 +108,10 @@ pub struct WatchArgs {
     /// Key to write and watch.
     #[arg(long, default_value = "bench-watch", value_parser = prefix)]
     pub(super) key: String,
+    // The same ID keeps the global `--key` out of this command, and passes the value to it.
+    /// Private key of the client certificate. All other commands call this flag --key.
+    #[arg(long, global = true, value_name = "FILE")]
+    pub(super) client_key: Option<std::path::PathBuf>,
 }
 
 fn positive(text: &str) -> Result<f64, String> {

@@ -233,6 +233,7 @@ mod tests {
 
     fn args(rate: f64, duration: Duration) -> WatchArgs {
         WatchArgs {
+            client_key: None,
             watchers: 1,
             rate,
             duration,

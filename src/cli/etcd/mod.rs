@@ -1,0 +1,69 @@
+//! etcd's command line, for a program named `etcd` and for `metcd etcd`.
+//!
+//! [`input`] reads flags, `ETCD_*` variables and the configuration file. [`translate`] converts them to metcd's settings. No other module
+//! knows about etcd's flags.
+//!
+//! As in etcd, the exit code is 2 for a command line that cannot be parsed, and 1 for a rejected configuration.
+
+mod flags;
+mod input;
+#[cfg(test)]
+mod tests;
+mod translate;
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use super::{CliError, print, serve};
+use crate::config::{self, Loaded, Sources};
+use input::{Input, Request};
+
+const NAME: &str = "etcd";
+
+/// Returns the arguments for [`run`] if the program is named `etcd`, or if its first argument is `etcd`.
+pub(super) fn arguments(args: &[OsString]) -> Option<&[OsString]> {
+    match args {
+        [program, rest @ ..] if Path::new(program).file_name().is_some_and(|name| name == NAME) => Some(rest),
+        [_, command, rest @ ..] if command == NAME => Some(rest),
+        _ => None,
+    }
+}
+
+/// Runs a member with etcd's flags.
+pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
+    let env: Vec<(OsString, OsString)> = std::env::vars_os().collect();
+    match input::read(args, &env)? {
+        Request::Help => print(&flags::help()),
+        // Tools parse the first line.
+        Request::Version => print(&format!(
+            "etcd Version: {}\nmetcd Version: {}\n",
+            crate::etcd::VERSION,
+            env!("CARGO_PKG_VERSION")
+        )),
+        Request::Serve(input) => {
+            let (loaded, notes) = load(&input, env).map_err(CliError::Failed)?;
+            serve::run_with(loaded, &notes).map_err(|error| CliError::Failed(error.to_string()))
+        }
+    }
+}
+
+/// Returns the configuration, and a note for each flag that has no effect.
+fn load(input: &Input, env: Vec<(OsString, OsString)>) -> Result<(Loaded, Vec<String>), String> {
+    let (flags, notes) = translate::translate(input, &env)?;
+    let mut loaded = config::load(&Sources { file: None, env, flags }).map_err(|error| error.to_string())?;
+    loaded.warnings.extend_from_slice(&input.warnings);
+    Ok((loaded, notes))
+}
+
+/// Entry point for the fuzzer. Lines that start with `-` are flags. Other input is a configuration file.
+#[cfg(any(feature = "fuzzing", debug_assertions))]
+pub(crate) fn fuzz(text: &str) {
+    let args: Vec<OsString> = text.lines().map(OsString::from).collect();
+    let input = match text.starts_with('-') {
+        true => input::from_flags(&args),
+        false => input::from_yaml("fuzz.yml", text),
+    };
+    if let Ok(input) = input {
+        let _ = translate::settings(&input, &[], &translate::Directory::Empty);
+    }
+}

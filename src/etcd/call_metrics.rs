@@ -1,0 +1,194 @@
+//! Counters of the calls of the etcd API, with the names and labels of etcd's gRPC metrics.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prost_reflect::DescriptorPool;
+
+use super::message::{ResponseFrames, Stream};
+use super::status::{CODES, Code, Status};
+use crate::api::Histogram;
+
+/// These calls wait for another client, so their duration is no latency of the server.
+const WAITING: [&str; 2] = ["v3lockpb.Lock/Lock", "v3electionpb.Election/Campaign"];
+
+/// The counters of all methods.
+pub(super) struct CallMetrics {
+    /// By name, such as `etcdserverpb.KV/Range`.
+    methods: BTreeMap<String, Arc<Method>>,
+}
+
+/// The counters of one method.
+#[derive(Default)]
+struct Method {
+    /// The label `grpc_type`.
+    kind: &'static str,
+    is_timed: bool,
+    started: AtomicU64,
+    handled: [AtomicU64; CODES.len()],
+    durations: Histogram,
+    received_bytes: AtomicU64,
+    sent_bytes: AtomicU64,
+}
+
+/// A call in progress. It is counted as handled when it is dropped, which also happens if the client disconnects.
+pub(super) struct Call {
+    method: Arc<Method>,
+    started: Instant,
+    code: Code,
+}
+
+impl CallMetrics {
+    pub(super) fn new(descriptions: &DescriptorPool) -> CallMetrics {
+        let methods = descriptions.services().flat_map(|service| service.methods().collect::<Vec<_>>());
+        let methods = methods.map(|method| {
+            let name = format!("{}/{}", method.parent_service().full_name(), method.name());
+            let kind = match (method.is_client_streaming(), method.is_server_streaming()) {
+                (false, false) => "unary",
+                (false, true) => "server_stream",
+                (true, false) => "client_stream",
+                (true, true) => "bidi_stream",
+            };
+            let is_timed = kind == "unary" && !WAITING.contains(&name.as_str());
+            (
+                name,
+                Arc::new(Method {
+                    kind,
+                    is_timed,
+                    ..Method::default()
+                }),
+            )
+        });
+        CallMetrics {
+            methods: methods.collect(),
+        }
+    }
+
+    /// Counts the start of a call. Returns `None` for an unknown method.
+    pub(super) fn start(&self, name: &str) -> Option<Call> {
+        let method = self.methods.get(name)?.clone();
+        method.started.fetch_add(1, Relaxed);
+        Some(Call {
+            method,
+            started: Instant::now(),
+            code: Code::Cancelled,
+        })
+    }
+
+    pub(super) fn encode(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let methods = self.methods.iter().map(|(name, method)| {
+            let (service, name) = name.split_once('/').unwrap_or_default();
+            (
+                [("grpc_method", name), ("grpc_service", service), ("grpc_type", method.kind)],
+                method,
+            )
+        });
+        let help = "Started calls of the etcd API, including the JSON gateway";
+        let mut family = encoder.encode_descriptor("grpc_server_started", help, None, MetricType::Counter)?;
+        for (labels, method) in methods.clone() {
+            ConstCounter::new(method.started.load(Relaxed)).encode(family.encode_family(&labels)?)?;
+        }
+        let help = "Completed calls of the etcd API, including the JSON gateway";
+        let mut family = encoder.encode_descriptor("grpc_server_handled", help, None, MetricType::Counter)?;
+        for ([name, service, kind], method) in methods.clone() {
+            let counts = CODES.iter().zip(method.handled.iter().map(|count| count.load(Relaxed)));
+            // etcd's dashboard subtracts this metric from the started calls, which needs a series for each method.
+            for (code, count) in counts.filter(|(code, count)| *count > 0 || **code == "OK") {
+                ConstCounter::new(count).encode(family.encode_family(&[("grpc_code", *code), name, service, kind])?)?;
+            }
+        }
+        let help = "Duration of unary calls of the etcd API, except Lock and Campaign";
+        let mut family = encoder.encode_descriptor("grpc_server_handling_seconds", help, None, MetricType::Histogram)?;
+        for (labels, method) in methods {
+            let view = method.durations.view();
+            if view.count > 0 {
+                family
+                    .encode_family(&labels)?
+                    .encode_histogram::<NoLabelSet>(view.sum_seconds, view.count, &view.buckets, None)?;
+            }
+        }
+        let total = |bytes: fn(&Method) -> &AtomicU64| self.methods.values().map(|method| bytes(method).load(Relaxed)).sum::<u64>();
+        let received = total(|method| &method.received_bytes);
+        for (name, help, bytes) in [
+            (
+                "etcd_network_client_grpc_received_bytes",
+                "Bytes of request messages of the etcd API",
+                received,
+            ),
+            (
+                "etcd_network_client_grpc_sent_bytes",
+                "Bytes of response messages of the etcd API",
+                total(|method| &method.sent_bytes),
+            ),
+        ] {
+            ConstCounter::new(bytes).encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
+        }
+        Ok(())
+    }
+}
+
+impl Call {
+    /// Counts the bytes of a request message.
+    pub(super) fn received(&self, message: &Bytes) {
+        self.method.received_bytes.fetch_add(message.len() as u64, Relaxed);
+    }
+
+    /// Counts the bytes of a stream of request messages.
+    pub(super) fn receiving(&self, messages: Stream<Bytes>) -> Stream<Bytes> {
+        let method = self.method.clone();
+        let count = move |message: &Result<Bytes, Status>| {
+            method
+                .received_bytes
+                .fetch_add(message.as_ref().map_or(0, Bytes::len) as u64, Relaxed);
+        };
+        messages.inspect(count).boxed()
+    }
+
+    /// Completes the call with its response. A stream completes when it ends.
+    pub(super) fn finish(mut self, response: Result<ResponseFrames, Status>) -> Result<ResponseFrames, Status> {
+        match response {
+            Ok(ResponseFrames::Many(frames)) => return Ok(ResponseFrames::Many(self.sending(frames))),
+            Ok(ResponseFrames::One(ref frame)) => {
+                self.sent(frame);
+                self.code = Code::Ok;
+            }
+            Err(ref status) => self.code = status.code,
+        }
+        response
+    }
+
+    fn sent(&self, frame: &Bytes) {
+        self.method.sent_bytes.fetch_add(frame.len() as u64, Relaxed);
+    }
+
+    fn sending(mut self, mut frames: Stream<Bytes>) -> Stream<Bytes> {
+        let counted = stream::poll_fn(move |cx| {
+            let item = std::task::ready!(frames.poll_next_unpin(cx));
+            match &item {
+                Some(Ok(frame)) => self.sent(frame),
+                Some(Err(status)) => self.code = status.code,
+                None if self.code == Code::Cancelled => self.code = Code::Ok,
+                None => {}
+            }
+            std::task::Poll::Ready(item)
+        });
+        counted.boxed()
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.method.handled[self.code as usize].fetch_add(1, Relaxed);
+        if self.method.is_timed {
+            self.method.durations.observe(self.started.elapsed());
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Reports the first readiness in the log and to systemd (`Type=notify`).
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::net::UnixDatagram;
+use std::time::Duration;
+
+use crate::api::{Api, Caller};
+
+const INTERVAL: Duration = Duration::from_millis(50);
+/// The socket of the service manager, see sd_notify(3).
+const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
+
+/// Waits until `/readyz` would succeed for the first time.
+pub async fn report(api: Api) {
+    while !is_ready(&api).await {
+        tokio::time::sleep(INTERVAL).await;
+    }
+    tracing::info!("ready to serve client requests");
+    if let Some(socket) = std::env::var_os(NOTIFY_SOCKET)
+        && let Err(error) = notify(&socket)
+    {
+        tracing::warn!(%error, "cannot report readiness to {NOTIFY_SOCKET}; the service manager may stop this member");
+    }
+}
+
+async fn is_ready(api: &Api) -> bool {
+    match api.status(&Caller::Local) {
+        Ok(status) => api.ready(&status.node).await.is_ok(),
+        Err(_) => false,
+    }
+}
+
+fn notify(address: &OsStr) -> io::Result<usize> {
+    const READY: &[u8] = b"READY=1";
+    let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(true)?;
+    #[cfg(target_os = "linux")]
+    if let Some(name) = address.as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt as _;
+        return socket.send_to_addr(READY, &std::os::unix::net::SocketAddr::from_abstract_name(name)?);
+    }
+    socket.send_to(READY, address)
+}

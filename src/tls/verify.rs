@@ -1,0 +1,299 @@
+//! Verification of the certificates that clients and peers present: CA, revocation list and allowed names.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
+use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
+use x509_parser::num_bigint::BigUint;
+use x509_parser::{parse_x509_certificate, parse_x509_crl};
+
+use super::connect::server_name;
+use super::{pem, provider};
+
+/// Prefix of an allowed name that refers to the common name.
+const COMMON_NAME: &str = "CN=";
+
+/// Revoked certificates, by issuer and serial number.
+///
+/// Signatures and dates of the lists are ignored: the file is as trusted as the CA file, and an outdated list must not lock out all clients.
+#[derive(Debug, Default)]
+pub(super) struct Revoked(HashSet<(String, BigUint)>);
+
+impl Revoked {
+    /// Parses one list in DER, or several in PEM. Returns `None` if a list is malformed or the file contains none.
+    pub(super) fn parse(file: &[u8]) -> Option<Revoked> {
+        let mut lists = pem::revocation_lists(file).ok()?;
+        if lists.is_empty() {
+            lists.push(file.to_vec().into());
+        }
+        let mut revoked = HashSet::new();
+        for list in &lists {
+            let (_, list) = parse_x509_crl(list).ok()?;
+            let issuer = list.issuer().to_string();
+            revoked.extend(list.iter_revoked_certificates().map(|one| (issuer.clone(), one.serial().clone())));
+        }
+        Some(Revoked(revoked))
+    }
+
+    fn contains(&self, certificate: &X509Certificate<'_>) -> bool {
+        !self.0.is_empty() && self.0.contains(&(certificate.issuer().to_string(), certificate.serial.clone()))
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the certificate has none of the names in allowed_names")]
+struct NameNotAllowed;
+
+/// Accepts certificates that a CA has signed, that are not revoked and that have an allowed name.
+#[derive(Debug)]
+pub struct CaVerifier {
+    roots: Arc<RootCertStore>,
+    chains: Arc<dyn ClientCertVerifier>,
+    revoked: Revoked,
+    /// All names are allowed if the list is empty.
+    allowed_names: Vec<String>,
+    is_required: bool,
+}
+
+impl CaVerifier {
+    /// Returns `None` if `authorities` is empty or contains an unusable certificate.
+    pub(super) fn new(
+        authorities: Vec<CertificateDer<'static>>,
+        revoked: Revoked,
+        allowed_names: Vec<String>,
+        is_required: bool,
+    ) -> Option<CaVerifier> {
+        let mut roots = RootCertStore::empty();
+        authorities.into_iter().try_for_each(|authority| roots.add(authority)).ok()?;
+        let roots = Arc::new(roots);
+        Some(CaVerifier {
+            chains: WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
+                .build()
+                .ok()?,
+            roots,
+            revoked,
+            allowed_names,
+            is_required,
+        })
+    }
+
+    /// Verifies the certificate of a peer that this member has connected to.
+    pub(super) fn verify_server(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        let algorithms = provider().signature_verification_algorithms.all;
+        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
+        verify_server_name(&parsed, name)?;
+        self.check_lists(leaf, intermediates)
+    }
+
+    fn check_lists(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
+        for certificate in std::iter::once(leaf).chain(intermediates) {
+            if self.revoked.contains(&parse(certificate)?) {
+                return Err(CertificateError::Revoked.into());
+            }
+        }
+        if self.allowed_names.is_empty() || self.allowed_names.iter().any(|name| has_name(leaf, name)) {
+            return Ok(());
+        }
+        Err(CertificateError::Other(OtherError(Arc::new(NameNotAllowed))).into())
+    }
+}
+
+fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, CertificateError> {
+    let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    Ok(parsed)
+}
+
+/// Returns the common name. A subject with several common names is ambiguous and has none.
+fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
+    let mut names = certificate.subject().iter_common_name();
+    let name = names.next().filter(|_| names.next().is_none())?;
+    name.as_str().ok().filter(|name| !name.is_empty()).map(str::to_owned)
+}
+
+/// Matches an entry of `allowed_names`: `CN=name`, `*.domain`, a host name or an IP address.
+fn has_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
+    let Ok(parsed) = parse(certificate) else { return false };
+    if let Some(expected) = name.strip_prefix(COMMON_NAME) {
+        return common_name(&parsed).as_deref() == Some(expected);
+    }
+    let Some(domain) = name.strip_prefix('*') else {
+        return is_valid_for(certificate, name);
+    };
+    let alternatives = parsed.subject_alternative_name().ok().flatten();
+    let mut names = alternatives.iter().flat_map(|extension| &extension.value.general_names);
+    names.any(|name| matches!(name, GeneralName::DNSName(host) if host.to_ascii_lowercase().ends_with(domain)))
+}
+
+fn is_valid_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    let parsed = ParsedCertificate::try_from(certificate).ok().zip(server_name(host).ok());
+    parsed.is_some_and(|(certificate, name)| verify_server_name(&certificate, &name).is_ok())
+}
+
+impl ClientCertVerifier for CaVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.is_required
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.chains.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verified = self.chains.verify_client_cert(leaf, intermediates, now)?;
+        self.check_lists(leaf, intermediates).map(|()| verified)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chains.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.chains.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.chains.supported_verify_schemes()
+    }
+}
+
+/// The certificate chain that the client of a connection presented in the handshake.
+#[derive(Debug)]
+pub struct ClientCertificate {
+    leaf: CertificateDer<'static>,
+    intermediates: Vec<CertificateDer<'static>>,
+    /// The common name of the subject.
+    pub common_name: Option<String>,
+    /// Expiry time as a Unix timestamp.
+    pub expires: i64,
+}
+
+impl ClientCertificate {
+    /// Returns `None` for an empty or malformed chain.
+    pub fn of(chain: &[CertificateDer<'static>]) -> Option<ClientCertificate> {
+        let (leaf, intermediates) = chain.split_first()?;
+        let parsed = parse(leaf).ok()?;
+        Some(ClientCertificate {
+            leaf: leaf.clone(),
+            intermediates: intermediates.to_vec(),
+            common_name: common_name(&parsed),
+            expires: parsed.validity().not_after.timestamp(),
+        })
+    }
+
+    /// Verifies the chain again at the current time.
+    ///
+    /// # Errors
+    /// The certificate has expired, was revoked or is not trusted anymore.
+    pub fn verify(&self, verifier: &dyn ClientCertVerifier) -> Result<(), Error> {
+        verifier
+            .verify_client_cert(&self.leaf, &self.intermediates, UnixTime::now())
+            .map(drop)
+    }
+
+    /// Returns whether the holder can act as the peer at `host`. The peer secret is valid for all hosts.
+    pub fn identifies_peer(&self, host: &str) -> bool {
+        self.common_name.as_deref() == Some(super::peer::NAME) || is_valid_for(&self.leaf, host)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{Authority, Issued};
+    use super::*;
+
+    fn chain(issued: &Issued) -> ClientCertificate {
+        ClientCertificate::of(&pem::leading_certificates(issued.cert.as_bytes())).unwrap()
+    }
+
+    fn verifier(ca: &Issued, revoked: Revoked, names: &[&str]) -> CaVerifier {
+        let names = names.iter().map(|name| (*name).to_owned()).collect();
+        CaVerifier::new(pem::leading_certificates(ca.cert.as_bytes()), revoked, names, true).unwrap()
+    }
+
+    #[test]
+    fn certificate_needs_the_ca_the_client_usage_and_valid_dates() {
+        let ((authority, ca), (other, _)) = (Authority::create().unwrap(), Authority::create().unwrap());
+        let verifier = verifier(&ca, Revoked::default(), &[]);
+        let alice = chain(&authority.sign_client("alice", 1).unwrap());
+        assert_eq!((alice.verify(&verifier), alice.common_name.as_deref()), (Ok(()), Some("alice")));
+        assert!(chain(&other.sign_client("alice", 1).unwrap()).verify(&verifier).is_err());
+        assert!(
+            chain(&authority.sign_server(&["alice".to_owned()], 1).unwrap())
+                .verify(&verifier)
+                .is_err()
+        );
+        let later = UnixTime::since_unix_epoch(std::time::Duration::from_secs(alice.expires.unsigned_abs() + 1));
+        assert!(verifier.verify_client_cert(&alice.leaf, &[], later).is_err());
+    }
+
+    #[test]
+    fn revocation_list_is_read_as_pem_and_der_and_rejects_only_its_certificates() {
+        let (authority, ca) = Authority::create().unwrap();
+        let [stolen, renewed, second] = [1, 2, 3].map(|_| authority.sign_client("alice", 1).unwrap());
+        let list = authority.revoke(None, stolen.cert.as_bytes()).unwrap();
+        let list = authority.revoke(Some(list.as_bytes()), second.cert.as_bytes()).unwrap();
+        let der = pem::revocation_lists(list.as_bytes()).unwrap().remove(0);
+        for file in [list.as_bytes(), format!("\u{feff}{}", list.replace('\n', "\r\n")).as_bytes(), &der] {
+            let verifier = verifier(&ca, Revoked::parse(file).unwrap(), &[]);
+            for revoked in [&stolen, &second] {
+                assert_eq!(chain(revoked).verify(&verifier), Err(CertificateError::Revoked.into()));
+            }
+            assert_eq!(chain(&renewed).verify(&verifier), Ok(()));
+        }
+        for invalid in [&b""[..], ca.cert.as_bytes(), &list.as_bytes()[..150], &der[..60]] {
+            assert!(Revoked::parse(invalid).is_none());
+        }
+        let (other, _) = Authority::create().unwrap();
+        assert!(other.revoke(None, stolen.cert.as_bytes()).is_err());
+    }
+
+    #[test]
+    fn allowed_names_match_the_common_name_or_an_alternative_name() {
+        let (authority, ca) = Authority::create().unwrap();
+        let peer = chain(&authority.sign_peer(&["a.kv.example", "10.0.0.1"].map(str::to_owned), 1).unwrap());
+        let client = chain(&authority.sign_client("a.kv.example", 1).unwrap());
+        for (name, allows_peer, allows_client) in [
+            ("CN=a.kv.example", true, true),
+            ("CN=10.0.0.1", false, false),
+            ("a.kv.example", true, false),
+            ("*.kv.example", true, false),
+            ("*.v.example", false, false),
+            ("10.0.0.1", true, false),
+            ("10.0.0.2", false, false),
+        ] {
+            let verifier = verifier(&ca, Revoked::default(), &["other", name]);
+            let allowed = [&peer, &client].map(|certificate| certificate.verify(&verifier).is_ok());
+            assert_eq!(allowed, [allows_peer, allows_client], "{name}");
+        }
+        assert!(peer.identifies_peer("10.0.0.1") && !peer.identifies_peer("10.0.0.2") && !client.identifies_peer("a.kv.example"));
+    }
+}

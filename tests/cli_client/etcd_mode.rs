@@ -1,0 +1,171 @@
+//! The program under the name `etcd`, with the flags and the join sequence of kubeadm.
+
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+
+use metcd::tls::{Authority, Issued};
+use serde_json::{Value, json};
+
+use crate::ports::free_ports;
+use crate::program::program;
+use crate::support::{Running, SOON, run, until};
+
+struct Node {
+    name: String,
+    /// The second client URL, which is advertised.
+    client_url: String,
+    peer_url: String,
+    metrics_url: String,
+    flags: Vec<String>,
+}
+
+impl Node {
+    fn new(number: usize) -> Node {
+        let [first, client, peer, metrics] = free_ports().map(|port| format!("127.0.0.1:{port}"));
+        let (name, client_url, peer_url) = (format!("node{number}"), format!("https://{client}"), format!("https://{peer}"));
+        let flags = format!(
+            "--name={name} --data-dir={name} --listen-client-urls=https://{first},{client_url} --advertise-client-urls={client_url} \
+             --listen-peer-urls={peer_url} --initial-advertise-peer-urls={peer_url} --listen-metrics-urls=http://{metrics} \
+             --cert-file=member.crt --key-file=member.key --trusted-ca-file=ca.crt --client-cert-auth=true --peer-cert-file=member.crt \
+             --peer-key-file=member.key --peer-trusted-ca-file=ca.crt --peer-client-cert-auth=true --snapshot-count=10000 \
+             --feature-gates=InitialCorruptCheck=true --watch-progress-notify-interval=5s --unsafe-no-fsync"
+        );
+        Node {
+            name,
+            client_url,
+            peer_url,
+            metrics_url: format!("http://{metrics}"),
+            flags: flags.split(' ').map(str::to_owned).collect(),
+        }
+    }
+
+    fn command(&self, dir: &Path) -> std::process::Command {
+        let mut command = program(dir.join("etcd"));
+        command.args(&self.flags).env_clear().current_dir(dir);
+        command.env("METCD__LIMITS__REQUEST_TIMEOUT", "60s");
+        command
+    }
+
+    fn start(&self, dir: &Path) -> Running {
+        let log = std::fs::File::create(dir.join(format!("{}.log", self.name))).unwrap();
+        Running(
+            self.command(dir)
+                .env("NOTIFY_SOCKET", dir.join("notify"))
+                .stderr(log)
+                .spawn()
+                .unwrap(),
+        )
+    }
+
+    fn wait_until_ready(&self, dir: &Path) {
+        until("the readiness probe succeeds", || {
+            curl(dir, &[&format!("{}/readyz", self.metrics_url)]).is_some()
+        });
+    }
+
+    /// Calls the JSON gateway with the client certificate.
+    fn call(&self, dir: &Path, path: &str, body: &Value) -> Option<Value> {
+        let url = format!("{}/v3/{path}", self.client_url);
+        let text = curl(dir, &["--cert", "client.crt", "--key", "client.key", "-d", &body.to_string(), &url])?;
+        Some(serde_json::from_str(&text).unwrap())
+    }
+}
+
+fn curl(dir: &Path, args: &[&str]) -> Option<String> {
+    let done = run(program("curl").args(["-sf", "--cacert", "ca.crt"]).args(args).current_dir(dir), b"");
+    (done.code == 0).then(|| done.text())
+}
+
+fn prepare() -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_metcd"), dir.path().join("etcd")).unwrap();
+    let save = |name: &str, issued: &Issued| {
+        std::fs::write(dir.path().join(format!("{name}.crt")), &issued.cert).unwrap();
+        std::fs::write(dir.path().join(format!("{name}.key")), &issued.key).unwrap();
+    };
+    let (authority, ca) = Authority::create().unwrap();
+    save("ca", &ca);
+    save("member", &authority.sign_peer(&["127.0.0.1".to_owned()], 365).unwrap());
+    save("client", &authority.sign_client("kube-apiserver-etcd-client", 365).unwrap());
+    dir
+}
+
+#[test]
+fn members_join_as_with_kubeadm_and_restart_with_their_first_flags() {
+    let dir = prepare();
+    let dir = dir.path();
+    let manager = UnixDatagram::bind(dir.join("notify")).unwrap();
+    manager.set_read_timeout(Some(SOON)).unwrap();
+    let (mut nodes, mut running): (Vec<Node>, Vec<Running>) = Default::default();
+    for number in 1..=3 {
+        nodes.push(Node::new(number));
+        let list: Vec<String> = nodes.iter().map(|node| format!("{}={}", node.name, node.peer_url)).collect();
+        let state = if number == 1 { "new" } else { "existing" };
+        let flags = [
+            format!("--initial-cluster={}", list.join(",")),
+            format!("--initial-cluster-state={state}"),
+        ];
+        nodes[number - 1].flags.extend(flags);
+        let (first, node) = (&nodes[0], &nodes[number - 1]);
+        let added = (number > 1).then(|| {
+            let added = first.call(dir, "cluster/member/add", &json!({"peerURLs": [node.peer_url], "isLearner": true}));
+            added.unwrap()["member"].clone()
+        });
+        running.push(node.start(dir));
+        let mut message = [0; 16];
+        let length = manager.recv(&mut message).unwrap();
+        assert_eq!(&message[..length], b"READY=1");
+        if let Some(added) = added {
+            assert_eq!(added["peerURLs"], json!([node.peer_url]));
+            until("the learner is promoted", || {
+                first.call(dir, "cluster/member/promote", &json!({"ID": added["ID"]})).is_some()
+            });
+        }
+    }
+    let expected: Vec<Value> = (1..)
+        .zip(&nodes)
+        .map(|(id, node): (u64, _)| json!({"ID": id.to_string(), "name": node.name, "peerURLs": [node.peer_url], "clientURLs": [node.client_url]}))
+        .collect();
+    until("all members have published their names", || {
+        nodes[0].call(dir, "cluster/member/list", &json!({})).unwrap()["members"] == json!(expected)
+    });
+    nodes[2].call(dir, "kv/put", &json!({"key": "YQ==", "value": "Yg=="})).unwrap();
+    assert_eq!(
+        curl(dir, &[&format!("{}/version", nodes[0].client_url)]),
+        None,
+        "a certificate is required"
+    );
+    let log = std::fs::read_to_string(dir.join("node1.log")).unwrap();
+    assert_eq!(log.matches("--snapshot-count has no effect").count(), 1, "{log}");
+
+    running.clear();
+    running.extend(nodes[..2].iter().map(|node| node.start(dir)));
+    for node in &nodes[..2] {
+        node.wait_until_ready(dir);
+        assert_eq!(
+            node.call(dir, "kv/range", &json!({"key": "YQ=="})).unwrap()["kvs"][0]["value"],
+            "Yg=="
+        );
+    }
+    std::fs::remove_dir_all(dir.join("node3")).unwrap();
+    let wiped = run(&mut nodes[2].command(dir), b"");
+    assert!(wiped.code == 1 && wiped.stderr.contains("Remove member 3"), "{}", wiped.stderr);
+}
+
+#[test]
+fn version_and_exit_codes_match_etcd() {
+    let dir = prepare();
+    let etcd = |flags: &[&str]| run(program(dir.path().join("etcd")).args(flags).env_clear().current_dir(&dir), b"");
+    assert!(etcd(&["--version"]).text().starts_with("etcd Version: 3.7."));
+    assert!(etcd(&["--help"]).text().contains("--peer-trusted-ca-file"));
+    assert_eq!(etcd(&["--no-such-flag"]).code, 2);
+    assert_eq!(etcd(&["--force-new-cluster"]).code, 1);
+    let url = format!("https://127.0.0.1:{}", crate::support::free_port());
+    let urls = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
+    let unreadable = etcd(&[&urls[..], &["--cert-file=absent.crt", "--key-file=member.key"]].concat());
+    assert!(
+        unreadable.code == 1 && unreadable.stderr.contains("absent.crt"),
+        "{}",
+        unreadable.stderr
+    );
+}

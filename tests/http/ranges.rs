@@ -335,9 +335,8 @@ fn an_unread_stream_is_aborted_without_an_end_marker() {
     let server = large_with(100, &["limits.max_stream=1s"]);
     let mut stream = server.begin("GET", "/v1/kv", &[NDJSON], b"");
     assert_eq!(stream.head().status, 200);
-    // The response exceeds the socket buffers.
-    let begun = Instant::now();
-    wait_until(|| begun.elapsed() > Duration::from_millis(1500));
+    // The response exceeds the socket buffers. The remaining connection is that of the scrape.
+    wait_until(|| server.get("/metrics").text().contains("\nmetcd_connections 1\n"));
     let (mut body, mut is_broken) = (Vec::new(), false);
     loop {
         match stream.try_chunk() {

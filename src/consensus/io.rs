@@ -97,6 +97,8 @@ pub enum Input {
     SnapshotSent { to: u64, ok: bool },
     /// A peer could not be reached.
     Unreachable(u64),
+    /// A peer that was reachable refuses connections, so its process has probably exited.
+    ConnectionRefused(u64),
     /// The log is being compacted up to this position. The replica issues the WAL job.
     Compacted(LogStart),
     /// Transfers leadership to the given member.

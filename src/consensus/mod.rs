@@ -14,6 +14,7 @@
 mod announce;
 pub(crate) mod fuzzing;
 mod io;
+mod leader_crash;
 mod leaving;
 pub mod log;
 mod log_size;
@@ -106,6 +107,7 @@ pub struct Consensus {
     leader_clock: Option<(u64, u64, u64)>,
     announcements: announce::Announcements,
     leaving: leaving::Leaving,
+    suspicion: Option<leader_crash::Suspicion>,
     /// (sender, reason) of the rejections that were logged as warnings.
     refused: BTreeSet<(u64, Implausible)>,
     /// See [`has_lost_log`](Self::has_lost_log).
@@ -183,6 +185,7 @@ impl Consensus {
             leader_clock: None,
             announcements: announce::Announcements::default(),
             leaving: leaving::Leaving::default(),
+            suspicion: None,
             refused: BTreeSet::new(),
             has_lost_log: false,
             log_size: image.size,
@@ -220,6 +223,7 @@ impl Consensus {
                 self.node.report_snapshot(to, status);
             }
             Input::Unreachable(peer) => self.node.report_unreachable(peer),
+            Input::ConnectionRefused(peer) => self.note_refused_connection(peer),
             Input::Compacted(to) => self.node.mut_store().compact(to),
             Input::RemovalNotice => self.handle_removal_notice(),
             Input::Announce => self.announce_to_all(),
@@ -336,6 +340,7 @@ impl Consensus {
         }
         let expired = self.proposals.expire(self.tick);
         self.effects.expired.extend(expired);
+        self.act_on_suspicion();
         let raft = &self.node.raft;
         if self.resubmission_is_safe() {
             let timeout = self.options.election_ticks as u64;
@@ -393,6 +398,7 @@ impl Consensus {
             return;
         }
         self.heard.insert(message.from, self.tick);
+        self.note_alive(message.from);
         if is_response(&message) {
             self.answered.insert(message.from, self.tick);
         }

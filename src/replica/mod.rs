@@ -124,6 +124,8 @@ pub enum Event<F> {
     Durable(Option<Checkpoint>),
     /// A peer could not be reached.
     Unreachable(u64),
+    /// A peer that was reachable refuses connections.
+    ConnectionRefused(u64),
     /// A peer reports that this member was removed.
     RemovalNotice,
     /// The delay for sending the commit index has passed. See [`Replica::is_commit_unannounced`].
@@ -287,6 +289,7 @@ impl<F> Replica<F> {
             Event::Installed(start) => self.handle_installed_snapshot(start),
             Event::Durable(checkpoint) => self.handle_checkpoint(checkpoint),
             Event::Unreachable(peer) => self.core.step(Input::Unreachable(peer)),
+            Event::ConnectionRefused(peer) => self.core.step(Input::ConnectionRefused(peer)),
             Event::RemovalNotice => self.core.step(Input::RemovalNotice),
             Event::Announce => self.core.step(Input::Announce),
             Event::Request {
@@ -374,6 +377,11 @@ impl<F> Replica<F> {
     /// is sent soon.
     pub fn is_commit_unannounced(&self) -> bool {
         self.is_commit_unannounced
+    }
+
+    /// Returns the leader if its heartbeat is overdue. The caller tries to connect to it, and reports [`Event::ConnectionRefused`].
+    pub fn silent_leader(&self) -> Option<u64> {
+        self.core.silent_leader()
     }
 
     /// Takes the unwritten commit index for a graceful shutdown.

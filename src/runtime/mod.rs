@@ -355,6 +355,9 @@ impl Runtime {
         self.ticks += u64::from(made);
         let observed = self.observe();
         self.replica.tick(made, self.shared.clock.now_ms(), observed);
+        if let Some(leader) = self.replica.silent_leader() {
+            self.transport.probe(leader);
+        }
         self.update_peers();
         self.check_threads();
         self.publish();

@@ -40,6 +40,10 @@ impl PeerEvents for Events {
         self.shared.send(Event::Replica(replica::Event::Unreachable(peer)));
     }
 
+    fn connection_refused(&self, peer: u64) {
+        self.shared.send(Event::Replica(replica::Event::ConnectionRefused(peer)));
+    }
+
     fn snapshot_sent(&self, peer: u64, ok: bool) {
         self.shared.send(Event::Replica(replica::Event::SnapshotSent { to: peer, ok }));
     }

@@ -30,6 +30,13 @@ pub(super) enum Error {
 }
 
 impl Error {
+    /// Whether the peer's machine reported that no process listens on the port.
+    pub(super) fn is_connection_refused(&self) -> bool {
+        let causes = std::iter::successors(self.source(), |error| (*error).source());
+        let mut causes = causes.filter_map(|error| error.downcast_ref::<std::io::Error>());
+        causes.any(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+    }
+
     /// Whether the request was certainly not sent.
     pub(super) fn is_unsent(&self) -> bool {
         match self {

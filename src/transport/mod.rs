@@ -115,6 +115,8 @@ impl Default for TransportLimits {
 pub trait PeerEvents: Send + Sync + 'static {
     /// Messages to the peer were lost, or it is still unreachable. See `RawNode::report_unreachable`.
     fn unreachable(&self, peer: u64);
+    /// A peer refuses connections, and its outage has just begun. A port that has been closed for longer is no sign of a crash.
+    fn connection_refused(&self, _peer: u64) {}
     /// Called exactly once per snapshot transfer. See `RawNode::report_snapshot`.
     fn snapshot_sent(&self, peer: u64, ok: bool);
     /// Validated messages arrived piggybacked on a response. They are dropped if the sender is not admitted or the queue is full.

@@ -284,6 +284,15 @@ impl Transport {
         wake.into_iter().flatten().for_each(|queue| queue.wake());
     }
 
+    /// Sends an empty batch to a peer, unless a request is in flight or the peer is known to be down. A follower otherwise sends no
+    /// requests to an idle leader, and would not notice that its port is closed.
+    pub fn probe(&self, peer: u64) {
+        if let Some(handle) = self.0.peers.read().get(&peer) {
+            handle.control.wants_probe.store(true, Ordering::Relaxed);
+            handle.control.wake();
+        }
+    }
+
     /// Streams a snapshot to `message.to` and calls [`PeerEvents::snapshot_sent`] exactly once. Fails immediately if a transfer to that
     /// peer is in progress.
     pub fn send_snapshot(&self, message: Message, body: Box<dyn SnapshotSource>) {

@@ -89,6 +89,8 @@ pub(super) struct Queue {
     waiting: Mutex<Waiting>,
     pub(super) arrived: Notify,
     pub(super) down: AtomicBool,
+    /// An empty batch is requested although the peer is not down.
+    pub(super) wants_probe: AtomicBool,
     /// Start time of the oldest in-flight request.
     pub(super) unanswered_since: Mutex<Option<Instant>>,
     pub(super) counters: Counters,
@@ -125,6 +127,7 @@ impl Queue {
             waiting: Mutex::default(),
             arrived: Notify::new(),
             down: AtomicBool::new(false),
+            wants_probe: AtomicBool::new(false),
             unanswered_since: Mutex::default(),
             counters: Counters::default(),
             max_messages: limits.queue_messages,
@@ -188,10 +191,10 @@ impl Queue {
         Some(since.elapsed())
     }
 
-    /// Returns the time of the next probe if the peer is down.
+    /// Returns the time of the next probe if the peer is down or a probe is requested.
     pub(super) fn next_try(&self) -> Option<Instant> {
         if !self.down.load(Relaxed) {
-            return None;
+            return self.wants_probe.load(Relaxed).then(Instant::now);
         }
         self.waiting.lock().down_until
     }

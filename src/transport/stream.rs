@@ -154,6 +154,8 @@ enum SendResult {
     Busy,
     /// The peer rejected the sender.
     Refused { code: String, detail: String },
+    /// No process listens on the peer's port.
+    PortClosed(String),
     /// The peer is unreachable or returned an unexpected error.
     Failed(String),
 }
@@ -305,6 +307,7 @@ impl PeerStream {
 
     fn request(&mut self, body: Bytes) -> (Turn, Request) {
         self.queue.counters.posts.fetch_add(1, Relaxed);
+        self.queue.wants_probe.store(false, Relaxed);
         let (turn, url) = self.destination.places.now();
         let mut request = Request::new(Method::POST, url);
         let headers = request.headers_mut();
@@ -403,6 +406,12 @@ impl PeerStream {
                     self.events.refused(peer, &code, detail);
                 }
             }
+            SendResult::PortClosed(reason) => {
+                self.fail(turn, &reason);
+                if self.queue.fails_for().is_some_and(|outage| outage < self.limits.control_timeout) {
+                    self.events.connection_refused(peer);
+                }
+            }
             SendResult::Failed(reason) => self.fail(turn, &reason),
         }
         self.events.unreachable(peer);
@@ -450,6 +459,7 @@ async fn post(id: u64, epoch: u64, client: Client, request: Request, max_respons
             let (code, detail) = read_problem(response).await;
             SendResult::Failed(format!("{status} {code}: {detail}"))
         }
+        Err(err) if err.is_connection_refused() => SendResult::PortClosed(super::outbound::with_sources(&err)),
         Err(err) => SendResult::Failed(super::outbound::with_sources(&err)),
     };
     (id, epoch, outcome)

@@ -92,6 +92,23 @@ async fn rule_1_member_applies_a_write_before_acknowledging_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_followers_replace_a_killed_leader_before_the_election_timeout() {
+    let mut cluster = Cluster::start(Setup::of(3)).await;
+    // The followers get an election timeout of 200 s, which exceeds the deadlines of this test.
+    for id in [2, 3] {
+        let node = cluster.node(id);
+        node.kill();
+        node.add_args(&["--set", "raft.tick=200ms", "--set", "raft.election_ticks=1000"]);
+        node.start();
+        cluster.ready(id).await;
+    }
+    cluster.have_lead(1, 1).await;
+    cluster.same_content(&[1, 2, 3]).await;
+    cluster.node(1).kill();
+    cluster.leader_of(&[2, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_of_the_leader_under_load_fails_no_request_and_loses_no_acknowledgement() {
     is_hardly_noticed("kill -9 of the leader", ELECTION_GAP, async || {
         let mut cluster = Cluster::start(Setup::of(3)).await;

@@ -259,6 +259,8 @@ impl World {
             }),
             Event::Unreachable { slot, boot, peer } => self.at_process(slot, boot, event, |process, world| {
                 process.tell(world, replica::Event::Unreachable(peer));
+                // This includes false alarms: the message may have been lost, or the peer may have restarted since.
+                process.tell(world, replica::Event::ConnectionRefused(peer));
             }),
             Event::Deliver(packet) => self.deliver(*packet),
             Event::Stream { stream } => self.continue_stream(stream),

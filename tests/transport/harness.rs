@@ -56,6 +56,7 @@ pub async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 #[derive(Default)]
 pub struct Events {
     pub unreachable: Mutex<HashMap<u64, u64>>,
+    pub closed_ports: Mutex<Vec<u64>>,
     pub snapshots: Mutex<Vec<(u64, bool)>>,
     pub removed: Mutex<Vec<String>>,
     pub refused: Mutex<Vec<(u64, String)>>,
@@ -72,6 +73,9 @@ impl Events {
 impl PeerEvents for Events {
     fn unreachable(&self, peer: u64) {
         *self.unreachable.lock().entry(peer).or_default() += 1;
+    }
+    fn connection_refused(&self, peer: u64) {
+        self.closed_ports.lock().push(peer);
     }
     fn snapshot_sent(&self, peer: u64, ok: bool) {
         self.snapshots.lock().push((peer, ok));

@@ -91,6 +91,20 @@ async fn control_messages_arrive_unchanged() {
 }
 
 #[tokio::test]
+async fn probe_of_an_idle_stream_reports_a_closed_port() {
+    let [port] = ports::free_ports();
+    let listener = TcpListener::bind(("127.0.0.1", port)).await.expect("bind");
+    let node = Node::start_at(listener, 2, long_timeouts());
+    let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
+    transport.probe(2);
+    eventually("a response", || transport.metrics()[0].round_trips.count == 1).await;
+    assert!(events.closed_ports.lock().is_empty() && node.recorder.stepped.lock().is_empty());
+    node.stop().await;
+    transport.probe(2);
+    eventually("the report", || events.closed_ports.lock().contains(&2)).await;
+}
+
+#[tokio::test]
 async fn stopped_peer_is_reported_and_reconnected_after_a_restart() {
     // This port is not reassigned while the peer is down.
     let [port] = ports::free_ports();

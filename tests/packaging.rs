@@ -6,13 +6,16 @@ use std::collections::BTreeMap;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 #[path = "common/ports.rs"]
 mod ports;
+#[path = "common/program.rs"]
+mod program;
 
 use ports::free_ports;
+use program::{Running, serve_args, until};
 
 fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
@@ -89,17 +92,6 @@ fn image_is_slim_unprivileged_and_has_a_health_check() {
     }
 }
 
-/// A member that is killed on drop.
-struct Member(Child);
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        // The process may have exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// Runs the image's health check against this port.
 fn is_healthy(port: u16) -> bool {
     let instructions = instructions();
@@ -122,24 +114,17 @@ fn is_healthy(port: u16) -> bool {
 fn image_health_check_detects_stopped_and_failing_members() {
     let dir = tempfile::tempdir().expect("a directory");
     let [client, peer] = free_ports();
-    let listen = [
-        format!("--listen-client=127.0.0.1:{client}"),
-        format!("--listen-peer=127.0.0.1:{peer}"),
-    ];
     let mut command = Command::new(env!("CARGO_BIN_EXE_metcd"));
     let command = command
         .env_clear()
-        .arg("serve")
-        .args(listen)
+        .args(serve_args(client, peer))
         .arg("--data-dir")
         .arg(dir.path().join("d"));
-    let mut member = Member(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("starts"));
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !is_healthy(client) {
+    let mut member = Running(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("starts"));
+    until("the member is not healthy", || {
         assert!(member.0.try_wait().expect("a state").is_none(), "the member exited");
-        assert!(Instant::now() < deadline, "never healthy");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+        is_healthy(client)
+    });
     drop(member);
     assert!(!is_healthy(client), "the port is closed");
 
@@ -184,16 +169,9 @@ fn a_secure_member_starts_as_the_service_and_in_the_image() {
         let member = format!("1=https://127.0.0.1:{}", peer);
         let made = metcd(&format!("cert new {} --member {member}", files.display())).status();
         assert!(made.expect("runs").success());
-        let _member = Member(metcd(&command).spawn().expect("starts"));
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while !metcd(&format!("health --ready --local={INSTALLED}/metcd.toml"))
-            .status()
-            .expect("runs")
-            .success()
-        {
-            assert!(Instant::now() < deadline, "{command}: not ready");
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        let _member = Running(metcd(&command).spawn().expect("starts"));
+        let mut health = metcd(&format!("health --ready --local={INSTALLED}/metcd.toml"));
+        until(&format!("{command}: not ready"), || health.status().expect("runs").success());
         let token = std::fs::read_to_string(files.join("root.token")).expect("a token");
         let mut list = metcd(&format!(
             "--cacert {INSTALLED}/ca.pem --endpoints https://127.0.0.1:{client} --timeout 60s user list"
@@ -433,7 +411,7 @@ fn the_program_alone_serves_in_an_empty_directory() {
     };
     let peer = format!("127.0.0.1:{peer}");
     let mut serve = metcd(&["serve", "--listen-client", &endpoint, "--listen-peer", &peer]);
-    let _member = Member(serve.stderr(Stdio::null()).spawn().expect("the program starts"));
+    let _member = Running(serve.stderr(Stdio::null()).spawn().expect("the program starts"));
     let deadline = Instant::now() + Duration::from_secs(30);
     while !metcd(&["health"]).output().expect("runs").status.success() {
         assert!(Instant::now() < deadline, "it does not serve");

@@ -22,6 +22,8 @@ mod killed_recovery;
 mod killed_start;
 #[path = "common/ports.rs"]
 mod ports;
+#[path = "common/program.rs"]
+mod program;
 #[path = "syscall_trace/traced.rs"]
 mod traced;
 

@@ -1,61 +1,21 @@
 //! Helpers for running servers and commands. Processes are killed when their handles are dropped.
 
 use std::io::Write as _;
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Output, Stdio};
 
-use crate::ports::free_ports;
-use crate::program::{end_of, output_of, program};
+pub use crate::ports::{free_port, nowhere};
+use crate::program::{METCD, output_of, program, serve_args};
+pub use crate::program::{Running, SOON, until};
 
-/// Deadline for conditions. Generous, because the machine may be busy.
-pub const SOON: Duration = Duration::from_secs(120);
 /// Replaces the default of 5 s, which is too short on a busy machine. A later `--timeout` overrides it.
 pub const TIMEOUT: [&str; 2] = ["--timeout", "60s"];
 /// Offline commands, which reject `--timeout`.
 const OFFLINE: [&str; 8] = ["cert", "completions", "config", "etcd", "recover", "serve", "version", "wal"];
 
-pub fn free_port() -> u16 {
-    let [port] = free_ports();
-    port
-}
-
-/// Returns a URL without a listener.
-pub fn nowhere() -> String {
-    format!("http://127.0.0.1:{}", free_port())
-}
-
 pub fn metcd() -> Command {
-    let mut command = program(env!("CARGO_BIN_EXE_metcd"));
+    let mut command = program(METCD);
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     command
-}
-
-/// Waits for a condition.
-#[expect(clippy::disallowed_methods, reason = "a poll with a deadline, in a process that does nothing else")]
-pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
-    while !condition() {
-        assert!(Instant::now() < deadline, "not within {SOON:?}: {what}");
-        std::thread::sleep(Duration::from_millis(30));
-    }
-}
-
-/// A process that is killed on drop.
-pub struct Running(pub Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // The process may have exited.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl Running {
-    /// Waits for the exit status, with a deadline.
-    pub fn end(&mut self) -> ExitStatus {
-        end_of(&mut self.0)
-    }
 }
 
 /// One member.
@@ -78,13 +38,7 @@ impl Server {
 
     pub fn with(client: u16, peer: u16, args: &[&str]) -> Server {
         let child = metcd()
-            .args([
-                "serve",
-                "--listen-client",
-                &format!("127.0.0.1:{client}"),
-                "--listen-peer",
-                &format!("127.0.0.1:{peer}"),
-            ])
+            .args(serve_args(client, peer))
             .args(["--set", "log.level=warn"])
             .args(args)
             // Applies to requests without a timeout.

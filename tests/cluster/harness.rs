@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,13 +13,14 @@ use reqwest::StatusCode;
 use serde_json::Value;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::ports::free_ports;
-use crate::program::program;
+pub use crate::ports::free_port;
+#[allow(unused_imports, reason = "the tests of released data do not use it")]
+pub use crate::ports::nowhere;
+pub use crate::program::SOON;
+use crate::program::{METCD, Running, program, serve_args};
 use crate::proxy::Links;
 use crate::secrets::{self, Secrets};
 
-/// Default deadline for conditions. It is generous because the machine may be busy.
-pub const SOON: Duration = Duration::from_secs(120);
 /// Default request timeout, long enough for repeated elections on a busy machine. `--set` overrides it.
 const REQUEST_TIMEOUT: (&str, &str) = ("METCD__LIMITS__REQUEST_TIMEOUT", "60s");
 const POLL: Duration = Duration::from_millis(20);
@@ -32,17 +33,7 @@ fn turn() -> Arc<Semaphore> {
 
 /// Returns the binary under test: this build, or the path from `scripts/chaos --bin`.
 fn binary() -> OsString {
-    std::env::var_os("METCD_CHAOS_BIN").unwrap_or_else(|| env!("CARGO_BIN_EXE_metcd").into())
-}
-
-pub fn free_port() -> u16 {
-    let [port] = free_ports();
-    port
-}
-
-/// Returns the URL of an unused loopback port.
-pub fn nowhere() -> String {
-    format!("http://127.0.0.1:{}", free_port())
+    std::env::var_os("METCD_CHAOS_BIN").unwrap_or_else(|| METCD.into())
 }
 
 /// Configuration of a test cluster.
@@ -116,7 +107,7 @@ pub struct Node {
     args: Vec<String>,
     envs: Vec<(&'static str, OsString)>,
     program: OsString,
-    child: Option<Child>,
+    child: Option<Running>,
 }
 
 impl Node {
@@ -125,11 +116,11 @@ impl Node {
     }
 
     pub fn is_running(&mut self) -> bool {
-        self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+        self.child.as_mut().is_some_and(|child| matches!(child.0.try_wait(), Ok(None)))
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.as_ref().map(Child::id).expect("the member was started")
+        self.child.as_ref().map(|child| child.0.id()).expect("the member was started")
     }
 
     pub fn log_text(&self) -> String {
@@ -158,15 +149,11 @@ impl Node {
             .stderr(log)
             .spawn()
             .unwrap();
-        self.child = Some(child);
+        self.child = Some(Running(child));
     }
 
     fn signal(&self, name: &str) {
-        let done = Command::new("kill")
-            .args([&format!("-{name}"), &self.pid().to_string()])
-            .status()
-            .unwrap();
-        assert!(done.success(), "kill -{name} of member {}", self.id);
+        self.child.as_ref().expect("the member was started").signal(name);
     }
 
     pub fn pause(&self) {
@@ -193,10 +180,7 @@ impl Node {
 
     /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().unwrap();
-            child.wait().unwrap();
-        }
+        self.child = None;
     }
 
     /// Waits for the process to exit.
@@ -204,7 +188,7 @@ impl Node {
         let deadline = Instant::now() + within;
         loop {
             let child = self.child.as_mut().expect("the member was started");
-            if let Some(status) = child.try_wait().unwrap() {
+            if let Some(status) = child.0.try_wait().unwrap() {
                 self.child = None;
                 return status;
             }
@@ -268,11 +252,7 @@ pub struct Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            if let Some(child) = &mut node.child {
-                // Both calls fail only if the process has already exited.
-                let _ = child.kill();
-                let _ = child.wait();
-            }
+            node.kill();
             if std::thread::panicking() {
                 let text = node.log_text();
                 let from = text.len().saturating_sub(6_000);
@@ -328,14 +308,12 @@ impl Cluster {
             Some(id) if self.setup.proxied => self.links.listen(id, peer_port),
             _ => direct,
         };
-        let mut args: Vec<String> = vec!["serve".into()];
+        let mut args = serve_args(client_port, peer_port).to_vec();
         if let Some(id) = id {
             args.extend(["--id".into(), id.to_string()]);
         }
         let pairs = [
             ("--data-dir", data_dir.display().to_string()),
-            ("--listen-client", format!("127.0.0.1:{client_port}")),
-            ("--listen-peer", format!("127.0.0.1:{peer_port}")),
             ("--advertise-peer-url", peer_url.clone()),
             ("--store", self.setup.store.to_owned()),
             ("--wal", self.setup.wal.to_owned()),

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use crate::harness::{Cluster, SOON, Setup, eventually, free_port};
 use crate::identity::metcd;
+use crate::program::Running;
 
 fn read(file: &std::path::Path) -> String {
     std::fs::read_to_string(file).unwrap_or_default()
@@ -95,15 +96,6 @@ async fn config_check_warns_about_a_public_tls_listener_without_a_root_token() {
     }
 }
 
-struct KillOnDrop(std::process::Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// The member runs in an empty network namespace, so that no open port is exposed.
 #[tokio::test]
 async fn public_tls_listener_without_authentication_is_logged() {
@@ -122,7 +114,7 @@ async fn public_tls_listener_without_authentication_is_logged() {
     }
     let cluster = Cluster::prepare(Setup::of(0)).await;
     let log = cluster.dir().join("log");
-    let _member = KillOnDrop(
+    let _member = Running(
         Command::new("unshare")
             .args(["-rn", env!("CARGO_BIN_EXE_metcd"), "serve", "--listen-client", "0.0.0.0:3379"])
             .args(["--advertise-client-url", "https://127.0.0.1:3379"])

@@ -1,5 +1,7 @@
 //! Ports for servers that a test starts.
 
+#![allow(dead_code, reason = "some tests need only a part")]
+
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -29,4 +31,14 @@ pub fn free_ports<const N: usize>() -> [u16; N] {
             return ports;
         }
     }
+}
+
+pub fn free_port() -> u16 {
+    let [port] = free_ports();
+    port
+}
+
+/// Returns the URL of an unused loopback port.
+pub fn nowhere() -> String {
+    format!("http://127.0.0.1:{}", free_port())
 }

@@ -1,14 +1,37 @@
-//! Starting child processes and waiting for their exit.
+//! The harness for tests that start the real program: processes, signals, readiness and waits with a deadline.
 
 #![allow(dead_code, reason = "some tests need only a part")]
 
 use std::ffi::OsStr;
-use std::io::Read;
+use std::io::{Read, Write as _};
+use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Command, ExitStatus, Output};
 use std::time::{Duration, Instant};
 
-/// Deadline for an exit. It is generous because the machine may be busy.
-const TIMEOUT: Duration = Duration::from_secs(120);
+/// The program of this build.
+pub const METCD: &str = env!("CARGO_BIN_EXE_metcd");
+/// Deadline for conditions. It is generous because the machine may be busy.
+pub const SOON: Duration = Duration::from_secs(120);
+
+/// Polls until the closure returns `Some`. Panics with `what` at the deadline.
+#[track_caller]
+#[allow(clippy::disallowed_methods, reason = "a poll with a deadline, in a process that does nothing else")]
+pub fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + SOON;
+    loop {
+        if let Some(found) = poll() {
+            return found;
+        }
+        assert!(Instant::now() < deadline, "timed out after {SOON:?}: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// Polls until the condition is true.
+#[track_caller]
+pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(what, || condition().then_some(()));
+}
 
 /// Returns a command with default signal dispositions. Under `nohup` or in a background job, a child would inherit ignored signals.
 pub fn program(path: impl AsRef<OsStr>) -> Command {
@@ -17,10 +40,73 @@ pub fn program(path: impl AsRef<OsStr>) -> Command {
     command
 }
 
+/// Returns the arguments of a server on these loopback ports.
+pub fn serve_args(client: u16, peer: u16) -> [String; 5] {
+    let [client, peer] = [client, peer].map(|port| format!("127.0.0.1:{port}"));
+    ["serve", "--listen-client", &client, "--listen-peer", &peer].map(str::to_owned)
+}
+
+/// Sends `line`, such as `GET /key`, on a new connection. Returns the complete response, or `None` if the connection failed.
+pub fn request(port: u16, line: &str, body: &str) -> Option<String> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
+    stream.set_read_timeout(Some(SOON)).ok()?;
+    let length = body.len();
+    let request = format!("{line} HTTP/1.1\r\nhost: 127.0.0.1:{port}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}");
+    stream.write_all(request.as_bytes()).ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    Some(response)
+}
+
+/// Sends a signal, such as `TERM`, to a process. Returns whether the process existed.
+pub fn signal(pid: u32, name: &str) -> bool {
+    let status = Command::new("kill").args([format!("-{name}"), pid.to_string()]).status();
+    status.is_ok_and(|status| status.success())
+}
+
+/// A process that is killed on drop.
+pub struct Running(pub Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+impl Running {
+    /// Waits until the server responds to `GET probe` with 200. Returns the exit status if the process exits first.
+    #[track_caller]
+    pub fn ready(&mut self, port: u16, probe: &str) -> Result<(), ExitStatus> {
+        wait_for("the server is not ready", || match self.0.try_wait().unwrap() {
+            Some(status) => Some(Err(status)),
+            None => request(port, &format!("GET {probe}"), "")?
+                .starts_with("HTTP/1.1 200")
+                .then_some(Ok(())),
+        })
+    }
+
+    /// Sends a signal, such as `TERM`.
+    pub fn signal(&self, name: &str) {
+        assert!(signal(self.0.id(), name), "kill -{name} {}", self.0.id());
+    }
+
+    /// Sends SIGKILL and waits for the exit.
+    pub fn kill(&mut self) {
+        // The process may have exited.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+
+    /// Waits for the exit status, with a deadline.
+    pub fn end(&mut self) -> ExitStatus {
+        end_of(&mut self.0)
+    }
+}
+
 /// Waits for a process to exit. Kills it and panics after the timeout.
-#[expect(clippy::disallowed_methods, reason = "a poll with a deadline, in a process that does nothing else")]
+#[allow(clippy::disallowed_methods, reason = "a poll with a deadline, in a process that does nothing else")]
 pub fn end_of(child: &mut Child) -> ExitStatus {
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + SOON;
     loop {
         if let Some(status) = child.try_wait().unwrap() {
             return status;
@@ -29,7 +115,7 @@ pub fn end_of(child: &mut Child) -> ExitStatus {
             // Killing the process also unblocks the readers of its output.
             let _ = child.kill();
             let _ = child.wait();
-            panic!("process {} did not exit within {TIMEOUT:?}", child.id());
+            panic!("process {} did not exit within {SOON:?}", child.id());
         }
         std::thread::sleep(Duration::from_millis(5));
     }

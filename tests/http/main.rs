@@ -5,6 +5,8 @@
 
 #[path = "../common/ports.rs"]
 mod ports;
+#[path = "../common/program.rs"]
+mod program;
 mod support;
 
 mod auth;

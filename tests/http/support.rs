@@ -3,38 +3,28 @@
 use std::collections::HashMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use serde_json::Value;
 
 use crate::ports::free_ports;
+use crate::program::{METCD, Running, until};
 
-/// The deadline of every wait.
+/// The read timeout of a connection.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until the condition is true.
 #[track_caller]
-pub fn wait_until(mut is_so: impl FnMut() -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "timed out waiting for the condition");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub fn wait_until(condition: impl FnMut() -> bool) {
+    until("the condition is false", condition);
 }
 
 /// A single-member server, killed on drop.
 pub struct Server {
-    child: Child,
+    process: Running,
     pub address: String,
     data: tempfile::TempDir,
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 /// An HTTP response.
@@ -100,8 +90,9 @@ impl Server {
 
     fn try_start(probe: &str, settings: &[&str]) -> Option<Server> {
         let data = tempfile::tempdir().unwrap();
-        let [client, peer] = free_ports().map(|port| format!("127.0.0.1:{port}"));
-        let mut command = Command::new(env!("CARGO_BIN_EXE_metcd"));
+        let ports @ [port, _] = free_ports();
+        let [client, peer] = ports.map(|port| format!("127.0.0.1:{port}"));
+        let mut command = Command::new(METCD);
         command
             .arg("serve")
             .arg("--data-dir")
@@ -118,23 +109,13 @@ impl Server {
         for setting in settings {
             command.args(["--set", setting]);
         }
-        let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        let mut server = Server {
-            child,
+        let mut process = Running(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        process.ready(port, probe).ok()?;
+        Some(Server {
+            process,
             address: client,
             data,
-        };
-        let deadline = Instant::now() + TIMEOUT;
-        while Instant::now() < deadline {
-            if server.child.try_wait().unwrap().is_some() {
-                return None;
-            }
-            if TcpStream::connect(&server.address).is_ok() && server.begin("GET", probe, &[], b"").finish(false).status == 200 {
-                return Some(server);
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        None
+        })
     }
 
     /// Waits until the cluster has this feature level.
@@ -144,14 +125,13 @@ impl Server {
 
     /// Shuts the server down gracefully, which flushes its logs.
     pub fn stop(&mut self) {
-        rustix::process::kill_process(rustix::process::Pid::from_child(&self.child), rustix::process::Signal::TERM).unwrap();
-        wait_until(|| self.child.try_wait().unwrap().is_some());
+        self.process.signal("TERM");
+        self.process.end();
     }
 
     /// Kills the process and keeps its data directory.
     pub fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
+        self.process.kill();
     }
 
     pub fn data_dir(&self) -> std::path::PathBuf {

@@ -1,43 +1,30 @@
 //! Runs a single member under strace and parses the trace.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus, Stdio};
 
 use crate::ports::free_ports;
-
-pub const SOON: Duration = Duration::from_secs(60);
-
-/// Polls until the closure returns `Some`.
-pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + SOON;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-}
+use crate::program::{self, METCD, Running, serve_args};
+pub use crate::program::{SOON, wait_for};
 
 /// Directory and ports of a member, kept across restarts.
 pub struct Place {
     dir: tempfile::TempDir,
     client: String,
-    peer: String,
+    client_port: u16,
+    peer_port: u16,
 }
 
 impl Place {
     pub fn new() -> Place {
-        let [client, peer] = free_ports().map(|port| format!("127.0.0.1:{port}"));
+        let [client_port, peer_port] = free_ports();
         Place {
             // Use the canonical path, because strace compares paths and cannot resolve files that do not exist yet.
             dir: tempfile::tempdir_in(std::env::temp_dir().canonicalize().unwrap()).unwrap(),
-            client,
-            peer,
+            client: format!("127.0.0.1:{client_port}"),
+            client_port,
+            peer_port,
         }
     }
 
@@ -68,8 +55,8 @@ impl Place {
             .args(strace)
             .arg("-o")
             .arg(self.dir.path().join("trace"))
-            .arg(env!("CARGO_BIN_EXE_metcd"))
-            .args(["serve", "--listen-client", &self.client, "--listen-peer", &self.peer])
+            .arg(METCD)
+            .args(serve_args(self.client_port, self.peer_port))
             .args(serve)
             .arg("--data-dir")
             .arg(self.data())
@@ -78,15 +65,11 @@ impl Place {
             .stderr(said)
             .spawn();
         let strace = started.unwrap_or_else(|error| panic!("strace cannot be run ({error}): install it, e.g. apt-get install strace"));
-        let mut traced = Traced { strace, place: self };
-        let ended = wait_for("the member is not ready", || {
-            if let Some(ended) = traced.strace.try_wait().unwrap() {
-                return Some(Some(ended));
-            }
-            let answer = traced.request("GET /readyz", "")?;
-            answer.starts_with("HTTP/1.1 200").then_some(None)
-        });
-        ended.map_or(Ok(traced), Err)
+        let mut traced = Traced {
+            strace: Running(strace),
+            place: self,
+        };
+        traced.strace.ready(self.client_port, "/readyz").map(|()| traced)
     }
 
     /// Returns the member's stderr since its last start.
@@ -103,7 +86,7 @@ impl Place {
 
 /// A member under strace. It is killed on drop.
 pub struct Traced<'a> {
-    strace: Child,
+    strace: Running,
     place: &'a Place,
 }
 
@@ -111,36 +94,28 @@ impl Drop for Traced<'_> {
     fn drop(&mut self) {
         // Kill the member, which also stops strace. Killing strace would only detach it.
         self.signal("KILL");
-        let _ = self.strace.wait();
+        let _ = self.strace.0.wait();
     }
 }
 
 impl Traced<'_> {
     /// Sends a signal to the member.
     pub fn signal(&self, name: &str) {
-        let pid = self.strace.id();
+        let pid = self.strace.0.id();
         let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
         for child in children.split_whitespace() {
-            let _ = Command::new("kill").args([&format!("-{name}"), child]).status();
+            program::signal(child.parse().unwrap(), name);
         }
     }
 
     /// Waits for the member to exit. strace exits with the same status.
     pub fn ended(&mut self) -> ExitStatus {
-        wait_for("the member did not exit", || self.strace.try_wait().unwrap())
+        wait_for("the member did not exit", || self.strace.0.try_wait().unwrap())
     }
 
     /// Sends a request on a new connection and reads the complete response.
     pub fn request(&self, line: &str, body: &str) -> Option<String> {
-        let client = &self.place.client;
-        let mut stream = TcpStream::connect(client).ok()?;
-        stream.set_read_timeout(Some(SOON)).ok()?;
-        let length = body.len();
-        let request = format!("{line} HTTP/1.1\r\nhost: {client}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}");
-        stream.write_all(request.as_bytes()).ok()?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).ok()?;
-        Some(answer)
+        program::request(self.place.client_port, line, body)
     }
 }
 

@@ -17,17 +17,12 @@ use metcd::{
     tls::Security,
     transport::{FetchError, Identity, MEMBER_REMOVED, Peer, PeerRejection, Transport, TransportLimits},
 };
+use ports::nowhere;
 use raft::eraftpb::{Message, MessageType};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
 };
-
-/// Returns the URL of an unused loopback port.
-fn nowhere() -> String {
-    let [port] = ports::free_ports();
-    format!("http://127.0.0.1:{port}")
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn appends_of_any_size_arrive_in_order() {

@@ -47,9 +47,9 @@ fn version_is_given_by_flag_and_command() {
 
 #[test]
 fn version_is_given_as_json_too() {
-    let answer: serde_json::Value = serde_json::from_str(&stdout(&metcd(&["version", "--output", "json"]))).unwrap();
-    assert_eq!(answer["version"], env!("CARGO_PKG_VERSION"));
-    assert_eq!(answer["wal_engines"][0], "sled");
+    let response: serde_json::Value = serde_json::from_str(&stdout(&metcd(&["version", "--output", "json"]))).unwrap();
+    assert_eq!(response["version"], env!("CARGO_PKG_VERSION"));
+    assert_eq!(response["wal_engines"][0], "sled");
     assert!(stdout(&metcd(&["version", "-o", "table"])).starts_with("VERSION"));
 }
 
@@ -152,9 +152,9 @@ fn startup_error_is_printed_once() {
     );
     let logs = directory.path().join("logs");
     let in_logs = format!("log.directory={}", logs.display());
-    let said = fails_with(1, &[&args[..], &["--set", &in_logs]].concat());
+    let reported = fails_with(1, &[&args[..], &["--set", &in_logs]].concat());
     let logged = std::fs::read_to_string(logs.join("metcd.log")).expect("a log");
-    assert!(said == line && logged.contains("cannot listen on"), "{said}{logged}");
+    assert!(reported == line && logged.contains("cannot listen on"), "{reported}{logged}");
 }
 
 #[test]
@@ -292,9 +292,9 @@ fn warnings_of_a_start_cannot_be_turned_off() {
         "--set",
         "wal.sync=false",
     ]);
-    let said = stderr(&output);
+    let reported = stderr(&output);
     assert!(
-        said.contains("warning: wal.sync = false") && said.contains("cannot listen on"),
-        "{said}"
+        reported.contains("warning: wal.sync = false") && reported.contains("cannot listen on"),
+        "{reported}"
     );
 }

@@ -67,18 +67,21 @@ impl PeerService for Echo {
             let _ = self.arrived_tx.send(messages.len());
             return Ok(());
         }
-        let answer = |message: Message| {
-            let mut answer = Message {
+        let response = |message: Message| {
+            let mut response = Message {
                 from: self.id,
                 to: from,
                 term: 3,
                 index: message.index,
                 ..Message::default()
             };
-            answer.set_msg_type(MessageType::MsgAppendResponse);
-            answer
+            response.set_msg_type(MessageType::MsgAppendResponse);
+            response
         };
-        self.transport.get().expect("set").send(messages.into_iter().map(answer).collect());
+        self.transport
+            .get()
+            .expect("set")
+            .send(messages.into_iter().map(response).collect());
         Ok(())
     }
     fn call(&self, _: LeaderRequest, _: Duration) -> BoxFuture<'static, Result<LeaderReply, LeaderError>> {
@@ -167,9 +170,9 @@ async fn exchange(window: usize, bytes: usize) {
     let (begin, cpu, posts) = (Instant::now(), processor_time(), posts_of(&nodes));
     let mut round_trips = 0;
     while begin.elapsed() < FOR {
-        let answered = arrived_rx.recv().await.expect("open");
-        round_trips += answered;
-        transport.send(vec![append.clone(); answered]);
+        let responded = arrived_rx.recv().await.expect("open");
+        round_trips += responded;
+        transport.send(vec![append.clone(); responded]);
     }
     let (wall, cpu, posts) = (begin.elapsed(), processor_time() - cpu, posts_of(&nodes) - posts);
     println!(

@@ -104,13 +104,13 @@ fn mutated(input: &[u8], other: &[u8], random: &mut Random) -> Vec<u8> {
             }
             2 => drop(data.drain(at..at + length)),
             3 => {
-                let piece = data[at..at + length].to_vec();
-                data.splice(at..at, piece);
+                let chunk = data[at..at + length].to_vec();
+                data.splice(at..at, chunk);
             }
             _ => {
                 let from = random.below(other.len() + 1);
-                let piece = other[from..(from + 16).min(other.len())].to_vec();
-                data.splice(at..at, piece);
+                let chunk = other[from..(from + 16).min(other.len())].to_vec();
+                data.splice(at..at, chunk);
             }
         }
     }
@@ -451,14 +451,14 @@ fn snapshot_stream() {
     };
     state.apply(&[entry]).unwrap();
     let mut writer = SnapshotWriter::new(state.snapshot_view());
-    let mut pieces: Vec<Bytes> = Vec::new();
+    let mut chunks: Vec<Bytes> = Vec::new();
     while let Some(piece) = writer.next_chunk().unwrap() {
-        pieces.push(piece);
+        chunks.push(piece);
     }
-    write("snapshot_stream", "whole", &pieces.concat());
+    write("snapshot_stream", "whole", &chunks.concat());
     // Omit the magic number and the frame headers, which the target adds with valid checksums.
     const FRAME_HEAD: usize = 9;
-    let (header, chunk) = (&pieces[0][8 + FRAME_HEAD..], &pieces[1][FRAME_HEAD..]);
+    let (header, chunk) = (&chunks[0][8 + FRAME_HEAD..], &chunks[1][FRAME_HEAD..]);
     let mut bare = (header.len() as u16).to_le_bytes().to_vec();
     bare.extend_from_slice(header);
     bare.extend_from_slice(chunk);

@@ -51,8 +51,8 @@ fn the_packaged_configurations_are_accepted() {
             .arg(root().join(file))
             .output()
             .expect("runs");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && said.is_empty(), "{file}: {said}");
+        let reported = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && reported.is_empty(), "{file}: {reported}");
     }
 }
 
@@ -130,7 +130,7 @@ fn image_health_check_detects_stopped_and_failing_members() {
 
     let ill = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = ill.local_addr().expect("an address").port();
-    let answered = std::thread::spawn(move || {
+    let responded = std::thread::spawn(move || {
         let (mut stream, _): (TcpStream, _) = ill.accept().expect("the check");
         let mut request = Vec::new();
         while !request.ends_with(b"\r\n\r\n") {
@@ -141,7 +141,7 @@ fn image_health_check_detects_stopped_and_failing_members() {
         stream.write_all(b"HTTP/1.1 503 Service Unavailable\r\n\r\n").expect("a response");
     });
     assert!(!is_healthy(port), "503 is unhealthy");
-    answered.join().expect("the check connected");
+    responded.join().expect("the check connected");
 }
 
 /// The output of `metcd cert new` works unchanged in /etc/metcd.
@@ -252,11 +252,11 @@ fn unit_has_all_sandbox_settings() {
 /// The documented exposure is 1.2. The threshold allows for other versions of systemd.
 #[test]
 fn systemd_rates_the_exposure_as_low() {
-    let asked = Command::new("systemd-analyze")
+    let requested = Command::new("systemd-analyze")
         .args(["security", "--no-pager", "--offline=true", "--threshold=15"])
         .arg(root().join("packaging/metcd.service"))
         .output();
-    let Ok(asked) = asked else {
+    let Ok(requested) = requested else {
         // Bypasses the output capture of the test harness.
         let _ = writeln!(
             std::io::stderr(),
@@ -264,8 +264,8 @@ fn systemd_rates_the_exposure_as_low() {
         );
         return;
     };
-    let said = [asked.stdout, asked.stderr].concat();
-    assert!(asked.status.success(), "{}", String::from_utf8_lossy(&said));
+    let reported = [requested.stdout, requested.stderr].concat();
+    assert!(requested.status.success(), "{}", String::from_utf8_lossy(&reported));
 }
 
 #[test]
@@ -347,8 +347,8 @@ fn cargo_finds_one_program_to_install_in_the_repository() {
         .current_dir(directory.path())
         .output()
         .expect("cargo runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains("Installing metcd v"), "{said}");
+    let reported = String::from_utf8_lossy(&output.stderr);
+    assert!(reported.contains("Installing metcd v"), "{reported}");
 }
 
 /// `cargo package` must contain all files that the sources include.

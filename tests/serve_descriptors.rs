@@ -84,12 +84,12 @@ async fn out_of_descriptors() {
         .write_all(b"GET / HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
         .await
         .expect("sent");
-    let mut answer = String::new();
-    timeout(TIMEOUT, client.read_to_string(&mut answer))
+    let mut response = String::new();
+    timeout(TIMEOUT, client.read_to_string(&mut response))
         .await
         .expect("in time")
         .expect("a response");
-    assert!(answer.ends_with("hello"), "{answer}");
+    assert!(response.ends_with("hello"), "{response}");
     limit_descriptors(before);
 }
 
@@ -98,9 +98,9 @@ async fn ask(client: &mut TcpStream) -> String {
     let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
     // The connection may already be closed.
     let _ = client.write_all(request).await;
-    let mut answer = vec![0; 4096];
-    let read = timeout(TIMEOUT, client.read(&mut answer)).await.expect("in time");
-    String::from_utf8_lossy(&answer[..read.unwrap_or(0)]).into_owned()
+    let mut response = vec![0; 4096];
+    let read = timeout(TIMEOUT, client.read(&mut response)).await.expect("in time");
+    String::from_utf8_lossy(&response[..read.unwrap_or(0)]).into_owned()
 }
 
 async fn few_descriptors() {
@@ -118,24 +118,27 @@ async fn few_descriptors() {
     let router = Router::new().route("/", get(|| async { "hello" }));
     tokio::spawn(serve_with(listener, None, router, limits, stats.clone(), std::future::pending()));
     // Each connection uses two descriptors of this process.
-    let (mut served, mut refused) = (Vec::new(), 0);
+    let (mut served, mut rejected) = (Vec::new(), 0);
     for _ in 0..20 {
         let mut client = TcpStream::connect(address).await.expect("connect");
-        let answer = ask(&mut client).await;
-        if answer.ends_with("hello") {
+        let response = ask(&mut client).await;
+        if response.ends_with("hello") {
             served.push(client);
         } else {
-            assert!(answer.starts_with("HTTP/1.1 429 ") && answer.contains("overloaded"), "{answer}");
-            refused += 1;
+            assert!(
+                response.starts_with("HTTP/1.1 429 ") && response.contains("overloaded"),
+                "{response}"
+            );
+            rejected += 1;
         }
     }
-    assert!((5..=12).contains(&served.len()) && refused >= 8, "{} served", served.len());
-    assert_eq!(stats.view().turned_away, refused);
+    assert!((5..=12).contains(&served.len()) && rejected >= 8, "{} served", served.len());
+    assert_eq!(stats.view().turned_away, rejected);
     // With more open files, rejected connections are closed without lingering.
     let files: Vec<_> = (0..20).map(|_| std::fs::File::open("/dev/null").expect("a file")).collect();
     let mut client = TcpStream::connect(address).await.expect("connect");
-    let answer = ask(&mut client).await;
-    assert!(answer.is_empty() || answer.starts_with("HTTP/1.1 429 "), "{answer}");
+    let response = ask(&mut client).await;
+    assert!(response.is_empty() || response.starts_with("HTTP/1.1 429 "), "{response}");
     drop((files, client));
     assert!(
         ask(&mut served[0]).await.ends_with("hello"),

@@ -32,7 +32,7 @@ use traced::{Call, Line, Place, calls, parse};
 const CALLS: &str = "trace=fsync,fdatasync,read,readv,recvfrom,recvmsg,write,writev,sendto,sendmsg";
 
 /// Checks that a sync of a file under `wal` started after the request was read and succeeded before the response was written.
-fn synced_between(trace: &str, wal: &Path, request: &str, answer: &str) -> Result<String, String> {
+fn synced_between(trace: &str, wal: &Path, request: &str, response: &str) -> Result<String, String> {
     let wal = wal.display().to_string();
     let is_sync = |call: &str| (call.starts_with("fdatasync(") || call.starts_with("fsync(")) && call.contains(&wal);
     let mut lines = trace.lines().filter_map(parse);
@@ -58,13 +58,13 @@ fn synced_between(trace: &str, wal: &Path, request: &str, answer: &str) -> Resul
                     synced = Some(sync.to_owned());
                 }
             }
-            Line::Whole(call) | Line::Begins(call) if call.contains(answer) => {
-                return synced.ok_or_else(|| format!("{answer:?} was sent before a log sync completed"));
+            Line::Whole(call) | Line::Begins(call) if call.contains(response) => {
+                return synced.ok_or_else(|| format!("{response:?} was sent before a log sync completed"));
             }
             Line::Whole(_) | Line::Begins(_) => {}
         }
     }
-    Err(format!("{answer:?} was never written"))
+    Err(format!("{response:?} was never written"))
 }
 
 fn check_sync_before_response(engine: &str) {
@@ -73,8 +73,8 @@ fn check_sync_before_response(engine: &str) {
     let wal = place.data().join("wal");
     for number in 0..5 {
         let line = format!("PUT /traced-{number}");
-        let answer = traced.request(&line, "").unwrap();
-        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+        let response = traced.request(&line, "").unwrap();
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
         let trace = place.trace();
         // The trace contains this response, because the client has read it.
         match synced_between(&trace, &wal, &line, "HTTP/1.1 201") {
@@ -128,19 +128,19 @@ fn rocksdb_syncs_between_request_and_response() {
 fn checker_detects_a_missing_or_late_sync() {
     let wal = Path::new("/d/wal");
     let read = "7 recvfrom(9<socket:[1]>, \"PUT /k HTTP/1.1\", 8192) = 20\n";
-    let answer = "7 writev(9<socket:[1]>, [{iov_base=\"HTTP/1.1 201 Created\"}], 1) = 50\n";
+    let response = "7 writev(9<socket:[1]>, [{iov_base=\"HTTP/1.1 201 Created\"}], 1) = 50\n";
     let sync = "8 fdatasync(5</d/wal/journal-0>) = 0\n";
     let between = |parts: &[&str]| synced_between(&parts.concat(), wal, "PUT /k", "HTTP/1.1 201").is_ok();
-    assert!(between(&[read, sync, answer]));
-    assert!(!between(&[sync, read, answer]), "a sync before the request");
-    assert!(!between(&[read, answer, sync]), "too late");
-    assert!(!between(&[read, "8 fdatasync(5</d/store/db>) = 0\n", answer]), "another file");
+    assert!(between(&[read, sync, response]));
+    assert!(!between(&[sync, read, response]), "a sync before the request");
+    assert!(!between(&[read, response, sync]), "too late");
+    assert!(!between(&[read, "8 fdatasync(5</d/store/db>) = 0\n", response]), "another file");
     assert!(
-        !between(&[read, "8 fdatasync(5</d/wal/journal-0>) = -1 EIO\n", answer]),
+        !between(&[read, "8 fdatasync(5</d/wal/journal-0>) = -1 EIO\n", response]),
         "a sync that failed"
     );
     let (begins, ends) = ("8 fdatasync(5</d/wal/x> <unfinished ...>\n", "8 <... fdatasync resumed>) = 0\n");
-    assert!(between(&[read, begins, ends, answer]));
-    assert!(!between(&[begins, read, ends, answer]), "started before the request");
-    assert!(!between(&[read, begins, answer, ends]), "completed after the response");
+    assert!(between(&[read, begins, ends, response]));
+    assert!(!between(&[begins, read, ends, response]), "started before the request");
+    assert!(!between(&[read, begins, response, ends]), "completed after the response");
 }

@@ -8,23 +8,23 @@ use crate::state::folders::{FolderPage, FolderQuery};
 use crate::state::history::{HistoryPage, HistoryQuery};
 
 impl Api {
-    /// Lists keys under a prefix up to their next delimiter. `answer` encodes the response on the reading thread.
+    /// Lists keys under a prefix up to their next delimiter. `encode` encodes the response on the reading thread.
     pub async fn folders<T: Send + 'static>(
         &self,
         context: &Context<'_>,
         query: FolderQuery,
-        answer: impl FnOnce(&FolderQuery, FolderPage) -> T + Send + 'static,
+        encode: impl FnOnce(&FolderQuery, FolderPage) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
         let access = &self.0.access;
         let reader = access.read(context, Request::Range(&query.range.span)).await?.clone();
         let span = query.range.span.clone();
-        let answer = blocking(move || {
+        let response = blocking(move || {
             let page = reader.folders(&query)?;
-            Ok(answer(&query, page))
+            Ok(encode(&query, page))
         })
         .await;
         access.confirm(&context.caller, Request::Range(&span))?;
-        answer
+        response
     }
 
     /// Lists the retained changes in a key range, newest first.
@@ -32,13 +32,13 @@ impl Api {
         &self,
         context: &Context<'_>,
         query: HistoryQuery,
-        answer: impl FnOnce(HistoryPage) -> T + Send + 'static,
+        encode: impl FnOnce(HistoryPage) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
         let access = &self.0.access;
         let reader = access.read(context, Request::Range(&query.span)).await?.clone();
         let span = query.span.clone();
-        let answer = blocking(move || Ok(answer(reader.history(&query)?))).await;
+        let response = blocking(move || Ok(encode(reader.history(&query)?))).await;
         access.confirm(&context.caller, Request::Range(&span))?;
-        answer
+        response
     }
 }

@@ -18,13 +18,13 @@ const CHUNK_KEYS: usize = 512;
 pub const CHUNK_BYTES: usize = 256 << 10;
 
 impl Api {
-    /// Reads a page of a range. Reading and encoding a large page is slow, so both the read and `answer` run on the blocking thread pool,
+    /// Reads a page of a range. Reading and encoding a large page is slow, so both the read and `encode` run on the blocking thread pool,
     /// unless the range is a single key.
     pub async fn range<T: Send + 'static>(
         &self,
         context: &Context<'_>,
         query: RangeQuery,
-        answer: impl FnOnce(&RangeQuery, RangePage) -> T + Send + 'static,
+        encode: impl FnOnce(&RangeQuery, RangePage) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
         let access = &self.0.access;
         let reader = access.read(context, Request::Range(&query.span)).await?.clone();
@@ -33,11 +33,11 @@ impl Api {
         let is_quick = span.is_single();
         let read = move || {
             let page = reader.range(&query)?;
-            Ok(answer(&query, page))
+            Ok(encode(&query, page))
         };
-        let answer = if is_quick { read() } else { blocking(read).await };
+        let response = if is_quick { read() } else { blocking(read).await };
         access.confirm(&context.caller, Request::Range(&span))?;
-        answer
+        response
     }
 
     /// Streams a range, or its first `limit` keys, at one revision. The revision is protected from compaction for `limits.max_stream`. A

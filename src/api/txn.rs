@@ -58,9 +58,9 @@ impl Api {
         let access = &self.0.access;
         let txn = Arc::new(txn);
         let reader = access.read(context, Request::Txn(&txn)).await?.clone();
-        let asked = txn.clone();
+        let requested = txn.clone();
         let is_quick = reads_few_keys(&txn);
-        let read = move || Ok(reader.read_txn(&asked)?);
+        let read = move || Ok(reader.read_txn(&requested)?);
         let read = if is_quick { read() } else { blocking(read).await };
         access.confirm(&context.caller, Request::Txn(&txn))?;
         let (revision, result) = read?;

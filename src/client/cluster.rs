@@ -23,8 +23,8 @@ impl Client {
     /// See [`ClientError`]. Can fail with 409 `member_exists`, `member_id_used` or `change_in_progress`.
     pub async fn add_member(&self, member: &NewMember) -> Result<(Member, bool), ClientError> {
         let call = ClientRequest::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
-        let answer = self.send(&call).await?;
-        Ok((answer.json()?, answer.status == http::StatusCode::CREATED))
+        let response = self.send(&call).await?;
+        Ok((response.json()?, response.status == http::StatusCode::CREATED))
     }
 
     /// Registers a joining member. The body contains the fields of [`NewMember`] and the member's incarnation.
@@ -69,10 +69,10 @@ impl Client {
     /// See [`ClientError`].
     pub async fn replace_member(&self, remove: u64, add: &NewMember) -> Result<(Member, bool), ClientError> {
         let body = json::to_bytes(&json!({"remove": remove, "add": add}))?;
-        let answer = self
+        let response = self
             .send(&ClientRequest::once(Method::POST, Target::new("/members/replace"), body))
             .await?;
-        Ok((answer.json()?, answer.status != http::StatusCode::ACCEPTED))
+        Ok((response.json()?, response.status != http::StatusCode::ACCEPTED))
     }
 
     /// Returns the current leader.

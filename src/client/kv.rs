@@ -159,17 +159,17 @@ impl Client {
         target.set_number("lease", options.lease);
         target.set_flag("prev", options.prev);
         let call = options.condition.apply(ClientRequest::keyed(Method::PUT, target, value))?;
-        let answer = self.send(&call).await?;
+        let response = self.send(&call).await?;
         if !options.prev {
-            let created = answer.status == StatusCode::CREATED;
-            let revision = answer.revision()?;
+            let created = response.status == StatusCode::CREATED;
+            let revision = response.revision()?;
             return Ok(Put {
                 revision,
                 created,
                 prev: None,
             });
         }
-        let WithPrev { revision, prev } = answer.json()?;
+        let WithPrev { revision, prev } = response.json()?;
         Ok(Put {
             revision,
             created: prev.is_none(),
@@ -194,7 +194,7 @@ impl Client {
         target.set_number("revision", options.revision);
         target.set_number("min_revision", options.min_revision);
         let call = self.reading(target).accept("application/json");
-        found(self.send(&call).await.and_then(|answer| answer.json()))
+        found(self.send(&call).await.and_then(|response| response.json()))
     }
 
     /// Waits up to `wait` until the key's revision differs from `seen`. Without `seen`, waits for the next change, and can miss a change
@@ -209,8 +209,8 @@ impl Client {
             call = call.header(header::IF_NONE_MATCH, format!("\"{seen}-json\""))?;
         }
         match self.send(&call).await {
-            Ok(answer) if answer.status == StatusCode::NOT_MODIFIED => Ok(Waited::TimedOut),
-            Ok(answer) => answer.json().map(Waited::Changed),
+            Ok(response) if response.status == StatusCode::NOT_MODIFIED => Ok(Waited::TimedOut),
+            Ok(response) => response.json().map(Waited::Changed),
             Err(error) if error.code() == Some("not_found") => Ok(Waited::Absent),
             Err(error) => Err(error),
         }
@@ -222,8 +222,8 @@ impl Client {
     /// See [`ClientError`].
     pub async fn delete(&self, key: &[u8], condition: Condition) -> Result<Option<Deleted>, ClientError> {
         let call = ClientRequest::keyed(Method::DELETE, Target::key(check(key)?), Bytes::new());
-        let answer = self.send(&condition.apply(call)?).await;
-        let revision = found(answer.and_then(|answer| answer.revision()))?;
+        let response = self.send(&condition.apply(call)?).await;
+        let revision = found(response.and_then(|response| response.revision()))?;
         Ok(revision.map(|revision| Deleted { revision, deleted: 1 }))
     }
 

@@ -222,7 +222,7 @@ impl Client {
             };
             match classify(call, received.status, received.headers, body) {
                 Err(attempt_error) => Err(attempt_error),
-                Ok(answer) => Err(AttemptError::fatal(ClientError::Protocol(format!("status {}", answer.status)))),
+                Ok(response) => Err(AttemptError::fatal(ClientError::Protocol(format!("status {}", response.status)))),
             }
         })
         .await
@@ -367,8 +367,8 @@ impl Attempts {
 
 /// Whether the timeout exceeds the server's `limits.max_timeout`. The client then uses the server's default.
 fn is_timeout_refused(error: &ClientError) -> bool {
-    let refused = |problem: &Problem| problem.status == 400 && problem.detail.starts_with("`timeout` must be at most");
-    error.problem().is_some_and(refused)
+    let rejected = |problem: &Problem| problem.status == 400 && problem.detail.starts_with("`timeout` must be at most");
+    error.problem().is_some_and(rejected)
 }
 
 impl AttemptError {

@@ -46,8 +46,8 @@ fn directory_of_a_removed_member_is_rejected() {
     let starts = started(&opened);
     opened.note_departure().expect("noted");
     drop(opened);
-    let refused = rejection(&config(root.path()));
-    assert!(refused.contains("member 1, which was removed"), "{refused}");
+    let rejected = rejection(&config(root.path()));
+    assert!(rejected.contains("member 1, which was removed"), "{rejected}");
     let offline = DataDir::open_offline(root.path()).expect("offline access is allowed");
     assert_eq!(started(&offline), starts, "no start was counted");
 }
@@ -59,8 +59,8 @@ fn outdated_directory_is_rejected() {
     let opened = DataDir::open(&config(root.path())).expect("open");
     opened.note_outdated().expect("noted");
     drop(opened);
-    let refused = rejection(&config(root.path()));
-    assert!(refused.contains("metcd member remove 1"), "{refused}");
+    let rejected = rejection(&config(root.path()));
+    assert!(rejected.contains("metcd member remove 1"), "{rejected}");
 }
 
 #[test]
@@ -74,8 +74,11 @@ fn two_directories_have_different_incarnations() {
 fn lock_error_reports_the_holder() {
     let root = tempfile::tempdir().expect("tempdir");
     let held = DataDir::open(&config(root.path())).expect("open");
-    let refused = rejection(&config(root.path()));
-    assert!(refused.contains(&format!("in use by process {}", std::process::id())), "{refused}");
+    let rejected = rejection(&config(root.path()));
+    assert!(
+        rejected.contains(&format!("in use by process {}", std::process::id())),
+        "{rejected}"
+    );
     drop(held);
     assert_eq!(
         started(&DataDir::open(&config(root.path())).expect("open again")),
@@ -134,9 +137,12 @@ fn configuration_mismatch_is_rejected() {
     assert!(refused(|c| (c.node.id, c.id_is_given) = (Some(2), true)).contains("node id 1, but the configuration has 2"));
     assert!(refused(|c| c.wal.engine = WalEngine::RaftEngine).contains("the WAL engine sled, but the configuration has raft-engine"));
     assert!(refused(|c| c.store.backend = StoreBackend::Sled).contains("the store backend memory, but the configuration has sled"));
-    let mut unsaid = config(root.path());
-    (unsaid.node.id, unsaid.id_is_given) = (Some(9), false);
-    assert_eq!(DataDir::open(&unsaid).expect("the default ID is ignored").node_id(), Some(1));
+    let mut with_default_id = config(root.path());
+    (with_default_id.node.id, with_default_id.id_is_given) = (Some(9), false);
+    assert_eq!(
+        DataDir::open(&with_default_id).expect("the default ID is ignored").node_id(),
+        Some(1)
+    );
 }
 
 #[test]
@@ -171,10 +177,10 @@ fn unrelated_directory_is_rejected_and_unchanged() {
     for name in ["d.jpg", "a.jpg", "c.jpg", "b.jpg"] {
         fs::write(root.path().join(name), "photograph").expect("write");
     }
-    let refused = rejection(&config(root.path()));
+    let rejected = rejection(&config(root.path()));
     assert!(
-        refused.contains("it contains a.jpg, b.jpg, c.jpg and 1 more and no identity.toml"),
-        "{refused}"
+        rejected.contains("it contains a.jpg, b.jpg, c.jpg and 1 more and no identity.toml"),
+        "{rejected}"
     );
     assert_eq!(fs::read_dir(root.path()).expect("read_dir").count(), 4, "nothing was added");
     assert!(DataDir::open_offline(root.path()).is_err_and(|e| e.to_string().contains("not the data directory of a member")));
@@ -220,9 +226,9 @@ fn newer_format_and_missing_boot_count_are_rejected() {
     let path = root.path().join("identity.toml");
     let good = fs::read_to_string(&path).expect("read");
     fs::write(&path, good.replace("format = 1", &format!("format = {}", FORMAT + 1))).expect("write");
-    let refused = rejection(&config(root.path()));
+    let rejected = rejection(&config(root.path()));
     let both = format!("has format {}, this program knows formats up to {FORMAT}", FORMAT + 1);
-    assert!(refused.contains(&both), "{refused}");
+    assert!(rejected.contains(&both), "{rejected}");
     fs::write(&path, good).expect("write");
     fs::remove_file(root.path().join("boot")).expect("remove");
     assert!(rejection(&config(root.path())).contains("boot is corrupted (it is missing)"));
@@ -294,7 +300,7 @@ fn newer_feature_level_is_rejected() {
     DataDir::note_feature_level(root.path(), 1).expect("unchanged level");
     assert_eq!(started(&DataDir::open(&config(root.path())).expect("open")), 2);
     DataDir::note_feature_level(root.path(), FORMAT + 1).expect("noted");
-    let refused = rejection(&config(root.path()));
-    assert!(refused.contains("start the newer version"), "{refused}");
+    let rejected = rejection(&config(root.path()));
+    assert!(rejected.contains("start the newer version"), "{rejected}");
     DataDir::note_feature_level(root.path(), FORMAT + 1).expect_err("a newer directory is not modified");
 }

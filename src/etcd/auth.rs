@@ -64,8 +64,8 @@ impl Front {
             match self.api.user(&context, ROOT).await {
                 Ok(root) if root.roles.iter().any(|role| role == ROOT) => {}
                 Ok(_) => return Err(unmet("root user does not have root role")),
-                Err(refused) if is_no_such_user(&refused) => return Err(unmet("root user does not exist")),
-                Err(refused) => return Err(error::refused(refused)),
+                Err(rejected) if is_no_such_user(&rejected) => return Err(unmet("root user does not exist")),
+                Err(rejected) => return Err(error::refused(rejected)),
             }
         }
         self.api.enable_auth(&context, true).await.map_err(error::rejected_change)?;
@@ -108,7 +108,7 @@ impl Front {
             let made = self.api.login(&context, &name, &password, LoginLifetime::WhileUsed).await;
             made.map(|made| made.text)
         };
-        let token = token.map_err(|refused| match error::refused(refused) {
+        let token = token.map_err(|rejected| match error::refused(rejected) {
             status if status.code == Code::Unauthenticated => error::invalid("authentication failed, invalid user ID or password"),
             status => status,
         })?;
@@ -140,15 +140,15 @@ impl Front {
             ..PutUser::default()
         };
         let added = self.api.put_user(&call.context(), put, password).await;
-        let is_there = |refused: &FailedRequest| {
+        let is_there = |rejected: &FailedRequest| {
             matches!(
-                refused.rejection,
+                rejected.rejection,
                 RequestError::State(CommandError::Auth(AuthError::Changed { .. }))
             )
         };
-        added.map_err(|refused| match is_there(&refused) {
+        added.map_err(|rejected| match is_there(&rejected) {
             true => unmet("user name already exists"),
-            false => error::rejected_change(refused),
+            false => error::rejected_change(rejected),
         })?;
         let header = self.header_now();
         Ok(AuthUserAddResponse { header })
@@ -252,15 +252,15 @@ impl Front {
         };
         let added = self.api.put_role(&call.context(), put).await;
         // `Invalid` is the error for a built-in role.
-        let is_there = |refused: &FailedRequest| {
+        let is_there = |rejected: &FailedRequest| {
             matches!(
-                refused.rejection,
+                rejected.rejection,
                 RequestError::State(CommandError::Auth(AuthError::Changed { .. } | AuthError::Invalid(_)))
             )
         };
-        added.map_err(|refused| match is_there(&refused) {
+        added.map_err(|rejected| match is_there(&rejected) {
             true => unmet("role name already exists"),
-            false => error::rejected_change(refused),
+            false => error::rejected_change(rejected),
         })?;
         let header = self.header_now();
         Ok(AuthRoleAddResponse { header })
@@ -363,8 +363,11 @@ fn unmet(message: &str) -> Status {
     error::known(Code::FailedPrecondition, message)
 }
 
-fn is_no_such_user(refused: &FailedRequest) -> bool {
-    matches!(refused.rejection, RequestError::State(CommandError::Auth(AuthError::NoSuchUser(_))))
+fn is_no_such_user(rejected: &FailedRequest) -> bool {
+    matches!(
+        rejected.rejection,
+        RequestError::State(CommandError::Auth(AuthError::NoSuchUser(_)))
+    )
 }
 
 fn is_new() -> Conditions {

@@ -110,11 +110,11 @@ impl Connection {
 
     /// Makes a unary call, such as `etcdserverpb.KV/Range`, with a response of at most `max_bytes`.
     pub(crate) async fn call<A: Message + Default>(&self, name: &str, request: &impl Message, max_bytes: usize) -> Result<A, Trouble> {
-        let mut answers = self.send(name, Full::new(frame(request)).boxed_unsync(), max_bytes).await?;
-        let response = answers.next().await?;
+        let mut responses = self.send(name, Full::new(frame(request)).boxed_unsync(), max_bytes).await?;
+        let response = responses.next().await?;
         match response {
             // Read the status from the trailers.
-            Some(response) => answers.next().await.map(|_: Option<A>| response),
+            Some(response) => responses.next().await.map(|_: Option<A>| response),
             None => Err(Trouble::Lost("the response is empty".to_owned())),
         }
     }
@@ -133,8 +133,8 @@ impl Connection {
             let request = requests.recv().await?;
             Some((Ok(Frame::data(frame(&request))), requests))
         });
-        let answers = self.send(name, StreamBody::new(frames).boxed_unsync(), max_bytes).await?;
-        Ok((requests_tx, answers))
+        let responses = self.send(name, StreamBody::new(frames).boxed_unsync(), max_bytes).await?;
+        Ok((requests_tx, responses))
     }
 
     async fn send(&self, name: &str, body: Outgoing, max_bytes: usize) -> Result<ResponseStream, Trouble> {

@@ -67,14 +67,14 @@ impl Front {
 
     pub(super) async fn member_promote(&self, call: &RpcCall, request: MemberPromoteRequest) -> Result<MemberPromoteResponse, Status> {
         let promoted = self.api.promote_member(&call.context(), request.id).await;
-        promoted.map_err(|refused| {
+        promoted.map_err(|rejected| {
             let is_behind =
-                matches!(&refused.rejection, RequestError::State(CommandError::Conflict { code, .. }) if *code == ConflictCode::UnsafeChange);
+                matches!(&rejected.rejection, RequestError::State(CommandError::Conflict { code, .. }) if *code == ConflictCode::UnsafeChange);
             if is_behind {
                 let message = "can only promote a learner member which is in sync with leader";
                 return error::known(Code::FailedPrecondition, message);
             }
-            error::rejected_change(refused)
+            error::rejected_change(rejected)
         })?;
         Ok(MemberPromoteResponse {
             header: self.header(0),

@@ -125,7 +125,7 @@ impl Observer {
             match self.check().await {
                 Ok(Some(leader)) => return Ok(leader),
                 Ok(None) => {}
-                Err(refused) => pass(refused).await?,
+                Err(rejected) => pass(rejected).await?,
             }
         }
     }

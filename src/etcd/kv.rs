@@ -23,13 +23,13 @@ impl Front {
         let query = range::query(request)?;
         let is_current = query.revision.is_none();
         let context = call.read(serializable);
-        let answer = self.api.range(&context, query, answer_range).await;
-        let (revision, answer) = answer.map_err(error::refused)?;
+        let response = self.api.range(&context, query, answer_range).await;
+        let (revision, response) = response.map_err(error::refused)?;
         // A watch that starts after the header's revision must not miss changes made after the read.
         let revision = if is_current { revision } else { self.api.revision() };
         Ok(RangeResponse {
             header: self.header(revision),
-            ..answer?
+            ..response?
         })
     }
 
@@ -132,7 +132,7 @@ impl Pages {
         }
         let page = match self.pages.next().await {
             Ok(page) => page,
-            Err(refused) => return Some(Err(error::refused(refused))),
+            Err(rejected) => return Some(Err(error::refused(rejected))),
         };
         let count = *self.count.get_or_insert(page.count);
         let revision = if self.is_current {
@@ -185,13 +185,13 @@ fn answer_range(_query: &RangeQuery, page: RangePage) -> (u64, Result<RangeRespo
         let detail = format!("the range holds more than the {max} MiB that one answer may: ask for it in pages, with a limit");
         return (page.revision, Err(error::exhausted(&detail)));
     }
-    let answer = RangeResponse {
+    let response = RangeResponse {
         header: None,
         kvs: page.kvs.into_iter().map(pair).collect(),
         more: page.more,
         count: signed(page.count),
     };
-    (page.revision, Ok(answer))
+    (page.revision, Ok(response))
 }
 
 /// Converts a delete request to a command.

@@ -61,10 +61,10 @@ impl Front {
                 granted_ttl: seconds(lease.info.ttl_ms),
                 keys: lease.keys,
             },
-            Err(refused) if matches!(refused.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => {
-                gone(refused.revision.unwrap_or_else(|| self.api.revision()))
+            Err(rejected) if matches!(rejected.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => {
+                gone(rejected.revision.unwrap_or_else(|| self.api.revision()))
             }
-            Err(refused) => return Err(error::refused(refused)),
+            Err(rejected) => return Err(error::refused(rejected)),
         };
         Ok(response)
     }

@@ -34,8 +34,8 @@ pub(super) struct QueueEntry {
 }
 
 /// Maps an error to `UNKNOWN`, as etcd does for locks and elections.
-pub(super) fn failed(refused: FailedRequest) -> Status {
-    Status::unknown(error::refused(refused).message)
+pub(super) fn failed(rejected: FailedRequest) -> Status {
+    Status::unknown(error::refused(rejected).message)
 }
 
 /// Returns the key range of a queue.
@@ -142,16 +142,16 @@ impl Front {
 }
 
 /// Sleeps before a retry if the error is transient, such as a missing leader or a compaction. Returns other errors.
-pub(super) async fn pass(refused: FailedRequest) -> Result<(), FailedRequest> {
+pub(super) async fn pass(rejected: FailedRequest) -> Result<(), FailedRequest> {
     let is_passing = matches!(
-        refused.rejection,
+        rejected.rejection,
         RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_))
             | RequestError::State(CommandError::Compacted { .. })
             | RequestError::Unavailable(Unavailable::NotReady(_))
             | RequestError::QueueFull
     );
     if !is_passing {
-        return Err(refused);
+        return Err(rejected);
     }
     sleep(RETRY_DELAY).await;
     Ok(())
@@ -167,7 +167,7 @@ impl QueueEntry {
                     return Ok((self, revision));
                 }
                 Ok(None) => {}
-                Err(refused) => pass(refused).await.map_err(failed)?,
+                Err(rejected) => pass(rejected).await.map_err(failed)?,
             }
         }
     }

@@ -186,8 +186,8 @@ enum Site {
 
 impl Site {
     fn of(headers: &HeaderMap) -> Site {
-        let mut said = headers.get_all(&SEC_FETCH_SITE).iter().map(HeaderValue::as_bytes);
-        match (said.next(), said.next()) {
+        let mut values = headers.get_all(&SEC_FETCH_SITE).iter().map(HeaderValue::as_bytes);
+        match (values.next(), values.next()) {
             (Some(site), None) if site.eq_ignore_ascii_case(b"same-origin") => Site::Same,
             (Some(site), None) if !site.eq_ignore_ascii_case(b"cross-site") => Site::Other,
             (None, _) => Site::Other,

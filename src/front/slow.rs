@@ -44,7 +44,7 @@ impl SlowRequests {
         }
         let admit = |state: u64| match (state >> 16 == second, state & 0xffff) {
             (false, _) => Some(second << 16 | 1),
-            (true, said) if said < MAX_PER_SECOND => Some(state + 1),
+            (true, logged) if logged < MAX_PER_SECOND => Some(state + 1),
             (true, _) => None,
         };
         self.second.fetch_update(Ordering::Relaxed, Ordering::Relaxed, admit).is_ok()
@@ -116,8 +116,8 @@ mod tests {
     #[test]
     fn all_slow_requests_are_counted_and_warnings_are_limited() {
         let slow = SlowRequests::default();
-        let said = |second| (0..100).filter(|_| slow.admit(second, StatusCode::OK)).count() as u64;
-        assert_eq!((said(0), said(0), said(7)), (MAX_PER_SECOND, 0, MAX_PER_SECOND));
+        let logged = |second| (0..100).filter(|_| slow.admit(second, StatusCode::OK)).count() as u64;
+        assert_eq!((logged(0), logged(0), logged(7)), (MAX_PER_SECOND, 0, MAX_PER_SECOND));
         assert!(!slow.admit(8, StatusCode::UNAUTHORIZED));
         assert_eq!(slow.total(), 301);
     }

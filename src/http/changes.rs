@@ -40,11 +40,11 @@ pub(super) async fn changes(call: &mut HttpCall<'_>) -> Reply {
     Ok(call
         .app
         .api
-        .history(&context, query, move |page| answer(&page, with_values))
+        .history(&context, query, move |page| respond_with_page(&page, with_values))
         .await?)
 }
 
-fn answer(page: &HistoryPage, with_values: bool) -> axum::response::Response {
+fn respond_with_page(page: &HistoryPage, with_values: bool) -> axum::response::Response {
     let mut body = b"{\"changes\":[".to_vec();
     for (at, PastChange { time_ms, user, change }) in page.changes.iter().enumerate() {
         body.extend_from_slice(if at > 0 { b"," } else { b"" });

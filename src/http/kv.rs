@@ -34,8 +34,8 @@ pub(super) async fn put(call: &mut HttpCall<'_>) -> Reply {
         // RFC 9110 §14.5: ignoring the header would replace the value with a fragment.
         return Err(invalid("`Content-Range` is not supported: send the complete value".to_owned()));
     }
-    let asked = ConditionHeaders::parse(call.headers())?;
-    let conditions = asked.to_command();
+    let given = ConditionHeaders::parse(call.headers())?;
+    let conditions = given.to_command();
     // Validate the header before the client uploads the body.
     call.idempotency(conditions.as_ref(), b"")?;
     let value = call.read_value(context.deadline).await?;
@@ -50,7 +50,7 @@ pub(super) async fn put(call: &mut HttpCall<'_>) -> Reply {
         ..Put::default()
     };
     let put = call.app.api.put(&context, put, idempotency).await;
-    let applied = put.map_err(|refused| asked.explain(refused.into()))?;
+    let applied = put.map_err(|rejected| given.explain(rejected.into()))?;
     let mut response = match (want_prev, applied.result.created) {
         (true, _) => with_prev(&applied, applied.result.prev.as_ref()),
         (false, true) => respond::empty(StatusCode::CREATED),
@@ -67,8 +67,8 @@ pub(super) async fn delete(call: &mut HttpCall<'_>) -> Reply {
     let context = call.context()?;
     let want_prev = call.params.flag("prev")?;
     call.params.finish()?;
-    let asked = ConditionHeaders::parse(call.headers())?;
-    let conditions = asked.to_command();
+    let given = ConditionHeaders::parse(call.headers())?;
+    let conditions = given.to_command();
     let idempotency = call.idempotency(conditions.as_ref(), b"")?;
     let delete = Delete {
         key: call.argument.clone(),
@@ -76,7 +76,7 @@ pub(super) async fn delete(call: &mut HttpCall<'_>) -> Reply {
         want_prev,
     };
     let deleted = call.app.api.delete(&context, delete, idempotency).await;
-    let applied = deleted.map_err(|refused| asked.explain(refused.into()))?;
+    let applied = deleted.map_err(|rejected| given.explain(rejected.into()))?;
     let response = if want_prev {
         with_prev(&applied, applied.result.prev.as_ref())
     } else {
@@ -123,22 +123,22 @@ pub(super) async fn get(call: &mut HttpCall<'_>) -> Reply {
     let (api, key) = (&call.app.api, &call.argument);
     let mut seen = api.get(&context, key, revision).await?;
     let Some(wait) = wait else {
-        return answer(seen, &conditions, form);
+        return respond_with_key(seen, &conditions, form);
     };
     let until = Instant::now() + wait;
     if let Some(after) = after {
         let seen = api.change_after(&context, key, after, seen, until).await?;
-        return answer(seen, &conditions, form);
+        return respond_with_key(seen, &conditions, form);
     }
     let known = conditions.if_none_match.as_ref();
     if !conditions.if_match_holds(seen.kv.as_ref()) || known.is_some_and(|tags| !still_names(tags, seen.kv.as_ref())) {
-        return answer(seen, &conditions, form);
+        return respond_with_key(seen, &conditions, form);
     }
     while let Some(changed) = api.next_change(&context, key, seen.revision, until).await? {
         seen = changed;
         // `*` or a list can match the new revision too. Keep waiting instead of returning 304 early.
         if !known.is_some_and(|tags| still_names(tags, seen.kv.as_ref())) {
-            return answer(seen, &conditions, form);
+            return respond_with_key(seen, &conditions, form);
         }
     }
     Ok(not_modified(api.revision().max(seen.revision), seen.kv.as_ref(), form))
@@ -149,7 +149,7 @@ fn still_names(tags: &Tags, kv: Option<&KeyValue>) -> bool {
     kv.is_some_and(|kv| tags.names(kv.mod_revision))
 }
 
-fn answer(GetResult { revision: at, kv }: GetResult, conditions: &ConditionHeaders, form: Form) -> Reply {
+fn respond_with_key(GetResult { revision: at, kv }: GetResult, conditions: &ConditionHeaders, form: Form) -> Reply {
     let Some(kv) = kv else {
         return Err(ApiError::at(RequestError::State(CommandError::NotFound), at));
     };
@@ -227,14 +227,14 @@ mod tests {
     #[test]
     fn each_representation_has_a_distinct_tag() {
         let none = ConditionHeaders::default();
-        let raw = answer(seen(kv()), &none, Form::Raw).unwrap();
+        let raw = respond_with_key(seen(kv()), &none, Form::Raw).unwrap();
         assert_eq!(
             (&raw.headers()["etag"], &raw.headers()["content-type"]),
             (&"\"7\"".parse().unwrap(), &respond::RAW)
         );
         assert_eq!(raw.headers()["metcd-revision"], "9");
         assert_eq!(raw.headers()["vary"], "Accept");
-        let json = answer(seen(kv()), &none, Form::Json).unwrap();
+        let json = respond_with_key(seen(kv()), &none, Form::Json).unwrap();
         assert_eq!(json.headers()["etag"], "\"7-json\"");
     }
 
@@ -244,7 +244,7 @@ mod tests {
             if_match: None,
             if_none_match: names(7),
         };
-        let unchanged = answer(seen(kv()), &same, Form::Raw).unwrap();
+        let unchanged = respond_with_key(seen(kv()), &same, Form::Raw).unwrap();
         assert_eq!(
             (unchanged.status().as_u16(), unchanged.headers()["etag"].to_str().unwrap()),
             (304, "\"7\"")
@@ -254,11 +254,11 @@ mod tests {
             if_none_match: None,
         };
         assert_eq!(
-            answer(seen(kv()), &other, Form::Raw).unwrap_err(),
+            respond_with_key(seen(kv()), &other, Form::Raw).unwrap_err(),
             ApiError::at(RequestError::State(CommandError::PreconditionFailed { current: Some(7) }), 9)
         );
         assert_eq!(
-            answer(seen(None), &other, Form::Raw).unwrap_err(),
+            respond_with_key(seen(None), &other, Form::Raw).unwrap_err(),
             ApiError::at(RequestError::State(CommandError::NotFound), 9)
         );
     }

@@ -87,11 +87,11 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     };
     if let Some(mut folders) = folders {
         folders.range.limit = query.limit;
-        let answer = move |query: &FolderQuery, page| folders::respond_with_page(query, &page, counted, &links);
-        return Ok(call.app.api.folders(&context, folders, answer).await?);
+        let encode = move |query: &FolderQuery, page| folders::respond_with_page(query, &page, counted, &links);
+        return Ok(call.app.api.folders(&context, folders, encode).await?);
     }
-    let answer = move |query: &RangeQuery, page| respond_with_page(query, &page, counted, &links);
-    Ok(call.app.api.range(&context, query, answer).await?)
+    let encode = move |query: &RangeQuery, page| respond_with_page(query, &page, counted, &links);
+    Ok(call.app.api.range(&context, query, encode).await?)
 }
 
 fn descending(order: Option<&[u8]>) -> Result<bool, ApiError> {

@@ -231,9 +231,9 @@ const PEER_URL: &str = "peer_url";
 
 /// Validates and normalizes `http://host:port`. Rejects wildcard addresses, which peers and clients cannot connect to.
 pub(super) fn check_url(name: &str, url: &str) -> Result<String, ApiError> {
-    let refuse = |flaw: Flaw| invalid(format!("`{name}` {flaw}: write it as `http://host:port`"));
-    let url = MemberUrl::parse(url).and_then(MemberUrl::reachable).map_err(refuse)?;
-    url.port().ok_or_else(|| refuse(Flaw::NoPort))?;
+    let reject = |flaw: Flaw| invalid(format!("`{name}` {flaw}: write it as `http://host:port`"));
+    let url = MemberUrl::parse(url).and_then(MemberUrl::reachable).map_err(reject)?;
+    url.port().ok_or_else(|| reject(Flaw::NoPort))?;
     let url = if name == PEER_URL { url.of_peer() } else { url };
     Ok(url.to_string())
 }

@@ -1,11 +1,11 @@
 //! `POST /v1/txn`: evaluates comparisons and runs one of two branches atomically.
 
-mod answer;
+mod response;
 
 use http::StatusCode;
 use serde::Deserialize;
 
-use self::answer::Shape;
+use self::response::Shape;
 use super::call::{HttpCall, Reply};
 use super::error::ApiError;
 use super::json::{self, Object, bytes_of, invalid};
@@ -158,7 +158,7 @@ pub(super) async fn txn(call: &mut HttpCall<'_>) -> Reply {
     api::changes_each_key_once(&txn)?;
     let shape = Shape::of(&txn);
     let applied = call.app.api.txn(&context, txn, idempotency).await?;
-    let body = answer::encode(applied.revision, &applied.result, &shape);
+    let body = response::encode(applied.revision, &applied.result, &shape);
     Ok(respond::applied(&applied, respond::with_body(StatusCode::OK, respond::JSON, body)))
 }
 

@@ -92,11 +92,11 @@ pub(super) fn page(call: &mut HttpCall<'_>) -> Reply {
         let page = String::from_utf8_lossy(&bytes).replacen("data-mode=\"on\"", "data-mode=\"read-only\"", 1);
         bytes = page.into_bytes().into();
     }
-    Ok(answer(call, file.content_type, bytes))
+    Ok(respond_with_file(call, file.content_type, bytes))
 }
 
 /// Browsers must revalidate cached files, because an upgrade can change them.
-fn answer(call: &HttpCall<'_>, content_type: &'static str, bytes: Cow<'static, [u8]>) -> axum::response::Response {
+fn respond_with_file(call: &HttpCall<'_>, content_type: &'static str, bytes: Cow<'static, [u8]>) -> axum::response::Response {
     let tag = format!("\"{:016x}\"", xxhash_rust::xxh3::xxh3_64(&bytes));
     let is_known = call
         .headers()

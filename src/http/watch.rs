@@ -73,8 +73,8 @@ pub(super) async fn watch(call: &mut HttpCall<'_>) -> Reply {
     let feed = Feed::new(watch.open()?, format);
     let after = feed.watch.after();
     let body = Body::from_stream(stream::unfold(feed, |mut feed| async move {
-        let piece = feed.next_chunk().await?;
-        Some((piece, feed))
+        let chunk = feed.next_chunk().await?;
+        Some((chunk, feed))
     }));
     Ok(respond::at_revision(respond_with(form, body), after))
 }
@@ -200,9 +200,9 @@ impl Feed {
             return self.end(failed.rejection);
         }
         self.progress_at = Instant::now() + PROGRESS_EVERY;
-        let piece = self.piece();
-        self.gives_way = piece.len() >= MUCH_BYTES;
-        Ok(piece)
+        let chunk = self.piece();
+        self.gives_way = chunk.len() >= MUCH_BYTES;
+        Ok(chunk)
     }
 
     /// Closes the stream with an `error` message. An internal error aborts the body instead.

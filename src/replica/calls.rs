@@ -53,11 +53,11 @@ impl<F> Replica<F> {
         if call.deadline_ms <= self.now_ms {
             let may_happen = call.has_begun || call.asked.is_some();
             let error = if may_happen { LeaderError::Timeout } else { LeaderError::NoLeader };
-            return self.answer_call(ticket, Err(error));
+            return self.complete_call(ticket, Err(error));
         }
         match call.asked {
             // A hung leader keeps the connection open without responding, so retry as soon as a new leader is known.
-            Some(asked) if leader != raft::INVALID_ID && leader != asked => self.finish(ticket, Err(LeaderError::Timeout)),
+            Some(requested) if leader != raft::INVALID_ID && leader != requested => self.finish(ticket, Err(LeaderError::Timeout)),
             None if leader != raft::INVALID_ID && call.retry_at_ms <= self.now_ms => self.ask(ticket, leader),
             Some(_) | None => {}
         }
@@ -108,13 +108,13 @@ impl<F> Replica<F> {
                 call.retry_at_ms = self.now_ms + RETRY_MS;
             }
             Err(LeaderError::NoLeader | LeaderError::ShuttingDown) if call.has_begun => {
-                self.answer_call(ticket, Err(LeaderError::Timeout));
+                self.complete_call(ticket, Err(LeaderError::Timeout));
             }
-            result => self.answer_call(ticket, result),
+            result => self.complete_call(ticket, result),
         }
     }
 
-    fn answer_call(&mut self, ticket: u64, result: Result<LeaderReply, LeaderError>) {
+    fn complete_call(&mut self, ticket: u64, result: Result<LeaderReply, LeaderError>) {
         self.tasks.forget(ticket);
         self.calls.remove(&ticket);
         self.jobs.push(Job::Answer { ticket, result });

@@ -433,8 +433,9 @@ impl<F> Replica<F> {
         if removal.force || !voters.contains(&id) {
             return Poll::Ready(Ok(rest));
         }
-        let has_answered = |voter: &&u64| **voter == self.options.id || self.answered_ms.get(voter).is_some_and(|&at_ms| at_ms > since_ms);
-        let alive = rest.iter().filter(has_answered).count();
+        let has_responded =
+            |voter: &&u64| **voter == self.options.id || self.last_response_ms.get(voter).is_some_and(|&at_ms| at_ms > since_ms);
+        let alive = rest.iter().filter(has_responded).count();
         let needed = rest.len() / 2 + 1;
         if alive >= needed {
             return Poll::Ready(Ok(rest));

@@ -194,7 +194,7 @@ pub struct Replica<F> {
     now_ms: u64,
     observed: Observed,
     /// Time of the last response from each peer, which proves a complete round trip.
-    answered_ms: BTreeMap<u64, u64>,
+    last_response_ms: BTreeMap<u64, u64>,
     leadership: (u64, u64),
     is_commit_unannounced: bool,
     snapshots: snapshots::Snapshots<F>,
@@ -223,7 +223,7 @@ impl<F> Replica<F> {
             ticks: 0,
             now_ms: 0,
             observed: Observed::default(),
-            answered_ms: BTreeMap::new(),
+            last_response_ms: BTreeMap::new(),
             is_commit_unannounced: false,
             snapshots: snapshots::Snapshots::new(durable_index, log_size, options.snapshot_entries, state_bytes),
             leases: leases::Leases::new(reader.applied_index()),
@@ -267,7 +267,7 @@ impl<F> Replica<F> {
         match event {
             Event::Message(message) => {
                 if is_response(&message) {
-                    self.answered_ms.insert(message.from, self.now_ms);
+                    self.last_response_ms.insert(message.from, self.now_ms);
                 }
                 self.core.step(Input::Message(message));
             }

@@ -266,9 +266,9 @@ impl ApplyThread {
         let Some(change) = self.applier.begin_conf(entry)? else {
             return Ok(());
         };
-        let (reply, answer) = sync_channel(1);
+        let (reply, response) = sync_channel(1);
         self.shared.send(Event::ConfChange { change, reply });
-        let conf_state = answer.recv().map_err(|_| ApplyError::Stopped)??;
+        let conf_state = response.recv().map_err(|_| ApplyError::Stopped)??;
         self.applier.finish_conf(entry, conf_state)?;
         Ok(())
     }

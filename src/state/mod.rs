@@ -289,7 +289,7 @@ impl State {
                 .check_known(entry.index, change.feature_level, change, &raft_change.context)?;
         }
         let conf = &self.core.meta.conf;
-        let refuse = |code, detail: &str| {
+        let reject = |code, detail: &str| {
             Err(CommandError::Conflict {
                 code,
                 detail: detail.into(),
@@ -297,8 +297,8 @@ impl State {
         };
         let verdict = match &change {
             _ if raft_change.leave_joint() && conf.is_joint() => Ok(()),
-            _ if raft_change.leave_joint() => refuse(ConflictCode::UnsafeChange, "there is no joint configuration to leave"),
-            None => refuse(ConflictCode::UnsafeChange, "the configuration change contains no membership data"),
+            _ if raft_change.leave_joint() => reject(ConflictCode::UnsafeChange, "there is no joint configuration to leave"),
+            None => reject(ConflictCode::UnsafeChange, "the configuration change contains no membership data"),
             Some(change) => self.core.members.check(conf, &raft_change, change),
         };
         Ok(Conf {
@@ -423,10 +423,10 @@ fn check_next(applied_index: u64, entry: &Entry) -> Result<(), StateError> {
 }
 
 fn decode_conf(entry: &Entry) -> Result<ConfChangeV2, StateError> {
-    let damaged = |error| StateError::Corrupt(format!("configuration entry {} cannot be decoded: {error}", entry.index));
+    let corrupted = |error| StateError::Corrupt(format!("configuration entry {} cannot be decoded: {error}", entry.index));
     match entry.get_entry_type() {
-        EntryType::EntryConfChange => Ok(as_v2(ConfChange::parse_from_bytes(&entry.data).map_err(damaged)?)),
-        EntryType::EntryConfChangeV2 => ConfChangeV2::parse_from_bytes(&entry.data).map_err(damaged),
+        EntryType::EntryConfChange => Ok(as_v2(ConfChange::parse_from_bytes(&entry.data).map_err(corrupted)?)),
+        EntryType::EntryConfChangeV2 => ConfChangeV2::parse_from_bytes(&entry.data).map_err(corrupted),
         EntryType::EntryNormal => Err(StateError::Corrupt(format!("entry {} is not a configuration change", entry.index))),
     }
 }

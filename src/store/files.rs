@@ -211,10 +211,10 @@ fn engine_dir(dir: &Path, engine: &str, generation: u64) -> PathBuf {
 }
 
 fn parse(text: &str, engine: &str, path: &Path) -> Result<Marker, StoreError> {
-    let damaged = || StoreError::Corrupt(format!("{} is corrupted", path.display()));
-    let body = checked_body(text).ok_or_else(damaged)?;
-    let number = |name: &str| field(body, name).and_then(|value| value.parse::<u64>().ok()).ok_or_else(damaged);
-    let found = field(body, "engine").ok_or_else(damaged)?;
+    let corrupted = || StoreError::Corrupt(format!("{} is corrupted", path.display()));
+    let body = checked_body(text).ok_or_else(corrupted)?;
+    let number = |name: &str| field(body, name).and_then(|value| value.parse::<u64>().ok()).ok_or_else(corrupted);
+    let found = field(body, "engine").ok_or_else(corrupted)?;
     let (format, known) = (number("format")?, format_of(found));
     if format > known {
         return Err(StoreError::Refused(format!(

@@ -524,7 +524,7 @@ fn files_below(dir: &Path, found: &mut Vec<PathBuf>) {
 }
 
 /// Applies `damage` to each file of a copied log, `rounds` times per file.
-fn damage_every_file(open: fn(&Path) -> Opened, rounds: u64, damage: impl Fn(&mut Vec<u8>, &mut Random, u64) -> bool) {
+fn corrupt_every_file(open: fn(&Path) -> Opened, rounds: u64, corrupt: impl Fn(&mut Vec<u8>, &mut Random, u64) -> bool) {
     let place = tempfile::tempdir().unwrap();
     let origin = place.path().join("origin");
     let model = written(&origin, open);
@@ -537,7 +537,7 @@ fn damage_every_file(open: fn(&Path) -> Opened, rounds: u64, damage: impl Fn(&mu
             let copy = place.path().join("copy");
             copy_tree(&origin, &copy).unwrap();
             let mut content = std::fs::read(&file).unwrap();
-            if damage(&mut content, &mut Random(round), round) {
+            if corrupt(&mut content, &mut Random(round), round) {
                 std::fs::write(copy.join(&name), &content).unwrap();
                 match fails_or_recovers_everything(&copy, open, &model, &format!("{}, round {round}", name.display())) {
                     true => harmless += 1,
@@ -552,7 +552,7 @@ fn damage_every_file(open: fn(&Path) -> Opened, rounds: u64, damage: impl Fn(&mu
 }
 
 fn bit_flip_in_any_file_is_detected_or_harmless(open: fn(&Path) -> Opened) {
-    damage_every_file(open, 40, |content, random, round| {
+    corrupt_every_file(open, 40, |content, random, round| {
         // Most flips target nonzero bytes.
         let used: Vec<usize> = (0..content.len()).filter(|at| content[*at] != 0).collect();
         let at = match (content.len(), used.len()) {
@@ -566,7 +566,7 @@ fn bit_flip_in_any_file_is_detected_or_harmless(open: fn(&Path) -> Opened) {
 }
 
 fn truncated_file_is_detected_or_harmless(open: fn(&Path) -> Opened) {
-    damage_every_file(open, 6, |content, random, round| {
+    corrupt_every_file(open, 6, |content, random, round| {
         let bytes = content.len();
         if bytes == 0 {
             return false;

@@ -232,11 +232,11 @@ pub(crate) struct Format {
 /// Reads the marker. If `engine` is given, the marker must match it.
 pub(crate) fn read_format(path: &Path, engine: Option<&str>) -> Result<Format, WalError> {
     let raw = fs::read(path).map_err(io_error("read", path))?;
-    let damaged = || WalError::Corrupt(format!("{} is corrupted or is not a metcd log marker", path.display()));
-    let text = std::str::from_utf8(&raw).map_err(|_| damaged())?;
-    let rest = text.strip_prefix("metcd-wal format=").ok_or_else(damaged)?;
-    let (version, _) = rest.split_once(' ').ok_or_else(damaged)?;
-    let version: u32 = version.parse().map_err(|_| damaged())?;
+    let corrupted = || WalError::Corrupt(format!("{} is corrupted or is not a metcd log marker", path.display()));
+    let text = std::str::from_utf8(&raw).map_err(|_| corrupted())?;
+    let rest = text.strip_prefix("metcd-wal format=").ok_or_else(corrupted)?;
+    let (version, _) = rest.split_once(' ').ok_or_else(corrupted)?;
+    let version: u32 = version.parse().map_err(|_| corrupted())?;
     let named = rest.split(' ').find_map(|field| field.strip_prefix("engine="));
     let newest = format_version(named.unwrap_or_default());
     if version > newest {
@@ -248,19 +248,19 @@ pub(crate) fn read_format(path: &Path, engine: Option<&str>) -> Result<Format, W
     let (head, crc) = text
         .strip_suffix('\n')
         .and_then(|line| line.rsplit_once(" crc="))
-        .ok_or_else(damaged)?;
+        .ok_or_else(corrupted)?;
     if crc != format!("{:08x}", crc32c::crc32c(head.as_bytes())) {
-        return Err(damaged());
+        return Err(corrupted());
     }
     let field = |name: &str| head.split(' ').find_map(|field| field.strip_prefix(name));
-    let found = field("engine=").ok_or_else(damaged)?;
+    let found = field("engine=").ok_or_else(corrupted)?;
     if let Some(engine) = engine.filter(|engine| *engine != found) {
         return Err(WalError::Refused(format!(
             "{} holds a log of engine {found}, not {engine}: set wal.engine = \"{found}\", or give the member an empty data directory",
             path.parent().unwrap_or(path).display()
         )));
     }
-    let id = u64::from_str_radix(field("id=").ok_or_else(damaged)?, 16).map_err(|_| damaged())?;
+    let id = u64::from_str_radix(field("id=").ok_or_else(corrupted)?, 16).map_err(|_| corrupted())?;
     Ok(Format {
         version,
         engine: found.to_owned(),

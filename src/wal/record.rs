@@ -58,24 +58,24 @@ pub(crate) fn record_length(head: &[u8]) -> Option<usize> {
 
 /// Verifies the record found at `index`.
 pub(crate) fn decode_entry(index: u64, record: &[u8]) -> Result<Decoded, WalError> {
-    let damaged = |what: &str| WalError::Corrupt(format!("entry {index}: {what}"));
+    let corrupted = |what: &str| WalError::Corrupt(format!("entry {index}: {what}"));
     if record.len() < HEADER_BYTES || record_length(record) != Some(record.len()) {
-        return Err(damaged("wrong length"));
+        return Err(corrupted("wrong length"));
     }
     let (header, payload) = record.split_at(HEADER_BYTES);
     let mut fields = Fields(header);
     let crc = fields.u32().unwrap_or_default();
     if crc != crc32c::crc32c(&record[4..]) {
-        return Err(damaged("checksum mismatch"));
+        return Err(corrupted("checksum mismatch"));
     }
     let _length = fields.u32();
     let (stored_index, stored_term, prev) = match (fields.u64(), fields.u64(), fields.u64()) {
         (Some(index), Some(term), Some(prev)) => (index, term, prev),
-        _ => return Err(damaged("short header")),
+        _ => return Err(corrupted("short header")),
     };
-    let entry = Entry::parse_from_bytes(payload).map_err(|e| damaged(&format!("not an entry: {e}")))?;
+    let entry = Entry::parse_from_bytes(payload).map_err(|e| corrupted(&format!("not an entry: {e}")))?;
     if stored_index != index || entry.index != index || entry.term != stored_term {
-        return Err(damaged(&format!("the record has index {stored_index} and term {stored_term}")));
+        return Err(corrupted(&format!("the record has index {stored_index} and term {stored_term}")));
     }
     Ok(Decoded {
         size: payload.len() as u64,

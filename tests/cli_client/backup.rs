@@ -33,10 +33,10 @@ fn get(server: &Server, target: &str) -> serde_json::Value {
     let mut stream = TcpStream::connect(address).unwrap();
     // HTTP/1.0: the body ends with the connection.
     write!(stream, "GET {target} HTTP/1.0\r\nHost: {address}\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    let (_, body) = answer.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{answer}"));
-    serde_json::from_str(body).unwrap_or_else(|error| panic!("{error}: {answer}"))
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    let (_, body) = response.split_once("\r\n\r\n").unwrap_or_else(|| panic!("{response}"));
+    serde_json::from_str(body).unwrap_or_else(|error| panic!("{error}: {response}"))
 }
 
 /// A server with some history, and a backup of it.
@@ -207,11 +207,11 @@ fn page_token_of_the_old_cluster_is_rejected_after_a_restore() {
     assert_eq!((restored.code, restored.stderr.as_str()), (0, ""));
     let new = Server::with(client, peer, &[&data_dir]);
     new.ready();
-    let refused = get(&new, &after);
+    let rejected = get(&new, &after);
     assert_eq!(
-        (&refused["status"], &refused["code"]),
+        (&rejected["status"], &rejected["code"]),
         (&410.into(), &"compacted".into()),
-        "{refused}"
+        "{rejected}"
     );
     assert_eq!(get(&new, "/v1/kv?prefix=&limit=1")["kvs"][0]["key"], "a");
 }
@@ -301,14 +301,14 @@ fn corrupted_backup_is_rejected_before_anything_is_written() {
     let data_dir = dir.path().join("d");
     let mut altered = whole.clone();
     altered[whole.len() / 2] ^= 1;
-    for damaged in [
+    for corrupted in [
         &whole[..whole.len() - 1],
         &whole[..20],
         &b""[..],
         &altered[..],
         &[&whole[..], b"x"].concat()[..],
     ] {
-        fs::write(&bad, damaged).unwrap();
+        fs::write(&bad, corrupted).unwrap();
         let status = tool(&["snapshot", "status", bad_name]);
         assert_eq!(
             (
@@ -350,9 +350,14 @@ fn recover_creates_a_new_cluster_and_keeps_the_old_files() {
             assert!(unasked.stderr.contains(part), "{part}: {}", unasked.stderr);
         }
         for url in ["http://127.0.0.1:0", "http://0.0.0.0:5", "ftp://127.0.0.1:1", "x", ""] {
-            let refused = tool(&["recover", "--data-dir", last_name, "--force-new-cluster", "--peer-url", url]);
-            assert_eq!((refused.code, refused.stderr.lines().count()), (2, 1), "{url}: {}", refused.stderr);
-            assert!(refused.stderr.contains("--peer-url"), "{url}: {}", refused.stderr);
+            let rejected = tool(&["recover", "--data-dir", last_name, "--force-new-cluster", "--peer-url", url]);
+            assert_eq!(
+                (rejected.code, rejected.stderr.lines().count()),
+                (2, 1),
+                "{url}: {}",
+                rejected.stderr
+            );
+            assert!(rejected.stderr.contains("--peer-url"), "{url}: {}", rejected.stderr);
         }
         let kept = last.join("before-recovery-1");
         assert!(!kept.exists(), "nothing was touched");
@@ -441,8 +446,8 @@ fn backup_and_export_follow_links_and_reject_pipes_and_directories() {
         assert!(std::fs::symlink_metadata(path("link")).unwrap().is_symlink());
         assert!(std::fs::read(path("real")).unwrap().len() > 3, "{command:?}");
         for (name, what) in [("pipe", "a device or a pipe"), ("", "a directory")] {
-            let refused = server.fails(1, &[command, &[&path(name)]].concat());
-            assert!(refused.contains(what), "{refused}");
+            let rejected = server.fails(1, &[command, &[&path(name)]].concat());
+            assert!(rejected.contains(what), "{rejected}");
         }
         server.fails(1, &[command, &["/dev/null"]].concat());
     }
@@ -476,9 +481,9 @@ fn a_link_to_a_pipe_or_to_nothing_is_not_replaced() {
     for command in TO_A_FILE {
         for place in [path("stdout"), "/proc/self/fd/1".to_owned()] {
             // The harness reads it from a pipe.
-            let refused = server.fails(1, &[command, &[&place]].concat());
-            assert!(refused.contains("is a device or a pipe: specify a regular file"), "{refused}");
-            assert_eq!(refused.contains("- for standard output"), command[0] == "export", "{refused}");
+            let rejected = server.fails(1, &[command, &[&place]].concat());
+            assert!(rejected.contains("is a device or a pipe: specify a regular file"), "{rejected}");
+            assert_eq!(rejected.contains("- for standard output"), command[0] == "export", "{rejected}");
         }
         std::os::unix::fs::symlink("target", path("dangling")).unwrap();
         server.ok(&[command, &[&path("dangling")]].concat());
@@ -652,8 +657,8 @@ fn commands_support_table_and_json_output() {
 
     let restored = dir.path().join("restored");
     let restored = restored.to_str().unwrap();
-    let answer = server.json(&["snapshot", "restore", &file, "--data-dir", restored]);
-    assert_eq!(answer["data_dir"], restored);
-    assert_eq!(answer["id"], 1);
-    assert_eq!(answer["revision"], 1_000_000_007);
+    let response = server.json(&["snapshot", "restore", &file, "--data-dir", restored]);
+    assert_eq!(response["data_dir"], restored);
+    assert_eq!(response["id"], 1);
+    assert_eq!(response["revision"], 1_000_000_007);
 }

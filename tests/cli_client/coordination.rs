@@ -200,8 +200,8 @@ fn a_signal_is_passed_on_to_the_command_and_its_exit_code_back() {
             assert!(std::process::Command::new("kill").args([signal, &pid]).status().unwrap().success());
             assert_eq!(holder.end().code(), Some(code), "{hold:?} {signal} {trap}");
             let stderr = std::io::read_to_string(holder.0.stderr.take().unwrap()).unwrap();
-            let said = stderr.lines().filter(|line| line.starts_with("metcd: ")).count();
-            assert_eq!(said, usize::from(code != 0), "{stderr}");
+            let reported = stderr.lines().filter(|line| line.starts_with("metcd: ")).count();
+            assert_eq!(reported, usize::from(code != 0), "{stderr}");
             assert_eq!(server.ok(&["lease", "list"]), "", "the lease must be revoked");
             std::fs::remove_file(&began).unwrap();
         }

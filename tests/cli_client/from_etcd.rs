@@ -146,8 +146,8 @@ fn an_etcd_in_use_is_copied_and_followed_until_the_switch() {
         "leases without keys are copied too"
     );
     // Revisions of the source are compacted in the target.
-    let refused = target.fails(1, &["get", "a", "--revision", "5"]);
-    assert!(refused.contains("compacted"), "{refused}");
+    let rejected = target.fails(1, &["get", "a", "--revision", "5"]);
+    assert!(rejected.contains("compacted"), "{rejected}");
 }
 
 #[test]

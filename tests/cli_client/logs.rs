@@ -16,9 +16,9 @@ fn ask(port: u16, request: &str) -> String {
     stream.set_read_timeout(Some(SOON)).unwrap();
     let request = request.replacen("\r\n", "\r\nHost: localhost\r\nConnection: close\r\n", 1);
     stream.write_all(request.as_bytes()).unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    response
 }
 
 /// Waits for a matching JSON log line and returns it.
@@ -112,11 +112,11 @@ fn slow_request_is_logged_with_its_breakdown_except_long_polls() {
     );
     assert!(waited.starts_with("HTTP/1.1 304"), "{waited}");
     let put = || {
-        let refused = ask(
+        let rejected = ask(
             client,
             &format!("PUT /a?timeout=400ms HTTP/1.1\r\n{traced}Content-Length: 1\r\n\r\nx"),
         );
-        assert!(refused.starts_with("HTTP/1.1 503"), "{refused}");
+        assert!(rejected.starts_with("HTTP/1.1 503"), "{rejected}");
     };
     let log = logs.join("metcd.log");
     // Retry, because on a busy machine a request can spend its time outside the queue.

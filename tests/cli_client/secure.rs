@@ -50,7 +50,7 @@ fn config_check_reports_missing_files_like_serve() {
         let listen = format!("[listen]\nclient = \"127.0.0.1:{client}\"\npeer = \"127.0.0.1:{peer}\"");
         let node = format!("[node]\ndata_dir = \"{named}-data\"");
         std::fs::write(&file, format!("{node}\n{listen}\n[log]\nlevel = \"error\"\n{more}\n")).unwrap();
-        let said = |command: &[&str]| {
+        let reported = |command: &[&str]| {
             let done = run(metcd().args(command).arg(&file).current_dir(dir.path()), b"");
             assert_eq!(
                 done.code,
@@ -60,7 +60,7 @@ fn config_check_reports_missing_files_like_serve() {
             );
             done.stderr
         };
-        let (checked, started) = (said(&["config", "check"]), said(&["serve", "--config"]));
+        let (checked, started) = (reported(&["config", "check"]), reported(&["serve", "--config"]));
         assert!(checked.contains(named), "{checked}");
         assert_eq!(checked, started);
     }
@@ -88,8 +88,8 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
 
     let initial = [member(1), member(2), member(3)];
     let flags = initial.iter().flat_map(|member| ["--member", member.as_str()]);
-    let said = ok(here(&["cert", "new", "secure"].into_iter().chain(flags).collect::<Vec<_>>()));
-    assert!(said.contains("metcd serve --config member1/metcd.toml"), "{said}");
+    let reported = ok(here(&["cert", "new", "secure"].into_iter().chain(flags).collect::<Vec<_>>()));
+    assert!(reported.contains("metcd serve --config member1/metcd.toml"), "{reported}");
     let _running: Vec<Running> = (1..=3).map(|id| serve(dir, id)).collect();
 
     let token = std::fs::read_to_string(dir.join("secure/root.token")).unwrap();
@@ -174,11 +174,11 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
 
     // The error for a wrong scheme, CA or port includes the remedy.
     let plain = url(1).replace("https", "http");
-    let refused = here(&["--endpoints", &plain, "put", "hello", "nobody"]);
+    let rejected = here(&["--endpoints", &plain, "put", "hello", "nobody"]);
     assert!(
-        refused.code == 1 && refused.stderr.contains(&format!("use {}", url(1))),
+        rejected.code == 1 && rejected.stderr.contains(&format!("use {}", url(1))),
         "{}",
-        refused.stderr
+        rejected.stderr
     );
     let open = Server::start();
     let secured = here(&["--endpoints", &open.url.replace("http", "https"), "get", "hello"]);
@@ -189,8 +189,8 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
         let url = format!("{scheme}://127.0.0.1:{}", ports[0]);
         here(&["--endpoints", &url, "get", "hello"]).stderr
     };
-    let (said, said_by_tls) = (among_members("http"), among_members("https"));
-    assert!(said.contains(&format!("served at {}", url(1))), "{said}");
+    let (reported, said_by_tls) = (among_members("http"), among_members("https"));
+    assert!(reported.contains(&format!("served at {}", url(1))), "{reported}");
     assert!(said_by_tls.contains("this is a peer port"), "{said_by_tls}");
     assert_eq!(ok(secure(&["get", "hello"])), "world");
 
@@ -206,20 +206,23 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     let joins = |url: &str| {
         let [client, peer] = free_ports().map(|port| format!("127.0.0.1:{port}"));
         let addresses = ["--listen-client", &client, "--listen-peer", &peer];
-        let joiner = metcd()
+        let joining = metcd()
             .args(["serve", "--data-dir", "joiner", "--join", url])
             .args(addresses)
             .current_dir(dir)
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             .spawn();
-        let mut joiner = Running(joiner.unwrap());
-        let mut said = BufReader::new(joiner.0.stderr.take().unwrap()).lines().map(Result::unwrap);
-        said.find(|line| line.contains("join_ca") || line.contains("--cacert"))
+        let mut joining = Running(joining.unwrap());
+        let mut reported = BufReader::new(joining.0.stderr.take().unwrap()).lines().map(Result::unwrap);
+        reported.find(|line| line.contains("join_ca") || line.contains("--cacert"))
     };
     for url in [&url(1), &plain] {
-        let said = joins(url).expect("a remedy");
-        assert!(said.contains("--set cluster.join_ca=FILE") && !said.contains("--cacert"), "{said}");
+        let reported = joins(url).expect("a remedy");
+        assert!(
+            reported.contains("--set cluster.join_ca=FILE") && !reported.contains("--cacert"),
+            "{reported}"
+        );
     }
 
     // Add a member, then renew the certificates. Running members reload them automatically.

@@ -55,9 +55,9 @@ impl Terminal {
         let screen = Arc::new(Mutex::new(Vec::new()));
         let shown = screen.clone();
         let watched = std::thread::spawn(move || {
-            let mut piece = [0; 1024];
-            while let Ok(read @ 1..) = output.read(&mut piece) {
-                shown.lock().unwrap().extend_from_slice(&piece[..read]);
+            let mut chunk = [0; 1024];
+            while let Ok(read @ 1..) = output.read(&mut chunk) {
+                shown.lock().unwrap().extend_from_slice(&chunk[..read]);
             }
         });
         Some(Terminal {
@@ -129,8 +129,8 @@ fn bench_shows_progress() {
     };
     until("progress is shown", || {
         let shown = bench.screen();
-        let mut answered = shown.split("/s, ").skip(1);
-        answered.any(|text| text.starts_with(|c| ('1'..='9').contains(&c)) && text.contains(" requests, 0 failed"))
+        let mut responded = shown.split("/s, ").skip(1);
+        responded.any(|text| text.starts_with(|c| ('1'..='9').contains(&c)) && text.contains(" requests, 0 failed"))
     });
     assert!(!bench.screen().contains("p99.99"), "{:?}", bench.screen());
     bench.types("\x03");

@@ -300,22 +300,22 @@ fn deleting_all_keys_requires_confirmation_at_a_terminal() {
     let server = Server::start();
     let state = tempfile::tempdir().unwrap();
     let left = || server.ok(&["ls", "--count"]);
-    for (answer, keys) in [("\r", "2\n"), ("n\r", "2\n"), ("\x03", "2\n"), ("y\r", "0\n")] {
+    for (response, keys) in [("\r", "2\n"), ("n\r", "2\n"), ("\x03", "2\n"), ("y\r", "0\n")] {
         server.ok(&["put", "a", "1"]);
         server.ok(&["put", "b", "1"]);
         let Some(mut terminal) = Terminal::open(&server, "del --prefix \"\"", state.path()) else {
             return;
         };
         terminal.shows("all 2 keys");
-        terminal.types(answer);
+        terminal.types(response);
         let shown = terminal.end();
-        assert_eq!(left(), keys, "{answer:?}: {shown}");
+        assert_eq!(left(), keys, "{response:?}: {shown}");
         let expected = if keys == "0\n" {
             "metcd export --revision"
         } else {
             "nothing was deleted"
         };
-        assert!(shown.contains(expected), "{answer:?}: {shown}");
+        assert!(shown.contains(expected), "{response:?}: {shown}");
     }
     server.ok(&["put", "a", "1"]);
     let mut shell = Terminal::open(&server, "shell", state.path()).unwrap();

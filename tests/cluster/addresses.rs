@@ -28,15 +28,15 @@ async fn stop(cluster: &mut Cluster, id: u64) {
     assert!(cluster.node(id).ended(SOON).await.success());
 }
 
-async fn registered(cluster: &Cluster, asked: u64, id: u64) -> Option<String> {
-    let table = cluster.get_json(asked, "/members").await?;
+async fn registered(cluster: &Cluster, requested: u64, id: u64) -> Option<String> {
+    let table = cluster.get_json(requested, "/members").await?;
     let member = table["members"].as_array()?.iter().find(|member| member["id"] == id)?.clone();
     member["peer_url"].as_str().map(str::to_owned)
 }
 
-async fn registered_becomes(cluster: &Cluster, asked: u64, id: u64, url: &str) {
+async fn registered_becomes(cluster: &Cluster, requested: u64, id: u64, url: &str) {
     eventually(&format!("member {id} to be registered at {url}"), SOON, async || {
-        (registered(cluster, asked, id).await? == url).then_some(())
+        (registered(cluster, requested, id).await? == url).then_some(())
     })
     .await;
 }
@@ -58,16 +58,16 @@ async fn joining_member_is_promoted_only_once_it_reaches_the_leader() {
     .await;
     // At first, the error can be that the member lags or has not responded yet.
     eventually("reachability to be the only obstacle", SOON, async || {
-        let (status, answer) = cluster.call(Method::POST, 1, "/members/2/promote", None).await;
-        assert_eq!((status, answer["code"].as_str()), (409, Some("unsafe_change")), "{answer}");
-        let detail = answer["detail"].as_str().unwrap();
+        let (status, response) = cluster.call(Method::POST, 1, "/members/2/promote", None).await;
+        assert_eq!((status, response["code"].as_str()), (409, Some("unsafe_change")), "{response}");
+        let detail = response["detail"].as_str().unwrap();
         let reason = "cannot reach the leader, member 1, at http://127.0.0.1:";
         detail.contains(reason).then_some(())
     })
     .await;
     let body = json!({ "remove": 1, "add": { "id": 2, "peer_url": cluster.node(2).peer_url } });
-    let (status, answer) = cluster.call(Method::POST, 1, "/members/replace?timeout=1s", Some(body)).await;
-    assert_ne!(status, 200, "{answer}");
+    let (status, response) = cluster.call(Method::POST, 1, "/members/replace?timeout=1s", Some(body)).await;
+    assert_ne!(status, 200, "{response}");
     let table = cluster.get_json(1, "/members").await.unwrap();
     assert_eq!(table["members"][1]["role"], "learner", "{table}");
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
@@ -136,10 +136,10 @@ async fn sole_member_updates_its_address_at_startup() {
         std::fs::read_to_string(&advertised).ok()?.contains(&second).then_some(())
     })
     .await;
-    let (status, answer) = cluster
+    let (status, response) = cluster
         .call(Method::PATCH, 1, "/members/1", Some(json!({ "peer_url": first })))
         .await;
-    assert_eq!(status, 200, "{answer}");
+    assert_eq!(status, 200, "{response}");
     stop(&mut cluster, 1).await;
     cluster.node(1).start();
     cluster.ready(1).await;
@@ -272,10 +272,10 @@ async fn outdated_member_list_does_not_revert_an_address_update() {
     let mut cluster = Cluster::start(Setup::of(3).proxied()).await;
     // The member is reachable both directly and through the proxy that it advertises.
     let direct = format!("http://127.0.0.1:{}", cluster.node(2).peer_port);
-    let (status, answer) = cluster
+    let (status, response) = cluster
         .call(Method::PATCH, 1, "/members/2", Some(json!({ "peer_url": direct })))
         .await;
-    assert_eq!(status, 200, "{answer}");
+    assert_eq!(status, 200, "{response}");
     stop(&mut cluster, 2).await;
     cluster.node(2).start();
     cluster.ready(2).await;

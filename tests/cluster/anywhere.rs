@@ -12,7 +12,7 @@ const LEASE: Duration = Duration::from_secs(4);
 
 /// Sends a PUT with an idempotency key. Returns the status, the revision and whether the response is a replay.
 async fn keyed_put(cluster: &Cluster, id: u64, key: &str, value: &str) -> (u16, String, bool) {
-    let answer = client()
+    let response = client()
         .put(format!("{}/{key}?timeout=60s", cluster.url(id)))
         .header("idempotency-key", "retry-1")
         .body(value.to_owned())
@@ -20,11 +20,11 @@ async fn keyed_put(cluster: &Cluster, id: u64, key: &str, value: &str) -> (u16, 
         .await
         .unwrap();
     let header = |name: &str| {
-        let value = answer.headers().get(name).and_then(|value| value.to_str().ok());
+        let value = response.headers().get(name).and_then(|value| value.to_str().ok());
         value.unwrap_or_default().to_owned()
     };
     (
-        answer.status().as_u16(),
+        response.status().as_u16(),
         header("metcd-revision"),
         header("idempotent-replayed") == "true",
     )
@@ -62,21 +62,21 @@ async fn rule_14_idempotency_key_works_across_members_leaders_and_restarts() {
 
 /// Watches a prefix after revision `last` and returns the revisions up to `upto`.
 async fn watch(cluster: &Cluster, id: u64, last: u64, upto: u64) -> Vec<u64> {
-    let answer = client()
+    let response = client()
         .get(format!("{}/v1/watch?prefix=w", cluster.url(id)))
         .header("last-event-id", last.to_string())
         .send()
         .await
         .unwrap();
-    assert_eq!(answer.status(), 200);
-    let (mut stream, mut text, mut seen) = (answer.bytes_stream(), String::new(), Vec::new());
+    assert_eq!(response.status(), 200);
+    let (mut stream, mut text, mut seen) = (response.bytes_stream(), String::new(), Vec::new());
     loop {
-        let piece = stream
+        let chunk = stream
             .next()
             .await
             .expect("the stream stays open")
             .expect("the stream is not aborted");
-        text.push_str(std::str::from_utf8(&piece).expect("text"));
+        text.push_str(std::str::from_utf8(&chunk).expect("text"));
         while let Some(end) = text.find("\n\n") {
             let message: String = text.drain(..end + 2).collect();
             if message.contains("event: change") {
@@ -108,17 +108,17 @@ async fn rule_29_watch_resumes_on_any_member() {
 /// Opens a watch and returns the revision in its `open` event.
 async fn opens_after(cluster: &Cluster, id: u64) -> u64 {
     let url = format!("{}/v1/watch?prefix=w", cluster.url(id));
-    let mut answer = client().get(url).send().await.unwrap();
-    assert_eq!(answer.status(), 200);
+    let mut response = client().get(url).send().await.unwrap();
+    assert_eq!(response.status(), 200);
     let mut text = String::new();
     // Without a leader a comment comes first.
     while !text.contains("event: ") || !text.ends_with("\n\n") {
-        let piece = answer
+        let chunk = response
             .chunk()
             .await
             .expect("the stream is not aborted")
             .expect("the stream stays open");
-        text.push_str(std::str::from_utf8(&piece).expect("text"));
+        text.push_str(std::str::from_utf8(&chunk).expect("text"));
     }
     let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
     assert_eq!(field("event: "), Some("open"), "{text}");
@@ -172,9 +172,9 @@ async fn new_leader_resets_the_ttl_and_the_lease_then_expires_on_every_member() 
         let lease = lease["id"].as_str().unwrap();
         let put = |key: &str| json!({ "put": { "key": key, "value": "v", "lease": lease } });
         let body = json!({ "then": [put("held/a"), put("held/b")] });
-        let (status, answer) = cluster.call(Method::POST, third, "/v1/txn", Some(body)).await;
-        assert!(status == 200 || answer["code"] == "lease_not_found", "{status} {answer}");
-        Some((begun, format!("/v1/leases/{lease}"), answer["revision"].as_u64()?))
+        let (status, response) = cluster.call(Method::POST, third, "/v1/txn", Some(body)).await;
+        assert!(status == 200 || response["code"] == "lease_not_found", "{status} {response}");
+        Some((begun, format!("/v1/leases/{lease}"), response["revision"].as_u64()?))
     })
     .await;
 
@@ -185,11 +185,11 @@ async fn new_leader_resets_the_ttl_and_the_lease_then_expires_on_every_member() 
         let second = cluster.leader_of(&[other, third]).await;
         let last = if second == other { third } else { other };
         if is_half_over(&cluster, other, &path).await {
-            let asked = Instant::now();
+            let requested = Instant::now();
             cluster.have_lead(other, last).await;
             // If the lease expired before the transfer, keep measuring from the previous leader change.
             if cluster.call(Method::GET, other, &path, None).await.0 == 200 {
-                begun = asked;
+                begun = requested;
             }
         }
     }
@@ -210,8 +210,12 @@ async fn new_leader_resets_the_ttl_and_the_lease_then_expires_on_every_member() 
         for key in ["held/a", "held/b"] {
             assert_eq!(cluster.get(id, key).await.0, 404, "{key} on member {id}");
         }
-        let (status, answer) = cluster.call(Method::GET, id, &path, None).await;
-        assert_eq!((status, answer["code"].as_str()), (404, Some("lease_not_found")), "on member {id}");
+        let (status, response) = cluster.call(Method::GET, id, &path, None).await;
+        assert_eq!(
+            (status, response["code"].as_str()),
+            (404, Some("lease_not_found")),
+            "on member {id}"
+        );
         assert_eq!(
             cluster.status(id).await["revision"],
             revision + 1,
@@ -230,15 +234,15 @@ async fn answer_to(cluster: &Cluster, id: u64, (method, path, condition, body): 
     if !condition.is_empty() {
         request = request.header("if-match", *condition);
     }
-    let answer = request.send().await.unwrap();
+    let response = request.send().await.unwrap();
     let header = |name: &str| {
-        let value = answer.headers().get(name).map(|value| value.to_str().unwrap());
+        let value = response.headers().get(name).map(|value| value.to_str().unwrap());
         format!("{name}: {}", value.unwrap_or_default())
     };
-    let replayed = answer.headers().contains_key("idempotent-replayed");
+    let replayed = response.headers().contains_key("idempotent-replayed");
     let mut seen: Vec<String> = ["metcd-revision", "etag", "location"].iter().map(|&name| header(name)).collect();
-    seen.insert(0, answer.status().as_u16().to_string());
-    seen.push(answer.text().await.unwrap());
+    seen.insert(0, response.status().as_u16().to_string());
+    seen.push(response.text().await.unwrap());
     (seen, replayed)
 }
 
@@ -265,9 +269,9 @@ async fn rule_14_every_mutation_replays_its_response_after_all_members_were_kill
     ];
     let mut first = Vec::new();
     for (n, (mutation, status)) in mutations.iter().enumerate() {
-        let (answer, replayed) = answer_to(&cluster, n as u64 % 3 + 1, mutation, &format!("once-{n}")).await;
-        assert_eq!((answer[0].as_str(), replayed), (*status, false), "{mutation:?} {answer:?}");
-        first.push(answer);
+        let (response, replayed) = answer_to(&cluster, n as u64 % 3 + 1, mutation, &format!("once-{n}")).await;
+        assert_eq!((response[0].as_str(), replayed), (*status, false), "{mutation:?} {response:?}");
+        first.push(response);
     }
     let (_, before) = cluster.call(Method::GET, 1, "/v1/hash", None).await;
     for node in &mut cluster.nodes {
@@ -278,14 +282,14 @@ async fn rule_14_every_mutation_replays_its_response_after_all_members_were_kill
     }
     cluster.all_ready().await;
     for (n, (mutation, _)) in mutations.iter().enumerate() {
-        let (asked, key) = ((n as u64 + 1) % 3 + 1, format!("once-{n}"));
-        let again = answer_to(&cluster, asked, mutation, &key).await;
-        assert_eq!(again, (first[n].clone(), true), "{mutation:?} on member {asked}");
+        let (requested, key) = ((n as u64 + 1) % 3 + 1, format!("once-{n}"));
+        let again = answer_to(&cluster, requested, mutation, &key).await;
+        assert_eq!(again, (first[n].clone(), true), "{mutation:?} on member {requested}");
         // Send a different mutation with the same key.
         let (another, _) = &mutations[(n + mutations.len() - 1) % mutations.len()];
-        let (refused, replayed) = answer_to(&cluster, asked, another, &key).await;
-        assert_eq!((refused[0].as_str(), replayed), ("422", false), "{another:?}");
-        assert!(refused[4].contains("\"idempotency_key_reused\""), "{refused:?}");
+        let (rejected, replayed) = answer_to(&cluster, requested, another, &key).await;
+        assert_eq!((rejected[0].as_str(), replayed), ("422", false), "{another:?}");
+        assert!(rejected[4].contains("\"idempotency_key_reused\""), "{rejected:?}");
     }
     for id in cluster.ids() {
         assert_eq!(

@@ -14,9 +14,9 @@ async fn ask(port: u16, request: &str) -> (TcpStream, String) {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     // The server may have closed the connection already.
     let _ = stream.write_all(request.as_bytes()).await;
-    let mut answer = Vec::new();
-    while !answer.windows(4).any(|end| end == b"\r\n\r\n") {
-        match timeout(SOON, stream.read_buf(&mut answer))
+    let mut response = Vec::new();
+    while !response.windows(4).any(|end| end == b"\r\n\r\n") {
+        match timeout(SOON, stream.read_buf(&mut response))
             .await
             .expect("a response or a closed connection")
         {
@@ -24,7 +24,7 @@ async fn ask(port: u16, request: &str) -> (TcpStream, String) {
             Ok(_) => {}
         }
     }
-    (stream, String::from_utf8_lossy(&answer).into_owned())
+    (stream, String::from_utf8_lossy(&response).into_owned())
 }
 
 /// Writes enough data to require new log segments and snapshots. Failed puts are retried, because the client occasionally opens an extra
@@ -55,20 +55,20 @@ async fn connections_cannot_exhaust_the_descriptors_of_the_log() {
         cluster.all_ready().await;
         let (client_port, peer_port) = (cluster.node(1).client_port, cluster.node(1).peer_port);
         let mut open = Vec::new();
-        let (mut refused, mut closed) = (0, 0);
+        let (mut rejected, mut closed) = (0, 0);
         for _ in 0..300 {
-            let (stream, answer) = ask(client_port, "GET /v1/watch?prefix=w HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
-            match answer.get(..13) {
+            let (stream, response) = ask(client_port, "GET /v1/watch?prefix=w HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
+            match response.get(..13) {
                 Some("HTTP/1.1 200 ") => open.push(stream),
-                Some("HTTP/1.1 429 ") => refused += 1,
+                Some("HTTP/1.1 429 ") => rejected += 1,
                 // A reset can arrive before the response.
                 None => closed += 1,
-                Some(_) => panic!("{answer:?}"),
+                Some(_) => panic!("{response:?}"),
             }
         }
         assert!(
-            open.len() > 30 && refused > 10 * closed,
-            "{} watches, {refused} rejected, {closed} closed",
+            open.len() > 30 && rejected > 10 * closed,
+            "{} watches, {rejected} rejected, {closed} closed",
             open.len()
         );
         write_much(&cluster, "clients").await;
@@ -77,14 +77,14 @@ async fn connections_cannot_exhaust_the_descriptors_of_the_log() {
         }
         write_much(&cluster, "peers").await;
         let backup = eventually("a backup", SOON, async || {
-            let answer = cluster.http.get(format!("{}/v1/snapshot", cluster.url(1))).send().await.ok()?;
-            answer.status().is_success().then_some(answer)?.bytes().await.ok()
+            let response = cluster.http.get(format!("{}/v1/snapshot", cluster.url(1))).send().await.ok()?;
+            response.status().is_success().then_some(response)?.bytes().await.ok()
         });
         assert!(backup.await.len() > 20_000);
         drop(open);
         eventually("a new connection to be accepted", SOON, async || {
-            let (_, answer) = ask(client_port, "GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
-            answer.starts_with("HTTP/1.1 200 ").then_some(())
+            let (_, response) = ask(client_port, "GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
+            response.starts_with("HTTP/1.1 200 ").then_some(())
         })
         .await;
         assert!(cluster.node(1).is_running());
@@ -117,8 +117,8 @@ async fn aborted_http_1_0_list_or_backup_does_not_look_complete() {
         let mut rest = Vec::new();
         timeout(SOON, whole.read_to_end(&mut rest)).await.unwrap().expect("a clean close");
         assert!(rest.len() > 4_000_000, "{} bytes", rest.len());
-        let (stream, answer) = ask(port, &request).await;
-        assert!(answer.contains(" 200 "), "{answer}");
+        let (stream, response) = ask(port, &request).await;
+        assert!(response.contains(" 200 "), "{response}");
         broken.push(stream);
     }
     cluster.node(1).kill();
@@ -140,14 +140,14 @@ async fn draining_member_is_not_ready_but_still_serves() {
     cluster.node(1).terminate();
     let ready = format!("{}/readyz", cluster.url(1));
     let reason = eventually("/readyz to return 503", SOON, async || {
-        let answer = cluster.http.get(&ready).send().await.unwrap();
-        (answer.status() == 503).then_some(answer.text().await.unwrap())
+        let response = cluster.http.get(&ready).send().await.unwrap();
+        (response.status() == 503).then_some(response.text().await.unwrap())
     })
     .await;
     assert!(reason.contains("server.drain"), "{reason}");
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
-    let (_new, answer) = ask(cluster.node(1).client_port, "GET /k HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
-    assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
+    let (_new, response) = ask(cluster.node(1).client_port, "GET /k HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
+    assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
     cluster.node(1).terminate();
     assert_eq!(
         cluster.node(1).ended(SOON).await.code(),

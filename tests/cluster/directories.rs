@@ -24,9 +24,9 @@ async fn rule_9_initial_member_without_its_data_does_not_start() {
     assert_eq!(cluster.node(wiped).ended(SOON).await.code(), Some(1));
 
     // Apply the remedy from the message.
-    let asked = wiped % 3 + 1;
-    let (status, answer) = remove(&cluster, asked, wiped).await;
-    assert_eq!(status, 200, "{answer}");
+    let requested = wiped % 3 + 1;
+    let (status, response) = remove(&cluster, requested, wiped).await;
+    assert_eq!(status, 200, "{response}");
     cluster.joiner(Some(4)).start();
     cluster.ready(4).await;
     assert_eq!(cluster.get(4, "k").await, (200, "v".to_owned()));

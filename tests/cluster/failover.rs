@@ -320,7 +320,7 @@ async fn acknowledged_writes_survive_a_crash_of_all_members() {
 
 /// Reads a key from a starting member until it is ready. Returns the number of error responses.
 async fn refusals_until_ready(cluster: &Cluster, id: u64, key: &str, value: &str) -> usize {
-    let mut refusals = 0;
+    let mut rejections = 0;
     eventually(&format!("member {id} to be ready"), SOON, async || {
         let is_ready = cluster.get(id, "readyz").await.0 == 200;
         match cluster.get(id, &format!("{key}?timeout=300ms")).await {
@@ -328,13 +328,13 @@ async fn refusals_until_ready(cluster: &Cluster, id: u64, key: &str, value: &str
             (0, _) => {}
             (200, found) => assert_eq!(found, value, "{key} on member {id}"),
             // The member has not heard from the leader within the timeout.
-            (503 | 504, _) => refusals += 1,
+            (503 | 504, _) => rejections += 1,
             (status, answer) => panic!("{key} on member {id}: {status} {answer}"),
         }
         is_ready.then_some(())
     })
     .await;
-    refusals
+    rejections
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -359,8 +359,8 @@ async fn rule_19_starting_member_returns_the_acknowledged_value_or_an_error() {
         let reads = ids
             .iter()
             .flat_map(|&id| ["k", &new].map(|key| refusals_until_ready(&cluster, id, key, &value)));
-        let refusals: usize = futures_util::future::join_all(reads).await.into_iter().sum();
-        println!("all killed: {refusals} reads failed before all were ready");
+        let rejections: usize = futures_util::future::join_all(reads).await.into_iter().sum();
+        println!("all killed: {rejections} reads failed before all were ready");
     }
 }
 
@@ -413,9 +413,9 @@ async fn the_last_member_stops_with_a_proposal() -> bool {
     let put = |key: &str| {
         let request = cluster.http.put(format!("{}/{key}?timeout=60s", cluster.url(leader))).body("v");
         tokio::spawn(async move {
-            let answer = request.send().await.expect("a response");
-            let status = answer.status().as_u16();
-            let problem: serde_json::Value = answer.json().await.unwrap_or_default();
+            let response = request.send().await.expect("a response");
+            let status = response.status().as_u16();
+            let problem: serde_json::Value = response.json().await.unwrap_or_default();
             (status, problem["code"].to_string(), problem["outcome"].to_string())
         })
     };
@@ -429,7 +429,7 @@ async fn the_last_member_stops_with_a_proposal() -> bool {
     let waiting = put("late");
     let read = cluster.http.get(format!("{}/late?timeout=60s", cluster.url(leader)));
     // The read can arrive after the listener has closed.
-    let read = tokio::spawn(async move { read.send().await.map_or(503, |answer| answer.status().as_u16()) });
+    let read = tokio::spawn(async move { read.send().await.map_or(503, |response| response.status().as_u16()) });
     eventually("the second write to wait", SOON, async || {
         (cluster.status(leader).await["proposals_pending"].as_u64() > pending).then_some(())
     })
@@ -437,15 +437,15 @@ async fn the_last_member_stops_with_a_proposal() -> bool {
 
     cluster.node(leader).terminate();
     stops_in_time(&mut cluster, leader).await;
-    let answer = |status: u16, code: &str, outcome: &str| (status, format!("{code:?}"), format!("{outcome:?}"));
-    let refused = answer(503, "shutting_down", "not_applied");
-    assert_eq!(waiting.await.unwrap(), refused);
+    let response = |status: u16, code: &str, outcome: &str| (status, format!("{code:?}"), format!("{outcome:?}"));
+    let rejected = response(503, "shutting_down", "not_applied");
+    assert_eq!(waiting.await.unwrap(), rejected);
     assert_eq!(read.await.unwrap(), 503);
     let proposed = proposed.await.unwrap();
-    if proposed == refused {
+    if proposed == rejected {
         return false;
     }
-    assert_eq!(proposed, answer(504, "timeout", "unknown"));
+    assert_eq!(proposed, response(504, "timeout", "unknown"));
     true
 }
 
@@ -457,8 +457,8 @@ async fn sigterm_closes_watches_and_long_polls_with_shutting_down() {
     let get = |path: &str, accept: &str| {
         let request = cluster.http.get(format!("{url}{path}")).header("accept", accept);
         tokio::spawn(async move {
-            let answer = request.send().await.unwrap();
-            (answer.status().as_u16(), answer.text().await.unwrap())
+            let response = request.send().await.unwrap();
+            (response.status().as_u16(), response.text().await.unwrap())
         })
     };
     let events = get("/v1/watch?prefix=", "text/event-stream");
@@ -495,9 +495,9 @@ async fn second_sigterm_aborts_a_blocked_shutdown() {
     let mut held = TcpStream::connect(("127.0.0.1", cluster.node(1).client_port)).await.unwrap();
     let head = "PUT /k?timeout=25s HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 100000\r\n\r\n";
     held.write_all(head.as_bytes()).await.unwrap();
-    let mut answer = [0; 25];
-    held.read_exact(&mut answer).await.unwrap();
-    assert_eq!(&answer, b"HTTP/1.1 100 Continue\r\n\r\n");
+    let mut response = [0; 25];
+    held.read_exact(&mut response).await.unwrap();
+    assert_eq!(&response, b"HTTP/1.1 100 Continue\r\n\r\n");
     let held = tokio::spawn(async move {
         while held.write_all(b"x").await.is_ok() {
             tokio::time::sleep(Duration::from_millis(100)).await;

@@ -14,8 +14,8 @@ pub async fn sample(cluster: &Cluster, id: u64, name: &str) -> Option<f64> {
 }
 
 /// Returns a peer metric from the current leader. Only the leader exports it, and an election can occur at any time.
-async fn of_peer(cluster: &Cluster, asked: u64, name: &str, id: u64) -> Option<f64> {
-    let leader = cluster.status(asked).await["leader"].as_u64()?;
+async fn of_peer(cluster: &Cluster, requested: u64, name: &str, id: u64) -> Option<f64> {
+    let leader = cluster.status(requested).await["leader"].as_u64()?;
     sample(cluster, leader, &format!("metcd_peer_{name}{{id=\"{id}\"}}")).await
 }
 

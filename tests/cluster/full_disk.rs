@@ -47,8 +47,8 @@ async fn lives_through_a_full_disk(wal: &'static str, store: &'static str) {
     assert_eq!(cluster.get(1, "k").await.0, 200);
     let deleted = cluster.http.delete(format!("{}/k", cluster.url(1))).send().await.unwrap();
     assert_eq!(deleted.status(), 204);
-    let (status, answer) = cluster.call(Method::POST, 1, "/v1/compact", Some(json!({ "revision": 3 }))).await;
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = cluster.call(Method::POST, 1, "/v1/compact", Some(json!({ "revision": 3 }))).await;
+    assert_eq!(status, 200, "{response}");
     disk.make_room();
     eventually("writes to resume", SOON, async || {
         (status_of_put(&cluster, "k3").await? == 201).then_some(())
@@ -99,10 +99,10 @@ async fn deletes_make_room(cluster: &Cluster, disk: &SmallDisk) {
     let (status, deleted) = cluster.call(Method::DELETE, 1, "/v1/kv?prefix=bulk/", None).await;
     assert_eq!((status, &deleted["deleted"]), (200, &BULK.into()), "{deleted}");
     let revision = &deleted["revision"];
-    let (status, answer) = cluster
+    let (status, response) = cluster
         .call(Method::POST, 1, "/v1/compact", Some(json!({ "revision": revision })))
         .await;
-    assert_eq!(status, 200, "{answer}");
+    assert_eq!(status, 200, "{response}");
     eventually("writes to resume", SOON, async || {
         (status_of_put(cluster, "k3").await? == 204).then_some(())
     })
@@ -149,15 +149,18 @@ async fn starts_without_room(wal: &'static str, store: &'static str, step: usize
             if !cluster.node(1).is_running() {
                 return Some(false);
             }
-            let answer = cluster.http.get(format!("{}/readyz", cluster.url(1))).send().await.ok()?;
-            answer.status().is_success().then_some(true)
+            let response = cluster.http.get(format!("{}/readyz", cluster.url(1))).send().await.ok()?;
+            response.status().is_success().then_some(true)
         });
         if served.await {
             assert_eq!(cluster.get(1, "k7").await.0, 200);
         } else {
             failed += 1;
-            let said = cluster.node(1).log_text()[length..].to_owned();
-            assert!(said.contains("No space left") && !said.contains("remove"), "{room} bytes: {said}");
+            let reported = cluster.node(1).log_text()[length..].to_owned();
+            assert!(
+                reported.contains("No space left") && !reported.contains("remove"),
+                "{room} bytes: {reported}"
+            );
         }
         cluster.node(1).kill();
         length = cluster.node(1).log_text().len();
@@ -243,8 +246,8 @@ async fn small_disk_accepts_writes_unless_min_free_disk_is_too_high() {
     })
     .await;
     let why = "lower or unset limits.min_free_disk";
-    let refused = cluster.http.put(format!("{}/k", cluster.url(1))).body("v").send().await.unwrap();
-    assert!(refused.text().await.unwrap().contains(why));
+    let rejected = cluster.http.put(format!("{}/k", cluster.url(1))).body("v").send().await.unwrap();
+    assert!(rejected.text().await.unwrap().contains(why));
     assert!(cluster.node(1).log_text().contains(why));
     for page in ["health", "readyz?verbose"] {
         let (status, text) = cluster.get(1, page).await;

@@ -288,9 +288,12 @@ impl Cluster {
             secrets,
             _turn: turn,
         };
-        let founders: Vec<Node> = (1..=cluster.setup.founders).map(|id| cluster.new_node(Some(id))).collect();
-        let members: Vec<String> = founders.iter().map(|node| format!("{}={}", node.id, node.peer_url)).collect();
-        cluster.nodes = founders;
+        let initial_members: Vec<Node> = (1..=cluster.setup.founders).map(|id| cluster.new_node(Some(id))).collect();
+        let members: Vec<String> = initial_members
+            .iter()
+            .map(|node| format!("{}={}", node.id, node.peer_url))
+            .collect();
+        cluster.nodes = initial_members;
         for node in &mut cluster.nodes {
             for member in &members {
                 node.add_args(&["--member", member]);
@@ -426,8 +429,8 @@ impl Cluster {
         let url = format!("{}/readyz", self.url(id));
         loop {
             let last = match self.http.get(&url).send().await {
-                Ok(answer) if answer.status().is_success() => return,
-                Ok(answer) => answer.text().await.unwrap_or_default(),
+                Ok(response) if response.status().is_success() => return,
+                Ok(response) => response.text().await.unwrap_or_default(),
                 Err(error) => error.to_string(),
             };
             assert!(self.node(id).is_running(), "member {id} exited instead of becoming ready");
@@ -437,8 +440,8 @@ impl Cluster {
     }
 
     pub async fn get_json(&self, id: u64, path: &str) -> Option<Value> {
-        let answer = self.http.get(format!("{}{path}", self.url(id))).send().await.ok()?;
-        answer.json().await.ok()
+        let response = self.http.get(format!("{}{path}", self.url(id))).send().await.ok()?;
+        response.json().await.ok()
     }
 
     pub async fn status(&self, id: u64) -> Value {
@@ -469,29 +472,29 @@ impl Cluster {
     }
 
     /// Transfers leadership to `id`. Retries, because the target can be briefly unresponsive or an election can intervene.
-    pub async fn have_lead(&self, asked: u64, id: u64) {
+    pub async fn have_lead(&self, requested: u64, id: u64) {
         eventually(&format!("member {id} to lead"), SOON, async || {
             let body = Some(serde_json::json!({ "id": id }));
-            let (status, answer) = self.call(reqwest::Method::POST, asked, "/leader", body).await;
-            assert!(status != 200 || answer["id"] == id, "{answer}");
-            (status == 200 && self.status(asked).await["leader"] == id).then_some(())
+            let (status, response) = self.call(reqwest::Method::POST, requested, "/leader", body).await;
+            assert!(status != 200 || response["id"] == id, "{response}");
+            (status == 200 && self.status(requested).await["leader"] == id).then_some(())
         })
         .await;
     }
 
     pub async fn put(&self, id: u64, key: &str, value: &str) -> reqwest::Result<StatusCode> {
-        let answer = self
+        let response = self
             .http
             .put(format!("{}/{key}", self.url(id)))
             .body(value.to_owned())
             .send()
             .await?;
-        Ok(answer.status())
+        Ok(response.status())
     }
 
     pub async fn get(&self, id: u64, key: &str) -> (u16, String) {
         match self.http.get(format!("{}/{key}", self.url(id))).send().await {
-            Ok(answer) => (answer.status().as_u16(), answer.text().await.unwrap_or_default()),
+            Ok(response) => (response.status().as_u16(), response.text().await.unwrap_or_default()),
             Err(error) => (0, error.to_string()),
         }
     }
@@ -503,21 +506,21 @@ impl Cluster {
             request = request.json(&body);
         }
         match request.send().await {
-            Ok(answer) => (answer.status().as_u16(), answer.json().await.unwrap_or(Value::Null)),
+            Ok(response) => (response.status().as_u16(), response.json().await.unwrap_or(Value::Null)),
             Err(error) => (0, Value::String(error.to_string())),
         }
     }
 
     /// Returns the value and version of each key with the prefix, from one linearizable read on member `id`.
     pub async fn all(&self, id: u64, prefix: &str) -> BTreeMap<String, (String, u64)> {
-        let answer = self
+        let response = self
             .http
             .get(format!("{}/v1/kv?prefix={prefix}", self.url(id)))
             .header("accept", "application/x-ndjson")
             .send()
             .await
             .unwrap();
-        let (status, text) = (answer.status(), answer.text().await.unwrap());
+        let (status, text) = (response.status(), response.text().await.unwrap());
         assert!(status.is_success(), "{status} {text}");
         let mut found = BTreeMap::new();
         let mut ended = false;

@@ -8,9 +8,12 @@ use crate::load::Writers;
 /// Returns the hash that a member recomputes for `revision`, or its incrementally maintained hash for `None`.
 async fn hash(cluster: &Cluster, id: u64, revision: Option<u64>) -> (u64, String) {
     let query = revision.map_or_else(String::new, |revision| format!("?revision={revision}"));
-    let (status, answer) = cluster.call(Method::GET, id, &format!("/v1/hash{query}"), None).await;
-    assert_eq!(status, 200, "{answer}");
-    (answer["revision"].as_u64().unwrap(), answer["hash"].as_str().unwrap().to_owned())
+    let (status, response) = cluster.call(Method::GET, id, &format!("/v1/hash{query}"), None).await;
+    assert_eq!(status, 200, "{response}");
+    (
+        response["revision"].as_u64().unwrap(),
+        response["hash"].as_str().unwrap().to_owned(),
+    )
 }
 
 /// Reads the current revision and hash from one member, checks that all members agree, and returns them.

@@ -110,16 +110,16 @@ async fn write_one(http: &reqwest::Client, (url, query): (&str, &str), key: &str
     let sent = http.put(format!("{url}/{key}{query}")).body(value_of(key)).send().await;
     let took = begun.elapsed();
     match sent {
-        Ok(answer) if answer.status().is_success() => {
-            let revision = answer.headers().get("metcd-revision").unwrap().to_str().unwrap().parse().unwrap();
+        Ok(response) if response.status().is_success() => {
+            let revision = response.headers().get("metcd-revision").unwrap().to_str().unwrap().parse().unwrap();
             let mut record = record.lock();
             record.acknowledged.insert(key.to_owned(), revision);
             record.acknowledged_at.push(Instant::now());
             record.slowest = record.slowest.max(took);
         }
-        Ok(answer) => {
-            let status = answer.status();
-            let body = answer.text().await.unwrap_or_default();
+        Ok(response) => {
+            let status = response.status();
+            let body = response.text().await.unwrap_or_default();
             if body.contains("\"not_applied\"") {
                 record
                     .lock()

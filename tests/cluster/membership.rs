@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
 use crate::load::{Record, Writers, check};
 
-async fn roles(cluster: &Cluster, asked: u64) -> Option<Vec<(u64, String)>> {
-    let table = cluster.get_json(asked, "/members").await?;
+async fn roles(cluster: &Cluster, requested: u64) -> Option<Vec<(u64, String)>> {
+    let table = cluster.get_json(requested, "/members").await?;
     let roles = table["members"].as_array()?.iter();
     Some(
         roles
@@ -22,10 +22,10 @@ async fn roles(cluster: &Cluster, asked: u64) -> Option<Vec<(u64, String)>> {
 }
 
 /// Waits until the member list of `asked` consists of exactly these voters.
-pub async fn voters_are(cluster: &Cluster, asked: u64, voters: &[u64]) {
+pub async fn voters_are(cluster: &Cluster, requested: u64, voters: &[u64]) {
     let wanted: Vec<(u64, String)> = voters.iter().map(|&id| (id, "voter".to_owned())).collect();
     eventually(&format!("voters {voters:?}"), SOON, async || {
-        let mut found = roles(cluster, asked).await?;
+        let mut found = roles(cluster, requested).await?;
         found.sort_unstable();
         (found == wanted).then_some(())
     })
@@ -38,10 +38,10 @@ fn assert_unharmed(record: &Record) {
 }
 
 /// Removes a member. Retries on `unsafe_change`, because a peer can be briefly unresponsive.
-pub async fn remove(cluster: &Cluster, asked: u64, id: u64) -> (u16, Value) {
+pub async fn remove(cluster: &Cluster, requested: u64, id: u64) -> (u16, Value) {
     eventually(&format!("a response to the removal of {id}"), SOON, async || {
-        let (status, answer) = cluster.call(Method::DELETE, asked, &format!("/members/{id}"), None).await;
-        (answer["code"] != "unsafe_change").then_some((status, answer))
+        let (status, response) = cluster.call(Method::DELETE, requested, &format!("/members/{id}"), None).await;
+        (response["code"] != "unsafe_change").then_some((status, response))
     })
     .await
 }
@@ -49,15 +49,15 @@ pub async fn remove(cluster: &Cluster, asked: u64, id: u64) -> (u16, Value) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
-    let founders = Writers::start_slow(&[cluster.url(1)], 8, "v", Duration::from_millis(5));
-    founders.progress(100).await;
+    let initial_members = Writers::start_slow(&[cluster.url(1)], 8, "v", Duration::from_millis(5));
+    initial_members.progress(100).await;
 
     // Join with only --join, with and without an ID.
     cluster.joiner(Some(2)).start();
     cluster.ready(2).await;
-    let joiner = cluster.joiner(None);
-    joiner.start();
-    let client_port = joiner.client_port;
+    let joining = cluster.joiner(None);
+    joining.start();
+    let client_port = joining.client_port;
     let id = eventually("the assigned id", SOON, async || {
         let status: Value = cluster
             .http
@@ -76,18 +76,18 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
     // Responses to malformed HTTP also carry the ID, although it was assigned after the listener started.
     let mut stream = TcpStream::connect(("127.0.0.1", client_port)).await.unwrap();
     stream.write_all(b"no request\r\n\r\n").await.unwrap();
-    let mut answer = String::new();
-    timeout(SOON, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
+    let mut response = String::new();
+    timeout(SOON, stream.read_to_string(&mut response)).await.unwrap().unwrap();
     assert!(
-        answer.starts_with("HTTP/1.1 400 ") && answer.contains("metcd-member: 3\r\n"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 400 ") && response.contains("metcd-member: 3\r\n"),
+        "{response}"
     );
     voters_are(&cluster, 1, &[1, 2, 3]).await;
 
     // Avoid member 1, which is removed later.
     let writers = Writers::start_slow(&[cluster.url(2), cluster.url(3)], 16, "w", Duration::from_millis(5));
-    founders.progress(50).await;
-    let founding = founders.stop().await;
+    initial_members.progress(50).await;
+    let founding = initial_members.stop().await;
     assert_unharmed(&founding);
     writers.progress(100).await;
 
@@ -95,13 +95,13 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
     for id in [4, 5] {
         let peer_url = cluster.joiner(Some(id)).peer_url.clone();
         let body = json!({ "id": id, "peer_url": peer_url });
-        let (status, answer) = cluster.call(Method::POST, 2, "/members", Some(body.clone())).await;
-        assert_eq!((status, answer["id"].as_u64()), (201, Some(id)), "{answer}");
-        let (status, answer) = cluster.call(Method::POST, 3, "/members", Some(body)).await;
+        let (status, response) = cluster.call(Method::POST, 2, "/members", Some(body.clone())).await;
+        assert_eq!((status, response["id"].as_u64()), (201, Some(id)), "{response}");
+        let (status, response) = cluster.call(Method::POST, 3, "/members", Some(body)).await;
         assert_eq!(
-            (status, answer["id"].as_u64()),
+            (status, response["id"].as_u64()),
             (200, Some(id)),
-            "a repeated request is idempotent: {answer}"
+            "a repeated request is idempotent: {response}"
         );
         cluster.node(id).start();
         cluster.ready(id).await;
@@ -110,11 +110,11 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
     check_all_members_named(&cluster).await;
 
     // Remove the leader and one follower.
-    let (leader, second, asked) = (1, 5, 2);
-    cluster.have_lead(asked, leader).await;
+    let (leader, second, requested) = (1, 5, 2);
+    cluster.have_lead(requested, leader).await;
     for gone in [leader, second] {
-        let (status, answer) = remove(&cluster, asked, gone).await;
-        assert_eq!(status, 200, "{answer}");
+        let (status, response) = remove(&cluster, requested, gone).await;
+        assert_eq!(status, 200, "{response}");
         writers.progress(100).await;
         let ended = cluster.node(gone).ended(SOON).await;
         assert_eq!(ended.code(), Some(1), "a removed member exits with status 1");
@@ -122,7 +122,7 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
         assert!(log.contains(&format!("member {gone} was removed from the cluster")), "{log}");
     }
     let rest: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader && id != second).collect();
-    voters_are(&cluster, asked, &rest).await;
+    voters_are(&cluster, requested, &rest).await;
     let record = writers.stop().await;
     assert_unharmed(&record);
     println!(
@@ -137,12 +137,12 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
 
     // Neither a removed ID nor an existing ID can be added.
     let body = json!({ "id": leader, "peer_url": nowhere() });
-    let (status, answer) = cluster.call(Method::POST, asked, "/members", Some(body)).await;
-    assert_eq!((status, answer["code"].as_str()), (409, Some("member_id_used")));
-    let body = json!({ "id": asked, "peer_url": nowhere() });
-    let (status, answer) = cluster.call(Method::POST, asked, "/members", Some(body)).await;
-    assert_eq!((status, answer["code"].as_str()), (409, Some("member_exists")));
-    assert_eq!(remove(&cluster, asked, leader).await.0, 404);
+    let (status, response) = cluster.call(Method::POST, requested, "/members", Some(body)).await;
+    assert_eq!((status, response["code"].as_str()), (409, Some("member_id_used")));
+    let body = json!({ "id": requested, "peer_url": nowhere() });
+    let (status, response) = cluster.call(Method::POST, requested, "/members", Some(body)).await;
+    assert_eq!((status, response["code"].as_str()), (409, Some("member_exists")));
+    assert_eq!(remove(&cluster, requested, leader).await.0, 404);
 
     // A removed member exits again after a restart.
     cluster.node(second).start();
@@ -158,7 +158,7 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
     for &id in &rest {
         cluster.ready(id).await;
     }
-    voters_are(&cluster, asked, &rest).await;
+    voters_are(&cluster, requested, &rest).await;
     cluster.same_content(&rest).await;
 }
 
@@ -184,24 +184,28 @@ async fn rule_24_removing_the_last_voter_or_the_reachable_quorum_is_rejected() {
     // This read gives any in-flight response of the killed member time to arrive.
     cluster.get(leader, "k").await;
     // The leader must not count the killed member as reachable, even immediately after the crash.
-    let (status, answer) = cluster.call(Method::DELETE, leader, &format!("/members/{alive}"), None).await;
-    assert_eq!((status, answer["code"].as_str()), (409, Some("unsafe_change")), "{answer}");
+    let (status, response) = cluster.call(Method::DELETE, leader, &format!("/members/{alive}"), None).await;
+    assert_eq!((status, response["code"].as_str()), (409, Some("unsafe_change")), "{response}");
     // The killed member and one more voter can be removed, but not the last voter.
-    let (status, answer) = remove(&cluster, leader, dead).await;
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = remove(&cluster, leader, dead).await;
+    assert_eq!(status, 200, "{response}");
     voters_are(&cluster, leader, &{
         let mut rest = [leader, alive];
         rest.sort_unstable();
         rest
     })
     .await;
-    let (status, answer) = remove(&cluster, leader, alive).await;
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = remove(&cluster, leader, alive).await;
+    assert_eq!(status, 200, "{response}");
     cluster.node(alive).ended(SOON).await;
     for (query, why) in [("", "it is the last voter"), ("?force=true", "not even by force")] {
         let path = format!("/members/{leader}{query}");
-        let (status, answer) = cluster.call(Method::DELETE, leader, &path, None).await;
-        assert_eq!((status, answer["code"].as_str()), (409, Some("unsafe_change")), "{why}: {answer}");
+        let (status, response) = cluster.call(Method::DELETE, leader, &path, None).await;
+        assert_eq!(
+            (status, response["code"].as_str()),
+            (409, Some("unsafe_change")),
+            "{why}: {response}"
+        );
     }
     assert!(cluster.put(leader, "k", "v").await.unwrap().is_success());
 }
@@ -220,8 +224,8 @@ async fn rule_24_leader_transfers_leadership_before_its_removal_and_no_request_f
     let urls: Vec<String> = rest.iter().map(|&id| cluster.url(id)).collect();
     let writers = Writers::start(&urls, 8, "w");
     writers.progress(200).await;
-    let (status, answer) = remove(&cluster, rest[0], leader).await;
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = remove(&cluster, rest[0], leader).await;
+    assert_eq!(status, 200, "{response}");
     writers.progress(200).await;
     let record = writers.stop().await;
     println!("removal of the leader: longest gap {:?}", record.longest_gap());
@@ -252,15 +256,15 @@ async fn removes_by_force() -> Option<()> {
     cluster.node(dead).kill();
     // This read gives any in-flight response of the killed member time to arrive.
     cluster.get(leader, "k").await;
-    let (status, answer) = cluster.call(Method::DELETE, leader, &format!("/members/{alive}"), None).await;
-    assert_eq!((status, answer["code"].as_str()), (409, Some("unsafe_change")), "{answer}");
-    let (status, answer) = cluster
+    let (status, response) = cluster.call(Method::DELETE, leader, &format!("/members/{alive}"), None).await;
+    assert_eq!((status, response["code"].as_str()), (409, Some("unsafe_change")), "{response}");
+    let (status, response) = cluster
         .call(Method::DELETE, leader, &format!("/members/{alive}?force=true&timeout=10s"), None)
         .await;
     if status == 504 {
         return None;
     }
-    assert_eq!(status, 200, "{answer}");
+    assert_eq!(status, 200, "{response}");
     // One of the two remaining voters is down, so there is no quorum until it restarts.
     cluster.node(dead).start();
     cluster.ready(dead).await;
@@ -278,11 +282,11 @@ async fn removes_by_force() -> Option<()> {
 async fn unreachable_learner_is_not_promoted() {
     let cluster = Cluster::start(Setup::of(3)).await;
     let body = json!({ "id": 4, "peer_url": nowhere(), "role": "learner" });
-    let (status, answer) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
-    assert_eq!(status, 201, "{answer}");
-    for asked in 1..=3 {
-        let (status, answer) = cluster.call(Method::POST, asked, "/members/4/promote", None).await;
-        assert_eq!((status, answer["code"].as_str()), (409, Some("unsafe_change")), "{answer}");
+    let (status, response) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
+    assert_eq!(status, 201, "{response}");
+    for requested in 1..=3 {
+        let (status, response) = cluster.call(Method::POST, requested, "/members/4/promote", None).await;
+        assert_eq!((status, response["code"].as_str()), (409, Some("unsafe_change")), "{response}");
     }
     let mut roles = roles(&cluster, 1).await.unwrap();
     roles.sort_unstable();
@@ -359,16 +363,16 @@ async fn rule_21_concurrent_changes_take_effect_or_are_rejected() {
             let cluster = &cluster;
             async move { (id, cluster.call(Method::POST, id % 3 + 1, &path, Some(body)).await) }
         });
-        let answers = futures_util::future::join_all(adding).await;
+        let responses = futures_util::future::join_all(adding).await;
         let present: Vec<u64> = roles(&cluster, 1).await.unwrap().into_iter().map(|(id, _)| id).collect();
-        assert!(answers.iter().any(|(_, (status, _))| *status == 201), "{answers:?}");
-        for (id, (status, answer)) in answers {
+        assert!(responses.iter().any(|(_, (status, _))| *status == 201), "{responses:?}");
+        for (id, (status, response)) in responses {
             match status {
-                201 => assert!(present.contains(&id), "{id} was added, but is missing: {answer}"),
-                409 => assert!(!present.contains(&id), "{id} was rejected, but exists: {answer}"),
+                201 => assert!(present.contains(&id), "{id} was added, but is missing: {response}"),
+                409 => assert!(!present.contains(&id), "{id} was rejected, but exists: {response}"),
                 // The change was not started, or its outcome is unknown.
                 503 | 504 => {}
-                other => panic!("{other} {answer}"),
+                other => panic!("{other} {response}"),
             }
         }
     }
@@ -383,7 +387,7 @@ async fn rule_21_change_blocked_until_its_deadline_is_rejected_without_effect() 
         cluster.links.slow_down(id, Duration::from_millis(150));
     }
     let mut next = 10;
-    let refused = eventually("two changes to overlap", SOON, async || {
+    let rejected = eventually("two changes to overlap", SOON, async || {
         let add = |id: u64, timeout: &str| {
             let body = json!({ "id": id, "peer_url": format!("http://127.0.0.1:{}", 1_000 + id), "role": "learner" });
             let path = format!("/members?timeout={timeout}");
@@ -401,8 +405,8 @@ async fn rule_21_change_blocked_until_its_deadline_is_rejected_without_effect() 
     for id in cluster.ids() {
         cluster.links.slow_down(id, Duration::ZERO);
     }
-    let (id, answer) = refused;
-    assert_eq!(answer["code"], "change_in_progress", "{answer}");
+    let (id, response) = rejected;
+    assert_eq!(response["code"], "change_in_progress", "{response}");
     let present = roles(&cluster, leader).await.unwrap();
     assert!(present.iter().all(|(there, _)| *there != id), "{id} was rejected: {present:?}");
 }
@@ -418,19 +422,19 @@ async fn rule_21_concurrent_additions_never_share_an_id() {
         cluster.call(Method::POST, n % 3 + 1, "/members?timeout=60s", Some(body)).await
     };
     // The same id for different addresses.
-    let answers = futures_util::future::join_all((1..=6).map(|n| add(n, Some(50)))).await;
-    let (added, refused): (Vec<_>, Vec<_>) = answers.iter().partition(|(status, _)| *status == 201);
-    assert_eq!(added.len(), 1, "{answers:?}");
-    assert!(refused.iter().all(|(status, _)| *status == 409), "{refused:?}");
+    let responses = futures_util::future::join_all((1..=6).map(|n| add(n, Some(50)))).await;
+    let (added, rejected): (Vec<_>, Vec<_>) = responses.iter().partition(|(status, _)| *status == 201);
+    assert_eq!(added.len(), 1, "{responses:?}");
+    assert!(rejected.iter().all(|(status, _)| *status == 409), "{rejected:?}");
     // Without an ID, each request gets a distinct ID.
-    let answers = futures_util::future::join_all((11..=16).map(|n| add(n, None))).await;
-    let mut ids: Vec<u64> = answers
+    let responses = futures_util::future::join_all((11..=16).map(|n| add(n, None))).await;
+    let mut ids: Vec<u64> = responses
         .iter()
-        .map(|(status, answer)| if *status == 201 { answer["id"].as_u64().unwrap() } else { 0 })
+        .map(|(status, response)| if *status == 201 { response["id"].as_u64().unwrap() } else { 0 })
         .collect();
     ids.sort_unstable();
     ids.dedup();
-    assert!(ids.len() == 6 && !ids.contains(&0), "{answers:?}");
+    assert!(ids.len() == 6 && !ids.contains(&0), "{responses:?}");
 }
 
 /// An out-of-range ID would break automatic ID assignment.
@@ -440,13 +444,13 @@ async fn member_ids_are_range_checked() {
     let add = async |body: Value| cluster.call(Method::POST, 1, "/members", Some(body)).await;
     let highest = (1u64 << 53) - 1;
     for id in [0, highest + 1, u64::MAX] {
-        let (status, answer) = add(json!({ "id": id, "peer_url": nowhere(), "role": "learner" })).await;
-        assert_eq!((status, &answer["code"]), (400, &json!("invalid_request")), "{answer}");
+        let (status, response) = add(json!({ "id": id, "peer_url": nowhere(), "role": "learner" })).await;
+        assert_eq!((status, &response["code"]), (400, &json!("invalid_request")), "{response}");
     }
-    let (status, answer) = add(json!({ "id": highest, "peer_url": nowhere(), "role": "learner" })).await;
-    assert_eq!(status, 201, "{answer}");
-    let (status, answer) = add(json!({ "peer_url": nowhere(), "role": "learner" })).await;
-    assert_eq!((status, &answer["id"]), (201, &json!(2)), "{answer}");
+    let (status, response) = add(json!({ "id": highest, "peer_url": nowhere(), "role": "learner" })).await;
+    assert_eq!(status, 201, "{response}");
+    let (status, response) = add(json!({ "peer_url": nowhere(), "role": "learner" })).await;
+    assert_eq!((status, &response["id"]), (201, &json!(2)), "{response}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -466,18 +470,18 @@ async fn learner_needs_an_explicit_promotion_and_stops_when_removed() {
     assert_eq!(roles.iter().filter(|(_, role)| role == "learner").count(), 2, "{roles:?}");
 
     eventually("a learner that is caught up to be promoted", SOON, async || {
-        let (status, answer) = cluster.call(Method::POST, 3, "/members/2/promote", None).await;
+        let (status, response) = cluster.call(Method::POST, 3, "/members/2/promote", None).await;
         // The learner can be briefly unresponsive.
-        assert!(status == 200 || answer["code"] == "unsafe_change", "{status} {answer}");
+        assert!(status == 200 || response["code"] == "unsafe_change", "{status} {response}");
         (status == 200).then_some(())
     })
     .await;
-    let (status, answer) = cluster.call(Method::POST, 3, "/members/2/promote", None).await;
-    assert_eq!((status, answer["code"].as_str()), (409, Some("not_a_learner")));
+    let (status, response) = cluster.call(Method::POST, 3, "/members/2/promote", None).await;
+    assert_eq!((status, response["code"].as_str()), (409, Some("not_a_learner")));
     assert_eq!(cluster.call(Method::POST, 3, "/members/9/promote", None).await.0, 404);
 
-    let (status, answer) = cluster.call(Method::PATCH, 2, "/members/3", Some(json!({ "name": "third" }))).await;
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = cluster.call(Method::PATCH, 2, "/members/3", Some(json!({ "name": "third" }))).await;
+    assert_eq!(status, 200, "{response}");
     let table = cluster.get_json(1, "/members").await.unwrap();
     assert!(table["members"].as_array().unwrap().iter().any(|m| m["name"] == "third"), "{table}");
 
@@ -503,7 +507,7 @@ async fn joins_without_an_election() -> Option<()> {
         cluster.links.cut_one_way(id, 4);
     }
     cluster.joiner(Some(4)).start();
-    let asked = [
+    let requested = [
         "/k?timeout=200ms",
         "/k?consistency=serializable",
         "/v1/kv?prefix=&consistency=serializable",
@@ -513,19 +517,19 @@ async fn joins_without_an_election() -> Option<()> {
     })
     .await;
     eventually("three election timeouts to pass", SOON, async || {
-        for path in asked {
-            let (status, answer) = cluster.call(Method::GET, 4, path, None).await;
-            assert_eq!((status, answer["code"].as_str()), (503, Some("not_ready")), "{path}: {answer}");
+        for path in requested {
+            let (status, response) = cluster.call(Method::GET, 4, path, None).await;
+            assert_eq!((status, response["code"].as_str()), (503, Some("not_ready")), "{path}: {response}");
         }
-        let answer = cluster
+        let response = cluster
             .http
             .put(format!("{}/k?timeout=200ms", cluster.url(4)))
             .body("w")
             .send()
             .await
             .unwrap();
-        let status = answer.status().as_u16();
-        let problem: Value = answer.json().await.unwrap();
+        let status = response.status().as_u16();
+        let problem: Value = response.json().await.unwrap();
         assert_eq!((status, problem["outcome"].as_str()), (503, Some("not_applied")), "{problem}");
         let uptime = cluster.status(4).await["uptime_seconds"].as_f64()?;
         (uptime >= begun + SECONDS_WITHOUT_A_LEADER).then_some(())
@@ -558,19 +562,19 @@ async fn a_member_that_waits_to_join_is_alive_and_not_ready() {
     node.start();
     let url = cluster.url(2);
     eventually("the process to respond", SOON, async || {
-        let answer = cluster.http.get(format!("{url}/livez")).send().await.ok()?;
+        let response = cluster.http.get(format!("{url}/livez")).send().await.ok()?;
         assert_eq!(
-            (answer.status().as_u16(), answer.headers()["metcd-member"].to_str().unwrap()),
+            (response.status().as_u16(), response.headers()["metcd-member"].to_str().unwrap()),
             (200, "2")
         );
         Some(())
     })
     .await;
     for path in ["/readyz", "/health", "/k?timeout=50ms"] {
-        let answer = cluster.http.get(format!("{url}{path}")).send().await.unwrap();
-        assert_eq!(answer.status(), 503, "{path}");
-        assert!(answer.headers().contains_key("retry-after"));
-        let problem: Value = answer.json().await.unwrap();
+        let response = cluster.http.get(format!("{url}{path}")).send().await.unwrap();
+        assert_eq!(response.status(), 503, "{path}");
+        assert!(response.headers().contains_key("retry-after"));
+        let problem: Value = response.json().await.unwrap();
         assert_eq!((&problem["code"], problem.get("outcome")), (&json!("not_ready"), None), "{path}");
     }
     let put = cluster.http.put(format!("{url}/k?timeout=50ms")).body("v").send().await.unwrap();

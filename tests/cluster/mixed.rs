@@ -28,9 +28,9 @@ impl Client {
         if let Some(body) = body {
             request = request.json(&body);
         }
-        let answer = request.send().await.unwrap_or_else(|error| panic!("{method} {path}: {error}"));
-        let status = answer.status();
-        let text = answer.text().await.unwrap();
+        let response = request.send().await.unwrap_or_else(|error| panic!("{method} {path}: {error}"));
+        let status = response.status();
+        let text = response.text().await.unwrap();
         assert!(status.is_success(), "{method} {path}: {status} {text}");
         serde_json::from_str(&text).unwrap_or(Value::Null)
     }
@@ -48,8 +48,8 @@ impl Client {
     /// Runs a transaction and returns whether it succeeded.
     async fn txn(&self, compare: Value, then: Value) -> bool {
         let body = json!({ "compare": compare, "then": then });
-        let answer = self.call(Method::POST, "/v1/txn", Some(body)).await;
-        answer["succeeded"].as_bool().unwrap()
+        let response = self.call(Method::POST, "/v1/txn", Some(body)).await;
+        response["succeeded"].as_bool().unwrap()
     }
 
     /// Increments the shared counter with compare-and-swap and counts the acknowledged success.

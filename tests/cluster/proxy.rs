@@ -96,13 +96,13 @@ impl Links {
 
     /// Forwards one direction until either side closes.
     async fn pump(&self, link: Link, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
-        let mut piece = vec![0; 64 * 1024];
-        while let Ok(count @ 1..) = from.read(&mut piece).await {
+        let mut chunk = vec![0; 64 * 1024];
+        while let Ok(count @ 1..) = from.read(&mut chunk).await {
             let delay = self.delay(link);
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
-            if to.write_all(&piece[..count]).await.is_err() || to.flush().await.is_err() {
+            if to.write_all(&chunk[..count]).await.is_err() || to.flush().await.is_err() {
                 return;
             }
         }

@@ -43,10 +43,15 @@ async fn pass(cluster: &Cluster, id: u64, index: u64, connections: u64) {
                     left -= count as u64;
                     let requests = "DELETE /nothing HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n".repeat(count);
                     stream.write_all(requests.as_bytes()).await.unwrap();
-                    let mut answers = Vec::new();
-                    while String::from_utf8_lossy(&answers).matches("\"not_found\"").count() < count {
-                        let read = stream.read_buf(&mut answers).await.unwrap();
-                        assert_ne!(read, 0, "member {id} closed the connection: {}", String::from_utf8_lossy(&answers));
+                    let mut responses = Vec::new();
+                    while String::from_utf8_lossy(&responses).matches("\"not_found\"").count() < count {
+                        let read = stream.read_buf(&mut responses).await.unwrap();
+                        assert_ne!(
+                            read,
+                            0,
+                            "member {id} closed the connection: {}",
+                            String::from_utf8_lossy(&responses)
+                        );
                     }
                 }
             });
@@ -107,10 +112,10 @@ async fn about_to_compare() -> Cluster {
 
 /// Returns the status, code and outcome of an error, and whether it has a `Retry-After` header.
 async fn refusal(request: reqwest::RequestBuilder) -> (u16, String, String, bool) {
-    let answer = request.send().await.unwrap();
-    let status = answer.status().as_u16();
-    let retry = answer.headers().contains_key("retry-after");
-    let problem: Value = answer.json().await.unwrap_or_default();
+    let response = request.send().await.unwrap();
+    let status = response.status().as_u16();
+    let retry = response.headers().contains_key("retry-after");
+    let problem: Value = response.json().await.unwrap_or_default();
     let text = |name: &str| problem[name].as_str().unwrap_or_default().to_owned();
     (status, text("code"), text("outcome"), retry)
 }
@@ -174,13 +179,13 @@ async fn diverged_leader_transfers_leadership_and_stops_serving() {
     // Leader requests wait for a leader that has not diverged.
     let keep = format!("/v1/leases/{lease}/keepalive?timeout=60s");
     for (method, path) in [(Method::GET, &its_time), (Method::POST, &keep)] {
-        let (status, answer) = cluster.call(method, 3, path, None).await;
-        assert_eq!(status, 200, "{path}: {answer}");
+        let (status, response) = cluster.call(method, 3, path, None).await;
+        assert_eq!(status, 200, "{path}: {response}");
     }
 
     // All endpoints report the quarantine, and no request is served from the local state.
     let (http, url) = (cluster.http.clone(), cluster.url(2));
-    let refused = |outcome: &str| (503, "quarantined".to_owned(), outcome.to_owned(), true);
+    let rejected = |outcome: &str| (503, "quarantined".to_owned(), outcome.to_owned(), true);
     for read in [
         "/victim",
         "/victim?consistency=serializable",
@@ -188,19 +193,22 @@ async fn diverged_leader_transfers_leadership_and_stops_serving() {
         "/v1/hash",
         "/readyz",
     ] {
-        assert_eq!(refusal(http.get(format!("{url}{read}"))).await, refused(""), "{read}");
+        assert_eq!(refusal(http.get(format!("{url}{read}"))).await, rejected(""), "{read}");
     }
     let new_watch = || http.get(format!("{url}/v1/watch?key=a"));
-    assert_eq!(refusal(new_watch().header("accept", "application/x-ndjson")).await, refused(""));
+    assert_eq!(refusal(new_watch().header("accept", "application/x-ndjson")).await, rejected(""));
     // An `EventSource` gets the error in the stream, because it would not reconnect after a status other than 200.
     let told_in_stream = new_watch().send().await.unwrap().text().await.unwrap();
     assert!(
         told_in_stream.starts_with("event: error") && told_in_stream.contains("\"quarantined\""),
         "{told_in_stream}"
     );
-    assert_eq!(refusal(http.put(format!("{url}/k")).body("v")).await, refused("not_applied"));
+    assert_eq!(refusal(http.put(format!("{url}/k")).body("v")).await, rejected("not_applied"));
     let txn = json!({ "then": [{ "put": { "key": "k", "value": "v" } }] });
-    assert_eq!(refusal(http.post(format!("{url}/v1/txn")).json(&txn)).await, refused("not_applied"));
+    assert_eq!(
+        refusal(http.post(format!("{url}/v1/txn")).json(&txn)).await,
+        rejected("not_applied")
+    );
     assert_eq!(http.get(format!("{url}/health")).send().await.unwrap().status(), 503);
     assert_eq!(http.get(format!("{url}/livez")).send().await.unwrap().status(), 200);
     let flags = [

@@ -215,8 +215,8 @@ async fn join_a_full_member(setup: Setup, keys: u64, value_bytes: usize) -> Catc
             for batch in 0..keys.div_ceil(WRITERS * BATCH) {
                 let put = |n: u64| json!({ "put": { "key": format!("k{writer}-{batch}-{n}"), "value": "v".repeat(value_bytes) } });
                 let txn = json!({ "compare": [], "then": (0..BATCH).map(put).collect::<Vec<_>>(), "else": [] });
-                let answer = http.post(format!("{url}/v1/txn?timeout=60s")).json(&txn).send().await.unwrap();
-                assert!(answer.status().is_success(), "{}", answer.text().await.unwrap());
+                let response = http.post(format!("{url}/v1/txn?timeout=60s")).json(&txn).send().await.unwrap();
+                assert!(response.status().is_success(), "{}", response.text().await.unwrap());
             }
         });
     }
@@ -235,8 +235,8 @@ async fn join_a_full_member(setup: Setup, keys: u64, value_bytes: usize) -> Catc
     let begun = Instant::now();
     cluster.joiner(Some(2)).start();
     eventually("the new member to catch up", Duration::from_secs(600), async || {
-        let answer = cluster.http.get(format!("{}/readyz", cluster.url(2))).send().await.ok()?;
-        answer.status().is_success().then_some(())
+        let response = cluster.http.get(format!("{}/readyz", cluster.url(2))).send().await.ok()?;
+        response.status().is_success().then_some(())
     })
     .await;
     let took = begun.elapsed();
@@ -374,8 +374,8 @@ async fn long_log_is_replayed_completely() {
             );
             if round == 5 {
                 let learner = json!({"peer_url": format!("http://127.0.0.1:{}", free_port())});
-                let (status, answer) = cluster.call(reqwest::Method::POST, 1, "/members", Some(learner)).await;
-                assert_eq!(status, 201, "{answer}");
+                let (status, response) = cluster.call(reqwest::Method::POST, 1, "/members", Some(learner)).await;
+                assert_eq!(status, 201, "{response}");
             }
         }
         cluster.node(1).kill();

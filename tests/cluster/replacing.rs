@@ -10,27 +10,27 @@ use crate::load::{Writers, check};
 use crate::membership::voters_are;
 
 /// Requests a replacement until the status is `wanted`. Retries, because a peer can be briefly unresponsive or an election can intervene.
-async fn ask(cluster: &Cluster, asked: u64, remove: u64, (id, peer_url): (u64, &str), timeout: &str, wanted: u16) {
+async fn ask(cluster: &Cluster, requested: u64, remove: u64, (id, peer_url): (u64, &str), timeout: &str, wanted: u16) {
     let body = json!({ "remove": remove, "add": { "id": id, "peer_url": peer_url } });
     let path = format!("/members/replace?timeout={timeout}");
     eventually(&format!("status {wanted} for {id} replacing {remove}"), SOON, async || {
-        let (status, answer) = cluster.call(Method::POST, asked, &path, Some(body.clone())).await;
-        let is_done = matches!(status, 200 | 202) && answer["id"] == id;
-        let comes_again = matches!(status, 503 | 504) || answer["code"] == "unsafe_change";
-        assert!(is_done || comes_again, "{status} {answer}");
+        let (status, response) = cluster.call(Method::POST, requested, &path, Some(body.clone())).await;
+        let is_done = matches!(status, 200 | 202) && response["id"] == id;
+        let comes_again = matches!(status, 503 | 504) || response["code"] == "unsafe_change";
+        assert!(is_done || comes_again, "{status} {response}");
         (status == wanted).then_some(())
     })
     .await;
 }
 
 /// Replaces a member with a running member.
-pub async fn replace(cluster: &Cluster, asked: u64, remove: u64, add: (u64, &str)) {
-    ask(cluster, asked, remove, add, "60s", 200).await;
+pub async fn replace(cluster: &Cluster, requested: u64, remove: u64, add: (u64, &str)) {
+    ask(cluster, requested, remove, add, "60s", 200).await;
 }
 
 /// Starts a replacement with a member that is not running yet.
-async fn begin_to_replace(cluster: &Cluster, asked: u64, remove: u64, add: (u64, &str)) {
-    ask(cluster, asked, remove, add, "1s", 202).await;
+async fn begin_to_replace(cluster: &Cluster, requested: u64, remove: u64, add: (u64, &str)) {
+    ask(cluster, requested, remove, add, "1s", 202).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -40,13 +40,13 @@ async fn replacement_uses_one_joint_change() {
     let writers = Writers::start_slow(&[cluster.url(leader % 3 + 1)], 8, "w", Duration::from_millis(5));
     writers.progress(50).await;
     // Replace the leader through a follower.
-    let asked = leader % 3 + 1;
+    let requested = leader % 3 + 1;
     let peer_url = cluster.joiner(Some(7)).peer_url.clone();
     cluster.node(7).start();
-    replace(&cluster, asked, leader, (7, &peer_url)).await;
+    replace(&cluster, requested, leader, (7, &peer_url)).await;
     let mut wanted: Vec<u64> = (1..=3).filter(|&id| id != leader).collect();
     wanted.push(7);
-    voters_are(&cluster, asked, &wanted).await;
+    voters_are(&cluster, requested, &wanted).await;
     assert_eq!(cluster.node(leader).ended(SOON).await.code(), Some(1));
     cluster.ready(7).await;
     let record = writers.stop().await;
@@ -64,17 +64,17 @@ async fn replacement_uses_one_joint_change() {
 async fn acknowledged_writes_survive_replacing_the_leader_and_killing_its_successor() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
-    let (asked, dies) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let (requested, dies) = (leader % 3 + 1, (leader + 1) % 3 + 1);
     let peer_url = cluster.joiner(Some(7)).peer_url.clone();
-    let writers = Writers::start(&[cluster.url(asked)], 16, "w");
+    let writers = Writers::start(&[cluster.url(requested)], 16, "w");
     writers.progress(100).await;
     cluster.node(7).start();
-    replace(&cluster, asked, leader, (7, &peer_url)).await;
-    let mut voters = [asked, dies, 7];
+    replace(&cluster, requested, leader, (7, &peer_url)).await;
+    let mut voters = [requested, dies, 7];
     voters.sort_unstable();
-    voters_are(&cluster, asked, &voters).await;
+    voters_are(&cluster, requested, &voters).await;
     // Earlier writes now have a majority only with the new member or the leader that is killed next.
-    cluster.have_lead(asked, dies).await;
+    cluster.have_lead(requested, dies).await;
     writers.progress(100).await;
     cluster.node(dies).kill();
     writers.progress(100).await;
@@ -82,7 +82,7 @@ async fn acknowledged_writes_survive_replacing_the_leader_and_killing_its_succes
     assert!(record.unknown.is_empty(), "{:?}", record.unknown.first());
     assert!(record.refused.is_empty(), "{:?}", record.refused.first());
     assert_eq!(cluster.node(leader).ended(SOON).await.code(), Some(1));
-    for id in [asked, 7] {
+    for id in [requested, 7] {
         check(&cluster, id, "w", &record).await;
     }
     cluster.node(dies).start();
@@ -151,8 +151,8 @@ async fn member_cannot_replace_two_members() {
     begin_to_replace(&cluster, leader, first, (4, &peer_url)).await;
     let body = json!({ "remove": second, "add": { "id": 4, "peer_url": peer_url } });
     for on in [leader, second] {
-        let (status, answer) = cluster.call(Method::POST, on, "/members/replace", Some(body.clone())).await;
-        assert_eq!((status, &answer["code"]), (409, &json!("change_in_progress")), "{answer}");
+        let (status, response) = cluster.call(Method::POST, on, "/members/replace", Some(body.clone())).await;
+        assert_eq!((status, &response["code"]), (409, &json!("change_in_progress")), "{response}");
     }
     cluster.node(4).start();
     replace(&cluster, leader, first, (4, &peer_url)).await;
@@ -172,21 +172,21 @@ async fn member_cannot_be_replaced_by_two_members() {
     };
     // Retry both requests after a timeout.
     let at = eventually("one accepted and one rejected replacement", SOON, async || {
-        let answers = tokio::join!(replace(&newcomers[0]), replace(&newcomers[1]));
-        let answers = [answers.0, answers.1];
-        let at = answers.iter().position(|(status, _)| *status == 202)?;
-        let (status, refused) = &answers[1 - at];
-        assert_ne!(*status, 202, "both were accepted: {refused}");
+        let responses = tokio::join!(replace(&newcomers[0]), replace(&newcomers[1]));
+        let responses = [responses.0, responses.1];
+        let at = responses.iter().position(|(status, _)| *status == 202)?;
+        let (status, rejected) = &responses[1 - at];
+        assert_ne!(*status, 202, "both were accepted: {rejected}");
         let advice = format!("DELETE /members/{}", newcomers[at].0);
-        let is_advised = refused["code"] == "change_in_progress" && refused["detail"].as_str()?.contains(&advice);
+        let is_advised = rejected["code"] == "change_in_progress" && rejected["detail"].as_str()?.contains(&advice);
         is_advised.then_some(at)
     })
     .await;
     let (taken, (other, peer_url)) = (newcomers[at].0, &newcomers[1 - at]);
 
     // Cancelling the pending replacement allows the other request.
-    let (status, answer) = cluster.call(Method::DELETE, leader, &format!("/members/{taken}"), None).await;
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = cluster.call(Method::DELETE, leader, &format!("/members/{taken}"), None).await;
+    assert_eq!(status, 200, "{response}");
     begin_to_replace(&cluster, leader, gone, (*other, peer_url)).await;
     cluster.node(*other).start();
     let mut wanted: Vec<u64> = (1..=3).filter(|&id| id != gone).collect();
@@ -206,9 +206,9 @@ async fn existing_voter_cannot_replace_two_members() {
     let replace = async |remove: u64| {
         let body = json!({ "remove": remove, "add": { "id": 7, "peer_url": peer_url } });
         eventually("a response to the replacement", SOON, async || {
-            let answered = cluster.call(Method::POST, leader, "/members/replace", Some(body.clone())).await;
+            let responded = cluster.call(Method::POST, leader, "/members/replace", Some(body.clone())).await;
             // A peer can be briefly unresponsive.
-            (answered.1["code"] != "unsafe_change").then_some(answered)
+            (responded.1["code"] != "unsafe_change").then_some(responded)
         })
         .await
     };
@@ -228,8 +228,8 @@ async fn initial_voter_cannot_be_a_replacement() {
     let peer_url = cluster.nodes[2].peer_url.clone();
     for add in [json!({ "id": 3, "peer_url": peer_url }), json!({ "peer_url": peer_url })] {
         let body = json!({ "remove": 2, "add": add });
-        let (status, answer) = cluster.call(Method::POST, 1, "/members/replace", Some(body)).await;
-        assert_eq!((status, &answer["code"]), (409, &json!("member_exists")), "{answer}");
+        let (status, response) = cluster.call(Method::POST, 1, "/members/replace", Some(body)).await;
+        assert_eq!((status, &response["code"]), (409, &json!("member_exists")), "{response}");
     }
     voters_are(&cluster, 1, &[1, 2, 3]).await;
 }

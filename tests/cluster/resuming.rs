@@ -69,11 +69,11 @@ impl Form {
 
 /// Watches all keys after revision `last` until the stream closes or [`END`] arrives. A truncated message is ignored.
 async fn follow(form: Form, url: String, last: u64, seen_upto: Arc<AtomicU64>) -> Changes {
-    let mut answer = form.request(&url, last).send().await.unwrap();
-    assert_eq!(answer.status(), 200);
+    let mut response = form.request(&url, last).send().await.unwrap();
+    assert_eq!(response.status(), 200);
     let (mut bytes, mut changes) = (Vec::new(), Vec::new());
-    while let Ok(Some(piece)) = answer.chunk().await {
-        bytes.extend_from_slice(&piece);
+    while let Ok(Some(chunk)) = response.chunk().await {
+        bytes.extend_from_slice(&chunk);
         let delimiter = form.delimiter().as_bytes();
         while let Some(at) = bytes.windows(delimiter.len()).position(|found| found == delimiter) {
             let message = bytes.drain(..at + delimiter.len()).take(at).collect();
@@ -253,7 +253,7 @@ async fn list_pages_share_one_revision_across_members_writes_and_crashes() {
         eventually("writes", SOON, async || (rounds.load(Ordering::Relaxed) >= goal).then_some(())).await;
     };
     progress().await;
-    let mut asked = [second, third, second, first].into_iter();
+    let mut requested = [second, third, second, first].into_iter();
     let mut turn = 0;
     while let Some(token) = next {
         turn += 1;
@@ -266,7 +266,7 @@ async fn list_pages_share_one_revision_across_members_writes_and_crashes() {
             }
             _ => {}
         }
-        let id = asked.next().expect("five pages");
+        let id = requested.next().expect("five pages");
         let (kvs, of, after) = page(&cluster, id, "", Some(&token)).await;
         assert_eq!(of, revision, "the page from member {id}");
         ascending.extend(kvs);
@@ -304,8 +304,8 @@ async fn event_source_waits_for_a_leader_and_ndjson_watch_fails() {
     }
     let url = cluster.url(*left);
     let lines = client().get(format!("{url}/v1/watch?key=a&timeout=100ms"));
-    let refused = lines.header("accept", "application/x-ndjson").send().await.unwrap();
-    assert!(refused.status().is_server_error(), "{refused:?}");
+    let rejected = lines.header("accept", "application/x-ndjson").send().await.unwrap();
+    assert!(rejected.status().is_server_error(), "{rejected:?}");
     // Errors that need no leader are returned immediately.
     for (query, header, status) in [("", "", 400), ("key=a&kye=b", "", 400), ("key=a", "http://evil.example", 403)] {
         let mut request = client().get(format!("{url}/v1/watch?{query}"));
@@ -329,8 +329,8 @@ async fn event_source_waits_for_a_leader_and_ndjson_watch_fails() {
     let mut read_until = async |wanted: &str| {
         let reading = async {
             while !text.contains(wanted) {
-                let piece = watch.chunk().await.unwrap().expect("the stream stays open");
-                text.push_str(&String::from_utf8_lossy(&piece));
+                let chunk = watch.chunk().await.unwrap().expect("the stream stays open");
+                text.push_str(&String::from_utf8_lossy(&chunk));
             }
         };
         assert!(tokio::time::timeout(SOON, reading).await.is_ok(), "{wanted} did not arrive");

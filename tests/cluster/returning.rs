@@ -12,10 +12,10 @@ async fn all_but_one_replaced() -> Cluster {
     let mut cluster = Cluster::start(Setup::of(3).set("raft.snapshot_entries=50").set("raft.keep_entries=5")).await;
     assert!(cluster.put(1, "before", "v").await.unwrap().is_success());
     cluster.node(1).kill();
-    for (old, new, asked) in [(2, 4, 3), (3, 5, 4)] {
+    for (old, new, requested) in [(2, 4, 3), (3, 5, 4)] {
         let peer_url = cluster.joiner(Some(new)).peer_url.clone();
         cluster.node(new).start();
-        replace(&cluster, asked, old, (new, &peer_url)).await;
+        replace(&cluster, requested, old, (new, &peer_url)).await;
         voters_are(&cluster, new, &if new == 4 { [1, 3, 4] } else { [1, 4, 5] }).await;
         assert_eq!(cluster.node(old).ended(SOON).await.code(), Some(1));
     }
@@ -58,8 +58,8 @@ async fn removed_member_records_its_removal_on_disk() {
     let mut cluster = Cluster::start(Setup::of(3)).await;
     let leader = cluster.leader().await;
     let gone = leader % 3 + 1;
-    let (status, answer) = remove(&cluster, leader, gone).await;
-    assert_eq!(status, 200, "{answer}");
+    let (status, response) = remove(&cluster, leader, gone).await;
+    assert_eq!(status, 200, "{response}");
     assert_eq!(cluster.node(gone).ended(SOON).await.code(), Some(1));
     for node in &mut cluster.nodes {
         node.kill();
@@ -76,10 +76,10 @@ async fn removed_member_records_its_removal_on_disk() {
 async fn manually_added_id_is_bound_to_its_peer_url() {
     let mut cluster = Cluster::start(Setup::of(1)).await;
     let peer_url = cluster.joiner(Some(2)).peer_url.clone();
-    let (status, answer) = cluster
+    let (status, response) = cluster
         .call(Method::POST, 1, "/members", Some(json!({ "id": 2, "peer_url": peer_url })))
         .await;
-    assert_eq!(status, 201, "{answer}");
+    assert_eq!(status, 201, "{response}");
     // A process with this ID and another address is rejected both at registration and on the peer port.
     let impostor = cluster.joiner(Some(2));
     impostor.start();

@@ -39,10 +39,10 @@ impl SmallDisk {
     pub fn fill(&self, leave: u64) {
         let path = self.0.join(FILLER);
         let mut file = std::fs::OpenOptions::new().create(true).append(true).open(path).unwrap();
-        let piece = vec![1; 64 << 10];
+        let chunk = vec![1; 64 << 10];
         while self.free_bytes() > leave {
-            let wanted = (self.free_bytes() - leave).min(piece.len() as u64) as usize;
-            if file.write(&piece[..wanted]).is_err() {
+            let wanted = (self.free_bytes() - leave).min(chunk.len() as u64) as usize;
+            if file.write(&chunk[..wanted]).is_err() {
                 return;
             }
         }

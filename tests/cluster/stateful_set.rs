@@ -134,11 +134,11 @@ impl Pods {
             if child.try_wait().unwrap().is_some() {
                 panic!("metcd-{ordinal} ended: {}", std::fs::read_to_string(&log).unwrap_or_default());
             }
-            let answer = self.cluster.http.get(format!("{url}/readyz")).send().await.ok()?;
-            answer
+            let response = self.cluster.http.get(format!("{url}/readyz")).send().await.ok()?;
+            response
                 .status()
                 .is_success()
-                .then(|| answer.headers()["metcd-member"].to_str().unwrap().parse().unwrap())
+                .then(|| response.headers()["metcd-member"].to_str().unwrap().parse().unwrap())
         });
         ready.await
     }

@@ -11,9 +11,9 @@ use tokio::time::timeout;
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::load::{Writers, check};
 
-async fn code_of(answer: reqwest::Response) -> (u16, String, String) {
-    let status = answer.status().as_u16();
-    let body: Value = answer.json().await.unwrap_or(Value::Null);
+async fn code_of(response: reqwest::Response) -> (u16, String, String) {
+    let status = response.status().as_u16();
+    let body: Value = response.json().await.unwrap_or(Value::Null);
     let text = |name: &str| body[name].as_str().unwrap_or_default().to_owned();
     (status, text("code"), text("outcome"))
 }
@@ -95,10 +95,10 @@ async fn rule_30_both_listeners_limit_header_time_and_connections() {
     let (client_port, peer_port) = (cluster.node(1).client_port, cluster.node(1).peer_port);
     for port in [client_port, peer_port] {
         for half in ["", "POST /raft HTTP/1.1\r\nhost: loc", "PRI * HTTP/2.0\r\n"] {
-            let answer = said_until_closed(port, half).await;
+            let response = said_until_closed(port, half).await;
             assert!(
-                answer.starts_with("HTTP/1.1 408 ") && answer.contains("request_timeout"),
-                "port {port}, {half:?}: {answer}"
+                response.starts_with("HTTP/1.1 408 ") && response.contains("request_timeout"),
+                "port {port}, {half:?}: {response}"
             );
         }
         // Each connection stays open after its response. The harness holds one or two more.
@@ -107,14 +107,14 @@ async fn rule_30_both_listeners_limit_header_time_and_connections() {
             let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
             // The server may have closed the connection already.
             let _ = stream.write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
-            let mut answer = [0; 12];
-            let read = timeout(SOON, stream.read_exact(&mut answer)).await.unwrap();
+            let mut response = [0; 12];
+            let read = timeout(SOON, stream.read_exact(&mut response)).await.unwrap();
             // The request can miss the header timeout on a busy machine.
-            if read.is_err() || &answer == b"HTTP/1.1 408" {
+            if read.is_err() || &response == b"HTTP/1.1 408" {
                 continue;
             }
             open.push(stream);
-            if &answer == b"HTTP/1.1 429" {
+            if &response == b"HTTP/1.1 429" {
                 break;
             }
         }
@@ -133,12 +133,12 @@ async fn rule_30_both_listeners_limit_header_time_and_connections() {
 async fn said_until_closed(port: u16, sent: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     stream.write_all(sent.as_bytes()).await.unwrap();
-    let mut answer = String::new();
+    let mut response = String::new();
     // Ignore a reset after the response.
-    let _ = timeout(SOON, stream.read_to_string(&mut answer))
+    let _ = timeout(SOON, stream.read_to_string(&mut response))
         .await
         .expect("the connection is closed");
-    answer
+    response
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -275,8 +275,8 @@ async fn rule_24_a_member_that_can_send_and_cannot_be_reached_does_not_count_as_
             .then_some(())
     })
     .await;
-    let (status, answer) = cluster.call(Method::DELETE, leader, &format!("/members/{other}"), None).await;
-    assert_eq!((status, &answer["code"]), (409, &"unsafe_change".into()), "{answer}");
+    let (status, response) = cluster.call(Method::DELETE, leader, &format!("/members/{other}"), None).await;
+    assert_eq!((status, &response["code"]), (409, &"unsafe_change".into()), "{response}");
     cluster.links.heal();
     cluster.same_content(&cluster.ids()).await;
 }
@@ -328,8 +328,8 @@ async fn rule_27_garbage_and_invalid_senders_have_no_effect() {
                 // The server is allowed to close the connection early.
                 let _ = stream.write_all(&garbage).await;
                 let _ = stream.shutdown().await;
-                let mut answer = Vec::new();
-                let _ = tokio::time::timeout(Duration::from_secs(2), stream.read_to_end(&mut answer)).await;
+                let mut response = Vec::new();
+                let _ = tokio::time::timeout(Duration::from_secs(2), stream.read_to_end(&mut response)).await;
             }
         }
         for (addressing, wanted) in forged.iter().chain(&forged) {

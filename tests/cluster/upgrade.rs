@@ -263,11 +263,11 @@ async fn feature_level_rises_with_the_last_member_and_excludes_older_binaries() 
     load.progress(100).await;
 
     // An older binary cannot join either. It logs the reason and exits.
-    let joiner = cluster.joiner(Some(4));
-    joiner.run_as(own);
-    joiner.start();
-    assert!(!joiner.ended(SOON).await.success());
-    let log = joiner.log_text();
+    let joining = cluster.joiner(Some(4));
+    joining.run_as(own);
+    joining.start();
+    assert!(!joining.ended(SOON).await.success());
+    let log = joining.log_text();
     assert!(log.contains(&format!("has feature level {}", first + 1)), "{log}");
     let acknowledged = load.end().await;
     for id in [1, 2, 3] {

@@ -34,16 +34,16 @@ pub async fn ask(cluster: &Cluster, id: u64, who: &str, request: &str, body: &Va
         sent = sent.header("accept", "application/x-ndjson");
     }
     match sent.send().await {
-        Ok(answer) => (answer.status().as_u16(), answer.json().await.unwrap_or(Value::Null)),
+        Ok(response) => (response.status().as_u16(), response.json().await.unwrap_or(Value::Null)),
         Err(error) => (0, Value::String(error.to_string())),
     }
 }
 
 /// Sends an administrative request to member 1.
 pub async fn admin(cluster: &Cluster, root: &str, request: &str, body: Value) -> Value {
-    let (status, answer) = ask(cluster, 1, root, request, &body).await;
-    assert!((200..300).contains(&status), "{request}: {status} {answer}");
-    answer
+    let (status, response) = ask(cluster, 1, root, request, &body).await;
+    assert!((200..300).contains(&status), "{request}: {status} {response}");
+    response
 }
 
 pub async fn token(cluster: &Cluster, root: &str, user: &str) -> String {
@@ -65,10 +65,10 @@ async fn auth_requests_wait_for_the_last_initial_member() {
     cluster.ready(1).await;
     let late = json!({ "permissions": [] });
     eventually("the error not_ready", SOON, async || {
-        let (status, refusal) = ask(&cluster, 1, "", "PUT /v1/auth/roles/late?timeout=1s", &late).await;
+        let (status, rejection) = ask(&cluster, 1, "", "PUT /v1/auth/roles/late?timeout=1s", &late).await;
         // There may be an election.
-        assert!(matches!(status, 503 | 504), "{status} {refusal}");
-        (refusal["code"] == "not_ready").then_some(())
+        assert!(matches!(status, 503 | 504), "{status} {rejection}");
+        (rejection["code"] == "not_ready").then_some(())
     })
     .await;
     cluster.node(3).start();
@@ -92,13 +92,13 @@ async fn cluster_led_by_others() -> Cluster {
 
 /// Sends requests to the partitioned member, then heals the partition. The member must catch up before it decides.
 async fn ask_who_lags(cluster: &Cluster, cases: &[Case<'_>]) {
-    let answers = join_all(cases.iter().map(|(who, request, body, _)| ask(cluster, BEHIND, who, request, body)));
-    let (answers, ()) = tokio::join!(answers, async {
+    let responses = join_all(cases.iter().map(|(who, request, body, _)| ask(cluster, BEHIND, who, request, body)));
+    let (responses, ()) = tokio::join!(responses, async {
         tokio::time::sleep(LAG).await;
         cluster.links.heal();
     });
-    for ((who, request, _, expected), (status, answer)) in cases.iter().zip(&answers) {
-        assert_eq!(status, expected, "{request} by {who:?}: {answer}");
+    for ((who, request, _, expected), (status, response)) in cases.iter().zip(&responses) {
+        assert_eq!(status, expected, "{request} by {who:?}: {response}");
     }
 }
 
@@ -206,9 +206,9 @@ async fn joining_member_serves_no_request_before_it_has_the_auth_state() {
     node.add_args(&["--set", &format!("cluster.join_token_file={}", file.display())]);
     node.start();
     let status = async || {
-        let (status, answer) = ask(&cluster, newcomer, "", "GET /status", &Value::Null).await;
-        assert!([0, 401, 503].contains(&status), "{status} {answer}");
-        (status, answer["detail"].as_str().unwrap_or_default().to_owned())
+        let (status, response) = ask(&cluster, newcomer, "", "GET /status", &Value::Null).await;
+        assert!([0, 401, 503].contains(&status), "{status} {response}");
+        (status, response["detail"].as_str().unwrap_or_default().to_owned())
     };
     eventually("the joining member to wait for the auth state", SOON, async || {
         status().await.1.contains("has not loaded the users yet").then_some(())

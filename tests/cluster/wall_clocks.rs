@@ -12,8 +12,8 @@ const LEASE: Duration = Duration::from_secs(4);
 
 /// Returns the year in a member's `Date` header.
 async fn year(cluster: &Cluster, id: u64) -> u32 {
-    let answer = cluster.http.get(format!("{}/livez", cluster.url(id))).send().await.unwrap();
-    let date = answer.headers()["date"].to_str().unwrap();
+    let response = cluster.http.get(format!("{}/livez", cluster.url(id))).send().await.unwrap();
+    let date = response.headers()["date"].to_str().unwrap();
     let year = date.split(' ').nth(3).unwrap_or_else(|| panic!("{date}"));
     year.parse().unwrap_or_else(|error| panic!("{date}: {error}"))
 }
@@ -48,9 +48,9 @@ async fn ends_whole(cluster: &Cluster, key: &str, begun: Instant) {
 /// Sends a PUT with a fixed idempotency key and returns whether the response is a replay.
 async fn is_replayed(cluster: &Cluster, id: u64) -> bool {
     let put = cluster.http.put(format!("{}/once", cluster.url(id)));
-    let answer = put.header("idempotency-key", "once").body("v").send().await.unwrap();
-    assert_eq!(answer.status(), 201, "every retry returns the first response");
-    answer.headers().contains_key("idempotent-replayed")
+    let response = put.header("idempotency-key", "once").body("v").send().await.unwrap();
+    assert_eq!(response.status(), 201, "every retry returns the first response");
+    response.headers().contains_key("idempotent-replayed")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,11 +86,11 @@ async fn wall_clock_jumps_do_not_affect_leases_or_idempotency() {
         let key = key.replace(' ', "-");
         cluster.have_lead(2, from).await;
         let mut begun = grant(&cluster, &key).await;
-        let asked = Instant::now();
+        let requested = Instant::now();
         cluster.have_lead(2, to).await;
         // Otherwise the lease expired under the previous leader.
         if cluster.get(2, &key).await.0 == 200 {
-            begun = asked;
+            begun = requested;
         }
         ends_whole(&cluster, &key, begun).await;
     }

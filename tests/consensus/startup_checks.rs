@@ -34,35 +34,35 @@ fn applied(index: u64, term: u64) -> LogPosition {
 
 #[test]
 fn rule_7_state_ahead_of_the_log_is_rejected() {
-    let refused = start(options(1, 1), &disk(), applied(6, 3)).err();
+    let rejected = start(options(1, 1), &disk(), applied(6, 3)).err();
     assert!(
-        matches!(refused, Some(StartError::StateAhead { applied: 6, last: 5 })),
-        "{refused:?}"
+        matches!(rejected, Some(StartError::StateAhead { applied: 6, last: 5 })),
+        "{rejected:?}"
     );
 }
 
 #[test]
 fn rule_7_state_before_the_log_start_is_rejected() {
-    let refused = start(options(1, 1), &disk(), applied(0, 0)).err();
+    let rejected = start(options(1, 1), &disk(), applied(0, 0)).err();
     assert!(
-        matches!(refused, Some(StartError::StateBehind { applied: 0, start: 1 })),
-        "{refused:?}"
+        matches!(rejected, Some(StartError::StateBehind { applied: 0, start: 1 })),
+        "{rejected:?}"
     );
 }
 
 #[test]
 fn rule_7_state_with_another_history_is_rejected() {
-    let refused = start(options(1, 1), &disk(), applied(4, 2)).err();
+    let rejected = start(options(1, 1), &disk(), applied(4, 2)).err();
     assert!(
         matches!(
-            refused,
+            rejected,
             Some(StartError::TermMismatch {
                 index: 4,
                 state_term: 2,
                 log_term: 3
             })
         ),
-        "{refused:?}"
+        "{rejected:?}"
     );
 }
 
@@ -87,17 +87,17 @@ fn rule_9_member_that_lost_acknowledged_entries_does_not_participate() {
     cluster.restart(3);
     cluster.tick(1);
     assert!(cluster.member(3).core.has_lost_log());
-    let answers = [
+    let responses = [
         MessageType::MsgAppendResponse,
         MessageType::MsgRequestVoteResponse,
         MessageType::MsgRequestPreVoteResponse,
         MessageType::MsgRequestPreVote,
     ];
-    let said = |cluster: &Cluster| answers.iter().map(|&kind| cluster.sent_by(3, kind).len()).sum::<usize>();
-    let before = said(&cluster);
+    let reported = |cluster: &Cluster| responses.iter().map(|&kind| cluster.sent_by(3, kind).len()).sum::<usize>();
+    let before = reported(&cluster);
     // If member 2 lacked the entries that 1 and 3 committed, a vote from 3 would lose them.
     cluster.isolate(1);
     cluster.tick(5 * ELECTION_TICKS);
     assert!(!cluster.member(2).core.is_leader());
-    assert_eq!(said(&cluster), before, "no vote, no acknowledgement, no campaign");
+    assert_eq!(reported(&cluster), before, "no vote, no acknowledgement, no campaign");
 }

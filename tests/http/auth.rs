@@ -44,9 +44,9 @@ impl Guarded {
     }
 
     fn root(&self, request: &str, body: &str) -> Answer {
-        let answer = self.send(&self.root, request, body);
-        assert!(answer.status < 300, "{request}: {answer:?}");
-        answer
+        let response = self.send(&self.root, request, body);
+        assert!(response.status < 300, "{request}: {response:?}");
+        response
     }
 
     /// Creates a user with its own role and returns a token.
@@ -67,9 +67,9 @@ impl Guarded {
     }
 }
 
-fn token(answer: &Answer) -> String {
-    assert_eq!(answer.status, 201, "{answer:?}");
-    answer.json()["token"].as_str().unwrap().to_owned()
+fn token(response: &Answer) -> String {
+    assert_eq!(response.status, 201, "{response:?}");
+    response.json()["token"].as_str().unwrap().to_owned()
 }
 
 #[test]
@@ -87,8 +87,8 @@ fn token_authenticates_only_as_bearer_or_basic_password() {
         ("Bearer".to_owned(), 401),
         (basic("root:"), 401),
     ] {
-        let answer = server.send("GET", "/hello", &[("Authorization", &authorization)], b"");
-        assert_eq!(answer.status, status, "{authorization}: {answer:?}");
+        let response = server.send("GET", "/hello", &[("Authorization", &authorization)], b"");
+        assert_eq!(response.status, status, "{authorization}: {response:?}");
     }
     // A common mistake: the scheme is missing.
     let bare = server.send("GET", "/hello", &[("Authorization", &guarded.root)], b"");
@@ -122,10 +122,10 @@ fn password_authenticates_until_it_is_changed() {
     let put_as = |password: &str| server.send("PUT", "/a/1", &[("Authorization", &basic(password))], b"x").status;
 
     guarded.user("bob", &json!([]));
-    let answer = guarded.root("PATCH /v1/auth/users/alice", &set("correct horse"));
+    let response = guarded.root("PATCH /v1/auth/users/alice", &set("correct horse"));
     assert!(
-        !answer.text().contains("argon") && !answer.text().contains("password"),
-        "{answer:?}"
+        !response.text().contains("argon") && !response.text().contains("password"),
+        "{response:?}"
     );
     assert!(!guarded.root("GET /v1/auth/users", "").text().contains("argon"));
     // The second request uses the cache.
@@ -138,14 +138,14 @@ fn password_authenticates_until_it_is_changed() {
     let session = self::token(&made);
     assert_eq!(guarded.send(&session, "GET /a/1", "").status, 200);
     // A wrong password, a user without a password and an unknown user get the same response.
-    let refused = [("alice", "battery staple"), ("bob", "battery staple"), ("carol", "battery staple")];
-    let refused = refused.map(|(user, password)| login(user, password));
-    refused[0].refused(401, "unauthenticated");
+    let rejected = [("alice", "battery staple"), ("bob", "battery staple"), ("carol", "battery staple")];
+    let rejected = rejected.map(|(user, password)| login(user, password));
+    rejected[0].refused(401, "unauthenticated");
     assert!(
-        refused
+        rejected
             .iter()
-            .all(|answer| (answer.status, answer.text()) == (401, refused[0].text())),
-        "{refused:?}"
+            .all(|response| (response.status, response.text()) == (401, rejected[0].text())),
+        "{rejected:?}"
     );
 
     login("alice", &"x".repeat(20_000)).refused(400, "invalid_request");
@@ -186,9 +186,9 @@ fn etcd_logins_share_a_token_while_it_is_valid() {
     guarded.root("PUT /v1/auth/users/alice", r#"{"password":"correct horse"}"#);
     let sign_in = |password: &str| server.post("/v3/auth/authenticate", &json!({"name": "alice", "password": password}));
     let shared = || {
-        let answer = sign_in("correct horse");
-        assert_eq!(answer.status, 200, "{answer:?}");
-        answer.json()["token"].as_str().unwrap().to_owned()
+        let response = sign_in("correct horse");
+        assert_eq!(response.status, 200, "{response:?}");
+        response.json()["token"].as_str().unwrap().to_owned()
     };
     let is_known = |token: &str| guarded.send(token, "GET /v1/auth/me", "").status == 200;
 
@@ -254,9 +254,9 @@ fn all_routes_except_the_public_ones_require_credentials() {
             let reads = ["get", "head"].contains(&method.as_str());
             for query in ["", "?consistency=serializable"] {
                 let request = format!("{} {concrete}{query}", method.to_uppercase());
-                let answer = guarded.send("", &request, "{}");
+                let response = guarded.send("", &request, "{}");
                 let is_open = reads && OPEN.contains(&path.as_str()) || path == "/v1/auth/login";
-                assert_eq!(answer.status == 401, !is_open, "{request}: {answer:?}");
+                assert_eq!(response.status == 401, !is_open, "{request}: {response:?}");
                 closed += usize::from(!is_open);
             }
         }
@@ -264,10 +264,10 @@ fn all_routes_except_the_public_ones_require_credentials() {
     assert!(closed > 80, "{closed}");
     // Responses before authentication do not reveal the revision.
     for (request, status) in [("OPTIONS /a", 204), ("PATCH /a", 405), ("GET /a?x=%zz", 400), ("GET /%zz", 400)] {
-        let answers = ["", &guarded.root].map(|token| guarded.send(token, request, ""));
-        assert_eq!(answers.each_ref().map(|answer| answer.status), [status; 2], "{request}");
+        let responses = ["", &guarded.root].map(|token| guarded.send(token, request, ""));
+        assert_eq!(responses.each_ref().map(|response| response.status), [status; 2], "{request}");
         assert_eq!(
-            answers.map(|answer| answer.header("metcd-revision").is_empty()),
+            responses.map(|response| response.header("metcd-revision").is_empty()),
             [true, false],
             "{request}"
         );
@@ -340,21 +340,24 @@ fn permissions_must_cover_the_whole_range_and_errors_reveal_nothing() {
         ),
     ];
     for (request, body, status) in cases {
-        let answer = guarded.send(&both, request, &body);
-        assert_eq!(answer.status, status, "{request} {body}: {answer:?}");
+        let response = guarded.send(&both, request, &body);
+        assert_eq!(response.status, status, "{request} {body}: {response:?}");
         if status == 403 {
-            answer.refused(403, "permission_denied");
-            assert!(!answer.text().contains("secret") && !answer.text().contains("root\""), "{answer:?}");
+            response.refused(403, "permission_denied");
+            assert!(
+                !response.text().contains("secret") && !response.text().contains("root\""),
+                "{response:?}"
+            );
             if !request.starts_with("GET") {
-                assert_eq!(answer.json()["outcome"], "not_applied", "{request}");
+                assert_eq!(response.json()["outcome"], "not_applied", "{request}");
             }
         }
     }
     let page = guarded.root("GET /v1/kv?limit=1", "").json();
     let next = page["next"].as_str().unwrap();
     for (range, status) in [("", 403), ("prefix=a/&", 400)] {
-        let answer = guarded.send(&both, &format!("GET /v1/kv?{range}limit=1&after={next}"), "");
-        assert_eq!(answer.status, status, "page token of another user: {answer:?}");
+        let response = guarded.send(&both, &format!("GET /v1/kv?{range}limit=1&after={next}"), "");
+        assert_eq!(response.status, status, "page token of another user: {response:?}");
     }
     assert_eq!(guarded.send_with(&both, "PUT /blind/1", &[("If-None-Match", "*")], "x").status, 403);
     assert_eq!(guarded.root("GET /v1/hash", "").json(), before, "nothing was changed");
@@ -385,8 +388,8 @@ fn revocation_takes_effect_immediately() {
     guarded.root("PUT /v1/auth/users/anonymous", r#"{"roles":["of-alice"]}"#);
     let used = [("Idempotency-Key", "everybody's")];
     for who in ["", &alice[..], &bob[..]] {
-        let answer = guarded.send_with(who, "PUT /a/4", &used, "x");
-        assert_eq!(answer.header("idempotent-replayed"), "", "{who}: {}", answer.text());
+        let response = guarded.send_with(who, "PUT /a/4", &used, "x");
+        assert_eq!(response.header("idempotent-replayed"), "", "{who}: {}", response.text());
     }
     guarded.root("DELETE /v1/auth/users/anonymous", "");
 
@@ -478,9 +481,9 @@ fn long_poll_checks_permissions_when_it_ends() {
         wait_until(|| guarded.root("GET /status", "").json()["watchers"] == 1 || begun.elapsed() > wait);
         guarded.root("PUT /v1/auth/roles/of-alice", "{}");
         let is_in_time = begun.elapsed() < wait;
-        let answer = waiting.finish(false);
+        let response = waiting.finish(false);
         if is_in_time {
-            return answer.refused(403, "permission_denied");
+            return response.refused(403, "permission_denied");
         }
     }
 }
@@ -510,9 +513,9 @@ fn inaccessible_lease_is_reported_as_missing() {
             assert_eq!(guarded.send(&alice, &format!("PUT /a/1?lease={id}"), "x").status, 201);
         }
         for ((request, body), unknown) in requests(&id).into_iter().zip(&unknown) {
-            let answer = guarded.send(&bob, &request, body);
-            answer.refused(404, "lease_not_found");
-            assert_eq!(answer.text().replace(&format!("lease {id} "), "lease ID "), *unknown, "{request}");
+            let response = guarded.send(&bob, &request, body);
+            response.refused(404, "lease_not_found");
+            assert_eq!(response.text().replace(&format!("lease {id} "), "lease ID "), *unknown, "{request}");
         }
     }
     // Failing conditions and other errors do not reveal the difference either.
@@ -531,7 +534,7 @@ fn inaccessible_lease_is_reported_as_missing() {
             let two = format!(r#"{{"then":[{},{}]}}"#, put("998"), put(id).replace("there", "else"));
             let txns = [not_run, two].map(|txn| guarded.send(&bob, "POST /v1/txn", &txn));
             [&failing, &reused, &txns[0], &txns[1]]
-                .map(|answer| (answer.status, answer.text().replace(&format!("lease {id} "), "lease ID ")))
+                .map(|response| (response.status, response.text().replace(&format!("lease {id} "), "lease ID ")))
         });
         assert_eq!(foreign, unknown);
         assert_eq!(foreign[0].0, 404, "{foreign:?}");
@@ -607,11 +610,11 @@ fn check_route_lists_missing_permissions() {
     let guarded = Guarded::start();
     let alice = guarded.user("alice", &json!([{"access": "read", "prefix": "a/"}]));
     let missing = |token: &str, body: &str| {
-        let answer = guarded.send(token, "POST /v1/auth/check", body);
-        assert_eq!(answer.status, 200, "{body}: {answer:?}");
-        let answer = answer.json();
-        assert_eq!(answer["allowed"], answer["missing"] == json!([]), "{answer}");
-        answer["missing"].clone()
+        let response = guarded.send(token, "POST /v1/auth/check", body);
+        assert_eq!(response.status, 200, "{body}: {response:?}");
+        let response = response.json();
+        assert_eq!(response["allowed"], response["missing"] == json!([]), "{response}");
+        response["missing"].clone()
     };
     assert_eq!(missing(&alice, r#"{"access":"read","key":"a/1"}"#), json!([]));
     let write = json!([{"access": "write", "prefix": "a/"}]);

@@ -41,8 +41,8 @@ fn folder_pages_share_one_revision() {
         (&"a/c".into(), &json!([{"key_base64": "YS//Lw=="}]))
     );
 
-    for refused in ["delimiter=", "start=a&delimiter=/", "count_only=true&delimiter=/"] {
-        server.get(&format!("/v1/kv?{refused}")).refused(400, "invalid_request");
+    for rejected in ["delimiter=", "start=a&delimiter=/", "count_only=true&delimiter=/"] {
+        server.get(&format!("/v1/kv?{rejected}")).refused(400, "invalid_request");
     }
     server
         .send("GET", "/v1/kv?delimiter=/", &NDJSON, b"")
@@ -75,8 +75,8 @@ fn changes_are_listed_newest_first_with_or_without_values() {
     let page = server.get("/v1/changes?prefix=&limit=1&before=4&values=false").json();
     assert_eq!((&page["changes"][0]["revision"], &page["next"]), (&3.into(), &3.into()));
     assert!(page["changes"][0]["events"][0]["kv"].get("value").is_none());
-    for refused in ["", "key=a&prefix=a", "key=a&limit=0", "key=a&values=no"] {
-        server.get(&format!("/v1/changes?{refused}")).refused(400, "invalid_request");
+    for rejected in ["", "key=a&prefix=a", "key=a&limit=0", "key=a&values=no"] {
+        server.get(&format!("/v1/changes?{rejected}")).refused(400, "invalid_request");
     }
     server.post("/v1/compact", &json!({"revision": 4}));
     assert_eq!(server.get("/v1/changes?prefix=&before=4").json(), json!({"changes": []}));

@@ -13,15 +13,15 @@ fn values_are_revalidated_and_other_responses_are_not_cached() {
     let server = Server::start();
     let found = |headers: &[(&str, &str)], target: &str| {
         for method in ["GET", "HEAD"] {
-            let answer = server.send(method, target, headers, b"");
-            assert_eq!(answer.header("cache-control"), "no-cache", "{method} {target}: {answer:?}");
-            assert!(!answer.header("etag").is_empty(), "{method} {target}: {answer:?}");
+            let response = server.send(method, target, headers, b"");
+            assert_eq!(response.header("cache-control"), "no-cache", "{method} {target}: {response:?}");
+            assert!(!response.header("etag").is_empty(), "{method} {target}: {response:?}");
         }
     };
     let kept_by_nobody = |method: &str, target: &str, headers: &[(&str, &str)], body: &str| {
-        let answer = server.send(method, target, headers, body.as_bytes());
-        assert_eq!(answer.header("cache-control"), "no-store", "{method} {target}: {answer:?}");
-        answer.status
+        let response = server.send(method, target, headers, body.as_bytes());
+        assert_eq!(response.header("cache-control"), "no-store", "{method} {target}: {response:?}");
+        response.status
     };
     assert_eq!(kept_by_nobody("GET", "/a", &[], ""), 404);
     assert_eq!(kept_by_nobody("PUT", "/a", &[], "one"), 201);
@@ -141,10 +141,10 @@ fn only_pages_are_compressed_and_only_on_request() {
         ("/v1/kv?prefix=", NDJSON),
         ("/v1/snapshot", JSON),
     ] {
-        let answer = server.send("GET", target, &[gzip, accept], b"");
+        let response = server.send("GET", target, &[gzip, accept], b"");
         assert!(
-            answer.status == 200 && answer.header("content-encoding").is_empty(),
-            "{target}: {answer:?}"
+            response.status == 200 && response.header("content-encoding").is_empty(),
+            "{target}: {response:?}"
         );
     }
 }

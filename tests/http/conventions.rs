@@ -46,21 +46,21 @@ fn responses_have_the_member_id_and_data_responses_the_revision() {
         ("GET", "/"),
     ];
     for (method, target) in cases {
-        let answer = server.send(method, target, &[], b"");
-        assert_eq!(answer.header("metcd-member"), "1", "{method} {target}");
-        assert_eq!(answer.header("x-content-type-options"), "nosniff", "{method} {target}");
+        let response = server.send(method, target, &[], b"");
+        assert_eq!(response.header("metcd-member"), "1", "{method} {target}");
+        assert_eq!(response.header("x-content-type-options"), "nosniff", "{method} {target}");
         let is_data = !["/v2/x", "/health", "/members", "/"].contains(&target);
-        assert_eq!(!answer.header("metcd-revision").is_empty(), is_data, "{method} {target}");
+        assert_eq!(!response.header("metcd-revision").is_empty(), is_data, "{method} {target}");
     }
 }
 
 #[test]
 fn unknown_and_repeated_parameters_change_nothing() {
     let server = Server::start();
-    let refused = server.put("/a?tll=30s", "x");
-    refused.refused(400, "unknown_parameter");
-    assert!(refused.json()["detail"].as_str().unwrap().contains("tll"));
-    assert_eq!(refused.json()["outcome"], "not_applied");
+    let rejected = server.put("/a?tll=30s", "x");
+    rejected.refused(400, "unknown_parameter");
+    assert!(rejected.json()["detail"].as_str().unwrap().contains("tll"));
+    assert_eq!(rejected.json()["outcome"], "not_applied");
     server.put("/a?ttl=30s&ttl=30s", "x").refused(400, "invalid_request");
     server.get("/a?timeout=61s").refused(400, "invalid_request");
     server.get("/a").refused(404, "not_found");
@@ -77,9 +77,9 @@ fn a_body_over_the_limit_is_rejected_while_it_streams() {
     endless.finish(false).refused(413, "value_too_large");
     // The declared length is too large, so the server sends no 100 Continue.
     let promised = server.begin("PUT", "/a", &[("Content-Length", "1001"), ("Expect", "100-continue")], b"");
-    let refused = promised.finish(false);
-    refused.refused(413, "value_too_large");
-    assert_eq!(refused.header("connection"), "close", "the declared body may never arrive");
+    let rejected = promised.finish(false);
+    rejected.refused(413, "value_too_large");
+    assert_eq!(rejected.header("connection"), "close", "the declared body may never arrive");
     server
         .post("/v1/txn", &json!({"then": [], "pad": "x".repeat(2000)}))
         .refused(413, "request_too_large");
@@ -157,9 +157,9 @@ fn unsupported_methods_get_405_with_allow_and_the_correct_url() {
         ("PUT", "/members", "reserved_key", "GET, HEAD, POST, OPTIONS"),
         ("DELETE", "/v1/x%20y", "reserved_key", "OPTIONS"),
     ] {
-        let answer = server.send(method, target, &[], b"");
-        answer.refused(405, code);
-        assert_eq!(answer.header("allow"), allow, "{method} {target}");
+        let response = server.send(method, target, &[], b"");
+        response.refused(405, code);
+        assert_eq!(response.header("allow"), allow, "{method} {target}");
     }
     assert!(
         server.delete("/v1/x%20y").json()["detail"]
@@ -184,9 +184,9 @@ fn json_is_parsed_regardless_of_the_content_type() {
     let server = Server::start();
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     assert_eq!(server.send("POST", "/v1/txn", &form, b"{}").status, 200);
-    let refused = server.send("POST", "/v1/leases", &[], br#"{"ttl":3,"tll":3}"#);
-    refused.refused(400, "invalid_request");
-    assert!(refused.json()["detail"].as_str().unwrap().contains("tll"));
+    let rejected = server.send("POST", "/v1/leases", &[], br#"{"ttl":3,"tll":3}"#);
+    rejected.refused(400, "invalid_request");
+    assert!(rejected.json()["detail"].as_str().unwrap().contains("tll"));
     server
         .send("POST", "/v1/leases", &[], br#"{"ttl":3} x"#)
         .refused(400, "invalid_request");
@@ -216,9 +216,9 @@ fn oversized_targets_and_headers_get_distinct_errors() {
     for length in [40_000, 70_000, 150_000] {
         server.get(&format!("/{}", "k".repeat(length))).refused(414, "uri_too_long");
         let field = "y".repeat(length);
-        let answer = server.send("GET", "/a", &[("X-One", &field), ("X-Two", &field)], b"");
-        answer.refused(431, "headers_too_large");
-        assert_eq!(answer.header("metcd-member"), "1");
+        let response = server.send("GET", "/a", &[("X-One", &field), ("X-Two", &field)], b"");
+        response.refused(431, "headers_too_large");
+        assert_eq!(response.header("metcd-member"), "1");
     }
     server.get(&format!("/{}", "k".repeat(20_000))).refused(400, "key_too_large");
     // The longest valid list request: two fully escaped keys and a token.
@@ -328,12 +328,12 @@ fn a_hash_sign_in_a_target_is_rejected() {
 fn a_coding_other_than_chunked_is_rejected() {
     let server = Server::start();
     for coding in ["gzip, chunked", "foo, chunked"] {
-        let answer = server.send("PUT", "/a", &[("Transfer-Encoding", coding)], b"1\r\nx\r\n0\r\n\r\n");
-        answer.refused(400, "invalid_request");
-        assert_eq!(answer.json()["outcome"], "not_applied");
+        let response = server.send("PUT", "/a", &[("Transfer-Encoding", coding)], b"1\r\nx\r\n0\r\n\r\n");
+        response.refused(400, "invalid_request");
+        assert_eq!(response.json()["outcome"], "not_applied");
     }
-    let answer = server.send("PUT", "/a", &[("Transfer-Encoding", "Chunked")], b"1\r\nx\r\n0\r\n\r\n");
-    assert_eq!((answer.status, server.get("/a").text()), (201, "x".into()));
+    let response = server.send("PUT", "/a", &[("Transfer-Encoding", "Chunked")], b"1\r\nx\r\n0\r\n\r\n");
+    assert_eq!((response.status, server.get("/a").text()), (201, "x".into()));
 }
 
 #[test]

@@ -24,9 +24,9 @@ pub fn grpc(server: &Server, path: &str, message: &[u8]) -> (Vec<u8>, String) {
             .await
             .unwrap();
         tokio::spawn(connection);
-        let answer = sender.send_request(request).await.unwrap();
-        let in_head = answer.headers().get("grpc-status").cloned();
-        let body = answer.into_body().collect().await.unwrap();
+        let response = sender.send_request(request).await.unwrap();
+        let in_head = response.headers().get("grpc-status").cloned();
+        let body = response.into_body().collect().await.unwrap();
         let status = body
             .trailers()
             .and_then(|trailers| trailers.get("grpc-status").cloned())
@@ -40,9 +40,9 @@ fn http_and_etcd_apis_share_their_keys() {
     let server = Server::start();
     assert_eq!(server.put("/a", "by curl").revision(), 2);
     // The field `key` with one byte.
-    let (answer, status) = grpc(&server, "/etcdserverpb.KV/Range", b"\x0a\x01a");
+    let (response, status) = grpc(&server, "/etcdserverpb.KV/Range", b"\x0a\x01a");
     assert_eq!(status, "0");
-    assert!(answer.windows(7).any(|bytes| bytes == b"by curl"), "{answer:?}");
+    assert!(response.windows(7).any(|bytes| bytes == b"by curl"), "{response:?}");
 
     let put = server.send("POST", "/v3/kv/put", &[], br#"{"key":"YQ==","value":"YnkgSlNPTg=="}"#);
     assert_eq!((put.status, &put.json()["header"]["revision"]), (200, &"3".into()));
@@ -113,21 +113,21 @@ fn url_in_authority_is_accepted() {
     let url = b"\x82\x84\x86\x41\x90\x9d\x29\xae\xe3\x0c\x50\x72\x0e\x89\xce\x84\xdc\x65\xe0\x81\xbf";
     // The second request refers to the HPACK entry of the first.
     let requests = [get(1, url), get(3, b"\x82\x84\x86\xbe")].concat();
-    for pieces in [vec![[begin.clone(), requests.clone()].concat()], vec![begin, requests]] {
+    for chunks in [vec![[begin.clone(), requests.clone()].concat()], vec![begin, requests]] {
         let mut socket = std::net::TcpStream::connect(&server.address).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let mut answered = 0;
+        let mut responded = 0;
         let mut next = |socket: &mut std::net::TcpStream| {
             let mut head = [0; 9];
             socket.read_exact(&mut head).unwrap();
             let length = u64::from(head[1]) << 8 | u64::from(head[2]);
             std::io::copy(&mut socket.take(length), &mut std::io::sink()).unwrap();
             assert!(![3, 7].contains(&head[3]), "RST_STREAM or GOAWAY: {head:?}");
-            answered += u8::from(head[3] == 1);
-            answered
+            responded += u8::from(head[3] == 1);
+            responded
         };
-        for piece in pieces {
-            socket.write_all(&piece).unwrap();
+        for chunk in chunks {
+            socket.write_all(&chunk).unwrap();
             next(&mut socket);
         }
         while next(&mut socket) < 2 {}
@@ -137,8 +137,8 @@ fn url_in_authority_is_accepted() {
 #[test]
 fn grpc_errors_are_statuses() {
     let server = Server::start();
-    let (answer, status) = grpc(&server, "/etcdserverpb.KV/Range", b"");
-    assert_eq!((answer.len(), &status[..]), (0, "3"), "no key");
+    let (response, status) = grpc(&server, "/etcdserverpb.KV/Range", b"");
+    assert_eq!((response.len(), &status[..]), (0, "3"), "no key");
     assert_eq!(grpc(&server, "/etcdserverpb.KV/Unknown", b"").1, "12");
     assert_eq!(grpc(&server, "/no.such.Service/Call", b"").1, "12");
     // The feature level rises when all members are upgraded, even if no new feature is used.
@@ -189,8 +189,8 @@ fn calls_need_a_token_if_authentication_is_enabled() {
     for (token, status) in [(&token, 200), (&alice, 403)] {
         let headers = [("Authorization", token.as_str().unwrap())];
         for (call, body) in [("defragment", "{}"), ("alarm", r#"{"action":"DEACTIVATE"}"#)] {
-            let answer = server.send("POST", &format!("/v3/maintenance/{call}"), &headers, body.as_bytes());
-            assert_eq!(answer.status, status, "{call}: {answer:?}");
+            let response = server.send("POST", &format!("/v3/maintenance/{call}"), &headers, body.as_bytes());
+            assert_eq!(response.status, status, "{call}: {response:?}");
         }
     }
 }
@@ -258,10 +258,10 @@ fn audit_log_names_authenticated_callers() {
     };
     let alice = r#""user":"alice""#;
     // The rejected requests, including the anonymous watch, and the logins.
-    let refused = 2 * ways.len();
+    let rejected = 2 * ways.len();
     assert_eq!(
         [count("/v3/{call}", alice), count("/v3/{call}", "")],
-        [refused + 2, refused + 3],
+        [rejected + 2, rejected + 3],
         "{lines}"
     );
     for route in ["/v3lockpb.Lock/Lock", "/v1/auth/login", "/etcdserverpb.Auth/Authenticate"] {
@@ -274,9 +274,9 @@ fn audit_log_names_authenticated_callers() {
 fn slow_watcher_gets_no_events_after_losing_its_permission() {
     let server = Server::start();
     let send = |token: &str, method: &str, target: &str, body: &str| {
-        let answer = server.send(method, target, &[("Authorization", &format!("Bearer {token}"))], body.as_bytes());
-        assert!(answer.status < 300, "{target}: {answer:?}");
-        answer
+        let response = server.send(method, target, &[("Authorization", &format!("Bearer {token}"))], body.as_bytes());
+        assert!(response.status < 300, "{target}: {response:?}");
+        response
     };
     send(
         "",

@@ -41,8 +41,8 @@ fn automatic_compaction_frees_an_idle_full_store() {
     let value = "x".repeat(10_000);
     // The store must fill before the first compaction. The last writes are then newer than the last revision sample.
     wait_until(|| {
-        let refused = (0..20).map(|_| server.put("/k", &value)).find(|answer| answer.status >= 400);
-        refused.inspect(|refused| refused.refused(507, "quota_exceeded")).is_some()
+        let rejected = (0..20).map(|_| server.put("/k", &value)).find(|response| response.status >= 400);
+        rejected.inspect(|rejected| rejected.refused(507, "quota_exceeded")).is_some()
     });
     let newest = server.get("/status").json()["revision"].as_u64().unwrap();
     wait_until(|| compacted(&server) == newest);
@@ -57,7 +57,7 @@ fn a_full_store_accepts_writes_after_deletes_and_compaction() {
     assert_eq!(server.put("/k0", "x").status, 201);
     let keyed = |key: &str| server.send("PUT", "/k0", &[("idempotency-key", key)], value.as_bytes());
     assert_eq!(keyed("before").status, 204);
-    let full = (1..20).map(put).find(|answer| answer.status != 201).expect("a failed put");
+    let full = (1..20).map(put).find(|response| response.status != 201).expect("a failed put");
     full.refused(507, "quota_exceeded");
     let health = server.get("/health").json();
     assert!(health["writes_refused"].as_str().unwrap().contains("max_store_bytes"), "{health}");
@@ -84,9 +84,9 @@ fn writes_over_a_limit_are_not_proposed() {
     const TIMES: u64 = 100;
     let server = Server::start_with(&["limits.max_store_bytes=100KiB", "limits.max_value_bytes=1KiB"]);
     let last_index = || server.get("/status").json()["wal"]["last_index"].as_u64().unwrap();
-    let costs_nothing = |what: &str, refused: &dyn Fn(u64)| {
+    let costs_nothing = |what: &str, rejected: &dyn Fn(u64)| {
         let before = last_index();
-        (0..TIMES).for_each(refused);
+        (0..TIMES).for_each(rejected);
         let grown = last_index() - before;
         // Allow for periodic internal entries.
         assert!(grown < 10, "{TIMES} times {what}: {grown} entries");

@@ -104,13 +104,13 @@ fn a_conditional_get_compares_the_requested_representation() {
     server.put("/a", "x");
     let get = |headers: &[(&str, &str)]| server.send("GET", "/a", headers, b"");
     for tags in ["\"2\"", "W/\"2\"", "\"8\", \"2\"", "\"2-json\", \"2\"", "*"] {
-        let answer = get(&[("If-None-Match", tags)]);
-        assert_eq!((answer.status, answer.header("etag")), (304, "\"2\""), "{tags}");
+        let response = get(&[("If-None-Match", tags)]);
+        assert_eq!((response.status, response.header("etag")), (304, "\"2\""), "{tags}");
     }
     for tags in ["\"2-json\"", "W/\"2-json\"", "\"2\", \"2-json\"", "*"] {
-        let answer = get(&[JSON, ("If-None-Match", tags)]);
+        let response = get(&[JSON, ("If-None-Match", tags)]);
         assert_eq!(
-            (answer.status, answer.header("etag"), answer.header("vary")),
+            (response.status, response.header("etag"), response.header("vary")),
             (304, "\"2-json\"", "Accept"),
             "{tags}"
         );
@@ -144,9 +144,9 @@ fn the_error_for_a_weak_tag_names_it() {
     let server = Server::start();
     server.put("/a", "x");
     for method in ["PUT", "DELETE", "GET"] {
-        let refused = server.send(method, "/a", &[("If-Match", "W/\"2\"")], b"");
-        refused.refused(412, "precondition_failed");
-        let detail = refused.json()["detail"].as_str().unwrap().to_owned();
+        let rejected = server.send(method, "/a", &[("If-Match", "W/\"2\"")], b"");
+        rejected.refused(412, "precondition_failed");
+        let detail = rejected.json()["detail"].as_str().unwrap().to_owned();
         assert!(detail.contains("weak") && detail.contains("`W/\"2\"`"), "{method}: {detail}");
         let other = server.send(method, "/a", &[("If-Match", "\"9\"")], b"");
         assert!(!other.text().contains("weak"), "{other:?}");
@@ -160,9 +160,9 @@ fn the_raw_parameter_overrides_accept() {
     server.put("/a", "x");
     let get = |target| server.send("GET", target, &[("Accept", "application/json, text/plain, */*")], b"");
     for target in ["/a?raw=true", "/v1/kv/a?raw"] {
-        let answer = get(target);
+        let response = get(target);
         assert_eq!(
-            (answer.text().as_str(), answer.header("content-type"), answer.header("etag")),
+            (response.text().as_str(), response.header("content-type"), response.header("etag")),
             ("x", "application/octet-stream", "\"2\"")
         );
     }
@@ -347,10 +347,10 @@ fn an_idempotency_key_is_bound_to_method_conditions_and_parameters() {
         let first = send(&key, line[0]);
         assert!(first.status < 300, "{:?}: {first:?}", line[0]);
         for &another in &line[1..] {
-            let refused = send(&key, another);
-            refused.refused(422, "idempotency_key_reused");
+            let rejected = send(&key, another);
+            rejected.refused(422, "idempotency_key_reused");
             assert_eq!(
-                (refused.header("idempotent-replayed"), refused.revision()),
+                (rejected.header("idempotent-replayed"), rejected.revision()),
                 ("", first.revision()),
                 "{another:?}"
             );

@@ -64,9 +64,9 @@ fn dashboard_and_alerts_use_documented_metrics() {
     let documented = names_in(&repository("docs/metrics.md"));
     let alerts = rules().iter().map(expression).collect::<Vec<_>>();
     for text in dashboard().into_iter().chain(alerts) {
-        let asked = metrics_of(&text).unwrap_or_else(|why| panic!("{why}: {text}"));
-        assert!(!asked.is_empty(), "{text}");
-        for name in asked {
+        let requested = metrics_of(&text).unwrap_or_else(|why| panic!("{why}: {text}"));
+        assert!(!requested.is_empty(), "{text}");
+        for name in requested {
             // Prometheus generates `up`.
             assert!(name == "up" || is_documented(&name, &documented), "{name} in {text}");
         }
@@ -74,10 +74,10 @@ fn dashboard_and_alerts_use_documented_metrics() {
     let dashboard: Value = serde_json::from_str(&repository("config/grafana/metcd.json")).unwrap();
     let mut variables = Vec::new();
     fields(&dashboard["templating"], "query", &mut variables);
-    let asked = variables.iter().flat_map(|query| names_in(query)).collect::<Vec<_>>();
+    let requested = variables.iter().flat_map(|query| names_in(query)).collect::<Vec<_>>();
     assert!(
-        !asked.is_empty() && asked.iter().all(|name| is_documented(name, &documented)),
-        "{asked:?}"
+        !requested.is_empty() && requested.iter().all(|name| is_documented(name, &documented)),
+        "{requested:?}"
     );
 }
 
@@ -142,6 +142,6 @@ fn promtool_accepts_the_alerts_and_the_dashboard_queries() {
         );
         return;
     };
-    let said = [checked.stdout, checked.stderr].concat();
-    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&said));
+    let reported = [checked.stdout, checked.stderr].concat();
+    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&reported));
 }

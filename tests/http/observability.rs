@@ -168,9 +168,9 @@ fn metrics_reflect_writes() {
 fn every_response_continues_or_starts_a_trace() {
     let server = Server::start();
     let traced = |given: &str| {
-        let answer = server.send("GET", "/nothing", &[("traceparent", given)], b"");
-        assert_eq!(answer.status, 404);
-        answer.header("traceparent").to_owned()
+        let response = server.send("GET", "/nothing", &[("traceparent", given)], b"");
+        assert_eq!(response.status, 404);
+        response.header("traceparent").to_owned()
     };
     let taken = traced("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01");
     assert!(

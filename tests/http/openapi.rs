@@ -71,18 +71,18 @@ fn needed(path: &str, method: &str, name: &str) -> (&'static str, &'static str) 
 /// Reads the body only for errors, because a watch never completes.
 fn ask(server: &Server, method: &str, target: &str, body: &str) -> Answer {
     let mut exchange = server.begin(&method.to_uppercase(), target, &[], body.as_bytes());
-    let mut answer = exchange.head();
-    if answer.status >= 400 && method != "head" {
-        exchange.body_of(&mut answer);
+    let mut response = exchange.head();
+    if response.status >= 400 && method != "head" {
+        exchange.body_of(&mut response);
     }
-    answer
+    response
 }
 
 #[test]
 fn the_server_accepts_the_documented_parameters() {
     let server = Server::start();
     let document = server.get("/openapi.json").json();
-    let (mut operations, mut asked) = (0, 0);
+    let (mut operations, mut requested) = (0, 0);
     for (path, item) in document["paths"].as_object().unwrap() {
         // No member or lease has this ID, so the requests have no effect.
         let concrete = path
@@ -101,23 +101,26 @@ fn the_server_accepts_the_documented_parameters() {
                 assert!(mistyped.text().contains("tiemout"), "{method} {path}: {mistyped:?}");
             }
             for (name, value) in query_parameters(&document, item, operation) {
-                asked += 1;
+                requested += 1;
                 let (query, body) = needed(path, method, &name);
                 let target = format!("{concrete}?{query}{name}={value}");
-                let answer = ask(&server, method, &target, body);
-                if answer.status == 400 && method != "head" {
-                    assert_ne!(answer.json()["code"], "unknown_parameter", "{method} {target}: {answer:?}");
+                let response = ask(&server, method, &target, body);
+                if response.status == 400 && method != "head" {
+                    assert_ne!(response.json()["code"], "unknown_parameter", "{method} {target}: {response:?}");
                 }
                 // Reads must succeed, except with an invalid page token.
                 if ["get", "head"].contains(&method.as_str()) && name != "after" {
                     // The member can be briefly unready under load.
-                    let is_served = answer.status < 400 || answer.status == 404 || path == "/readyz" && answer.status == 503;
-                    assert!(is_served, "{method} {target}: {answer:?}");
+                    let is_served = response.status < 400 || response.status == 404 || path == "/readyz" && response.status == 503;
+                    assert!(is_served, "{method} {target}: {response:?}");
                 }
             }
         }
     }
-    assert!(operations > 50 && asked > 100, "{operations} operations, {asked} parameters");
+    assert!(
+        operations > 50 && requested > 100,
+        "{operations} operations, {requested} parameters"
+    );
 }
 
 /// Validates responses against the server's OpenAPI document.

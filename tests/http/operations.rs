@@ -59,9 +59,9 @@ fn a_member_waiting_for_the_root_token_is_not_healthy() {
     // Until the election, the reason is the missing leader.
     let mut health = Value::Null;
     wait_until(|| {
-        let answer = server.get("/health");
-        assert_eq!(answer.status, 503, "{answer:?}");
-        health = answer.json();
+        let response = server.get("/health");
+        assert_eq!(response.status, 503, "{response:?}");
+        health = response.json();
         health["reason"].as_str().unwrap().contains("requires authentication")
     });
     assert_eq!((&health["health"], &health["code"]), (&json!(false), &json!("not_ready")));
@@ -205,9 +205,9 @@ fn a_backup_is_a_snapshot_with_valid_checksums() {
 fn a_backup_estimates_its_length_before_it_begins() {
     let server = Server::start();
     let estimate = |method: &str| {
-        let answer = server.send(method, "/v1/snapshot", &[], b"");
-        let bytes: usize = answer.header("metcd-snapshot-bytes-estimate").parse().unwrap();
-        (bytes, answer.body.len())
+        let response = server.send(method, "/v1/snapshot", &[], b"");
+        let bytes: usize = response.header("metcd-snapshot-bytes-estimate").parse().unwrap();
+        (bytes, response.body.len())
     };
     assert_eq!(estimate("GET").0, 0);
     // Both the estimate and the backup include history.

@@ -16,8 +16,8 @@ fn filled(keys: u32) -> Server {
     server
 }
 
-fn keys(answer: &Answer) -> Vec<String> {
-    let page = answer.json();
+fn keys(response: &Answer) -> Vec<String> {
+    let page = response.json();
     page["kvs"]
         .as_array()
         .unwrap()
@@ -246,8 +246,8 @@ fn a_transaction_supports_prev_historical_reads_and_nesting() {
     server.post("/v1/txn", &txn).refused(400, "invalid_request");
     let mut txn = txn;
     txn["then"][4]["delete"]["prefix"] = json!("p/1");
-    let answer = server.post("/v1/txn", &txn).json();
-    let of = |at: usize, kind: &str| answer["responses"][at][kind].clone();
+    let response = server.post("/v1/txn", &txn).json();
+    let of = |at: usize, kind: &str| response["responses"][at][kind].clone();
     assert_eq!(
         (&of(0, "put")["created"], &of(0, "put")["prev"]["mod_revision"]),
         (&json!(false), &json!(2))
@@ -274,14 +274,14 @@ fn a_transaction_compares_and_runs_one_branch_in_one_revision() {
         "else": [{"get": {"key": "p/0"}}],
     });
     let done = server.post("/v1/txn", &txn);
-    let answer = done.json();
+    let response = done.json();
     assert_eq!(
-        (&answer["revision"], &answer["succeeded"], done.revision()),
+        (&response["revision"], &response["succeeded"], done.revision()),
         (&json!(4), &json!(true), 4)
     );
-    assert_eq!(answer["responses"][0], json!({"put": {"created": true}}));
-    assert_eq!(answer["responses"][1]["get"]["count"], 3);
-    assert_eq!(answer["responses"][2], json!({"delete": {"deleted": 2}}));
+    assert_eq!(response["responses"][0], json!({"put": {"created": true}}));
+    assert_eq!(response["responses"][1]["get"]["count"], 3);
+    assert_eq!(response["responses"][2], json!({"delete": {"deleted": 2}}));
     let otherwise = server.post("/v1/txn", &txn).json();
     assert_eq!(
         (&otherwise["succeeded"], &otherwise["responses"][0]["get"]["kvs"]),

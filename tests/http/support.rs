@@ -165,15 +165,15 @@ impl Server {
     /// Sends a request on a new connection.
     pub fn send(&self, method: &str, target: &str, headers: &[(&str, &str)], body: &[u8]) -> Answer {
         let ask = || self.begin(method, target, headers, body).finish(method == "HEAD");
-        let mut answer = ask();
-        if target.starts_with("/readyz") && answer.status == 503 {
+        let mut response = ask();
+        if target.starts_with("/readyz") && response.status == 503 {
             // The probe fails if a server thread is descheduled for half a second.
             wait_until(|| {
-                answer = ask();
-                answer.status != 503
+                response = ask();
+                response.status != 503
             });
         }
-        answer
+        response
     }
 
     /// Sends a request without reading the response.
@@ -258,27 +258,27 @@ impl Exchange {
 
     /// Reads the complete response.
     pub fn finish(mut self, head_only: bool) -> Answer {
-        let mut answer = self.head();
-        while answer.status == 100 {
-            answer = self.head();
+        let mut response = self.head();
+        while response.status == 100 {
+            response = self.head();
         }
         if head_only {
-            self.reader.read_to_end(&mut answer.body).unwrap();
-            return answer;
+            self.reader.read_to_end(&mut response.body).unwrap();
+            return response;
         }
-        self.body_of(&mut answer);
-        answer
+        self.body_of(&mut response);
+        response
     }
 
     /// Reads the body after the headers.
-    pub fn body_of(&mut self, answer: &mut Answer) {
-        if answer.header("transfer-encoding") == "chunked" {
+    pub fn body_of(&mut self, response: &mut Answer) {
+        if response.header("transfer-encoding") == "chunked" {
             while let Some(chunk) = self.chunk() {
-                answer.body.extend_from_slice(&chunk);
+                response.body.extend_from_slice(&chunk);
             }
-        } else if let Ok(length) = answer.header("content-length").parse() {
-            answer.body = vec![0; length];
-            self.reader.read_exact(&mut answer.body).unwrap();
+        } else if let Ok(length) = response.header("content-length").parse() {
+            response.body = vec![0; length];
+            self.reader.read_exact(&mut response.body).unwrap();
         }
     }
 }

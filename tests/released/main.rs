@@ -80,8 +80,8 @@ fn exported(release: &str) -> Vec<Value> {
 
 async fn content(cluster: &Cluster) -> Vec<Value> {
     let request = cluster.http.get(format!("{}/v1/kv?prefix=", cluster.url(1)));
-    let answer = request.header("accept", "application/x-ndjson").send().await.unwrap();
-    let mut content = lines(&answer.text().await.unwrap());
+    let response = request.header("accept", "application/x-ndjson").send().await.unwrap();
+    let mut content = lines(&response.text().await.unwrap());
     assert_eq!(content.pop().unwrap()["end"], true);
     content
 }

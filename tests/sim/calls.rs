@@ -143,8 +143,8 @@ impl World {
             (None, Request::Write(..)) => false,
             (None, Request::Read { .. } | Request::KeepAlive(_)) => true,
         };
-        let answer = if is_cancelled { Answer::NotApplied } else { Answer::Unknown };
-        self.answer(id, answer);
+        let response = if is_cancelled { Answer::NotApplied } else { Answer::Unknown };
+        self.answer(id, response);
     }
 
     /// Rejects a request before it is proposed.
@@ -153,11 +153,11 @@ impl World {
     }
 
     pub fn answer_outcome(&mut self, id: u64, outcome: CommandResult) {
-        let answer = match outcome.result {
+        let response = match outcome.result {
             Err(CommandError::AlreadyApplied) => Answer::Unknown,
             _ => Answer::Outcome(outcome),
         };
-        self.answer(id, answer);
+        self.answer(id, response);
     }
 
     /// Serves a read. Returns `false` if the member has not reached the requested revision.
@@ -187,12 +187,12 @@ impl World {
     }
 
     pub fn answer_renewal(&mut self, id: u64, ttl_ms: Option<u64>, gone: bool) {
-        let answer = match ttl_ms {
+        let response = match ttl_ms {
             Some(ttl_ms) => Answer::Renewed { ttl_ms },
             None if gone => Answer::Gone,
             None => Answer::Unknown,
         };
-        self.answer(id, answer);
+        self.answer(id, response);
     }
 
     /// Completes a request. While faults are enabled, 1% of the responses are lost.

@@ -395,7 +395,7 @@ impl World {
     }
 
     /// Handles a response.
-    pub fn handle_response(&mut self, client: usize, call: u64, answer: Answer) {
+    pub fn handle_response(&mut self, client: usize, call: u64, response: Answer) {
         let is_awaited = self.clients[client].pending.as_ref().is_some_and(|pending| pending.call == call);
         if !is_awaited {
             return;
@@ -403,12 +403,12 @@ impl World {
         let Some(mut pending) = self.clients[client].pending.take() else {
             return;
         };
-        self.trace(|| format!("c{client} receives {answer:?} for {:?}", pending.intent));
+        self.trace(|| format!("c{client} receives {response:?} for {:?}", pending.intent));
         let has_key = matches!(&pending.request, Request::Write(command, _) if command.idempotency.is_some());
-        let failed = matches!(answer, Answer::Unknown | Answer::NotApplied);
+        let failed = matches!(response, Answer::Unknown | Answer::NotApplied);
         // A request with an idempotency key is safe to retry.
         if failed && has_key && (self.is_healed || self.rng.chance(800)) {
-            pending.is_retried |= matches!(answer, Answer::Unknown);
+            pending.is_retried |= matches!(response, Answer::Unknown);
             if self.is_healed || self.rng.chance(700) {
                 return self.retry(client, pending);
             }
@@ -418,16 +418,16 @@ impl World {
             return self.schedule(at, Event::Retry { client });
         }
         // A rejected retry does not rule out that an earlier attempt took effect.
-        let answer = if pending.is_retried && matches!(answer, Answer::NotApplied) {
+        let response = if pending.is_retried && matches!(response, Answer::NotApplied) {
             Answer::Unknown
         } else {
-            answer
+            response
         };
-        let outcome = match &answer {
+        let outcome = match &response {
             Answer::Outcome(outcome) if has_key => Some(outcome.clone()),
             _ => None,
         };
-        if let Err(fault) = self.judge(client, &pending, answer) {
+        if let Err(fault) = self.judge(client, &pending, response) {
             self.violation(fault);
         }
         self.clients[client].done += 1;
@@ -507,8 +507,8 @@ impl Intent {
 fn is_remembered(outcome: &CommandResult) -> bool {
     match &outcome.result {
         Ok(_) => true,
-        Err(refusal) => matches!(
-            refusal,
+        Err(rejection) => matches!(
+            rejection,
             CommandError::NotFound | CommandError::PreconditionFailed { .. } | CommandError::LeaseNotFound { .. }
         ),
     }

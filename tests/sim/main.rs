@@ -106,9 +106,9 @@ fn parse_command(command: &str) -> Settings {
         let mut pairs = text.lines().filter_map(|line| line.split_once('='));
         pairs.find(|(name, _)| *name == wanted).map(|(_, value)| value.to_owned())
     };
-    let asked = report::RunOptions::from(&variable);
-    assert_eq!(asked.seeds, 1, "{command}: {text}");
-    asked.settings(asked.from)
+    let requested = report::RunOptions::from(&variable);
+    assert_eq!(requested.seeds, 1, "{command}: {text}");
+    requested.settings(requested.from)
 }
 
 #[test]

@@ -227,10 +227,10 @@ impl World {
     }
 
     /// Handles a response for the administrator or the guest.
-    pub fn users_hear(&mut self, client: usize, call: u64, answer: Answer) {
+    pub fn users_hear(&mut self, client: usize, call: u64, response: Answer) {
         if client == GUEST {
-            if self.users.guest_asks.take_if(|asked| *asked == call).is_some() {
-                match answer {
+            if self.users.guest_asks.take_if(|requested| *requested == call).is_some() {
+                match response {
                     Answer::Outcome(CommandResult {
                         revision, result: Ok(_), ..
                     }) => self.users.written.push(revision),
@@ -238,8 +238,8 @@ impl World {
                     _ => {}
                 }
             }
-        } else if self.users.asks.take_if(|asked| *asked == call).is_some() {
-            match answer {
+        } else if self.users.asks.take_if(|requested| *requested == call).is_some() {
+            match response {
                 Answer::Outcome(outcome) => {
                     if let Err(fault) = self.users.hear_outcome(&outcome) {
                         self.violation(fault);

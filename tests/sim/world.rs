@@ -494,8 +494,8 @@ impl World {
             return self.report_stream(&stream, false);
         }
         match stream.writer.next_chunk() {
-            Ok(Some(piece)) => {
-                stream.sent.extend_from_slice(&piece);
+            Ok(Some(chunk)) => {
+                stream.sent.extend_from_slice(&chunk);
                 self.streams.insert(id, stream);
                 let at = self.now + self.network.delay(&mut self.rng);
                 self.schedule(at, Event::Stream { stream: id });

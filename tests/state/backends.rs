@@ -164,10 +164,10 @@ fn with_long_values(mut steps: Vec<Step>) -> Vec<Step> {
 
 /// Asserts that all engines return the same value, and returns it.
 fn same<T: PartialEq + std::fmt::Debug>(engines: &mut [Engine], mut ask: impl FnMut(&mut Engine) -> T) -> T {
-    let mut answers = engines.iter_mut().map(|engine| (engine.backend, ask(engine)));
-    let (first, expected) = answers.next().unwrap();
-    for (backend, answer) in answers {
-        assert_eq!(answer, expected, "{backend:?} (left) differs from {first:?} (right)");
+    let mut responses = engines.iter_mut().map(|engine| (engine.backend, ask(engine)));
+    let (first, expected) = responses.next().unwrap();
+    for (backend, response) in responses {
+        assert_eq!(response, expected, "{backend:?} (left) differs from {first:?} (right)");
     }
     expected
 }

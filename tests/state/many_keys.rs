@@ -146,11 +146,11 @@ impl Member {
         self.past.insert(self.node.reader().revision(), self.model.clone());
     }
 
-    fn check(&self, asked: &[Range<u16>]) {
+    fn check(&self, requested: &[Range<u16>]) {
         let reader = self.node.reader();
         let readable = self.past.range(reader.compacted_revision()..);
         for (revision, keys) in readable {
-            for numbers in asked {
+            for numbers in requested {
                 let counted = reader.range(&RangeQuery {
                     span: span(numbers),
                     revision: Some(*revision),
@@ -177,13 +177,13 @@ proptest! {
 
     #[test]
     fn counts_match_a_naive_model(
-        steps in proptest::collection::vec(step(), 1..16), asked in proptest::collection::vec(numbers(), 3), backend in 0..BACKENDS.len(),
+        steps in proptest::collection::vec(step(), 1..16), requested in proptest::collection::vec(numbers(), 3), backend in 0..BACKENDS.len(),
     ) {
         let mut member = Member::new(BACKENDS[backend]);
-        let asked: Vec<Range<u16>> = asked.into_iter().chain(std::iter::once(0..NUMBERS)).collect();
+        let requested: Vec<Range<u16>> = requested.into_iter().chain(std::iter::once(0..NUMBERS)).collect();
         for step in &steps {
             member.take(step);
-            member.check(&asked);
+            member.check(&requested);
         }
     }
 }

@@ -284,8 +284,8 @@ fn is_kept(outcome: &CommandResult, compacted_revision: u64) -> bool {
             is_small && (outcome.revision >= compacted_revision || responses.iter().any(TxnResponse::has_changed))
         }
         Ok(_) => true,
-        Err(refusal) => matches!(
-            refusal,
+        Err(rejection) => matches!(
+            rejection,
             CommandError::NotFound | CommandError::PreconditionFailed { .. } | CommandError::LeaseNotFound { .. }
         ),
     }
@@ -420,11 +420,11 @@ pub fn check_watches_from_history(reader: &StateReader, model: &Model) {
         }
     }
     if model.compacted_revision > 0 {
-        let refused = model
+        let rejected = model
             .oldest_changes()
             .checked_sub(2)
             .map(|after| reader.watch(everything(false), after));
-        assert!(matches!(refused, None | Some(Err(ReadError::Compacted { .. }))));
+        assert!(matches!(rejected, None | Some(Err(ReadError::Compacted { .. }))));
     }
 }
 

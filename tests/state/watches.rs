@@ -157,8 +157,8 @@ fn watch_behind_the_compacted_revision_fails() {
     put_many(&mut node, b"a", 2000);
     node.run(Body::Compact(Compact { revision: 1900 }));
     node.collect_all_garbage();
-    let refused = behind.next().now_or_never().unwrap();
-    assert!(matches!(refused, Err(ReadError::Compacted { compacted_revision: 1900 })));
+    let rejected = behind.next().now_or_never().unwrap();
+    assert!(matches!(rejected, Err(ReadError::Compacted { compacted_revision: 1900 })));
     assert!(matches!(
         node.reader().watch(everything(false), 1899),
         Err(ReadError::Compacted { .. })
@@ -184,9 +184,9 @@ fn revision_jump_compacts_history_and_open_watches_continue() {
     }
     assert!(drain(&mut open).is_empty());
     for after in [2, 3, 4_000, 4_998] {
-        let refused = node.reader().watch(everything(false), after);
+        let rejected = node.reader().watch(everything(false), after);
         assert!(
-            matches!(refused, Err(ReadError::Compacted { compacted_revision: 5_000 })),
+            matches!(rejected, Err(ReadError::Compacted { compacted_revision: 5_000 })),
             "after {after}"
         );
     }

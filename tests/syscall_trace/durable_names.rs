@@ -136,8 +136,8 @@ fn every_name_is_durable(wal: &str, store: &str, snapshots: usize) {
     let deadline = Instant::now() + SOON;
     let mut puts = 0;
     loop {
-        let answer = traced.request(&format!("PUT /k{puts}"), "v").expect("a response");
-        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+        let response = traced.request(&format!("PUT /k{puts}"), "v").expect("a response");
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
         puts += 1;
         let trace = place.trace();
         let (written, faults) = (snapshots_written(&trace, &root), faults(&trace, &root));
@@ -181,30 +181,30 @@ fn checker_detects_a_name_that_is_not_durable() {
     let file = "7 fsync(9</p/data/f.tmp>) = 0";
     let renamed = "7 rename(\"/p/data/f.tmp\", \"/p/data/f\") = 0";
     let dir = "7 fsync(9</p/data>) = 0";
-    let answer = "8 writev(5<socket:[1]>, [{iov_base=\"HTTP/1.1 201 Created\"}], 1) = 50";
-    assert_eq!(found(&[made, parent, opened, written, file, renamed, dir, answer]), [""; 0]);
+    let response = "8 writev(5<socket:[1]>, [{iov_base=\"HTTP/1.1 201 Created\"}], 1) = 50";
+    assert_eq!(found(&[made, parent, opened, written, file, renamed, dir, response]), [""; 0]);
     assert_eq!(found(&[made, parent]).len(), 1, "no response");
-    assert_eq!(found(&[made, answer, parent]).len(), 1, "the directory's own name");
-    assert_eq!(found(&[made, parent, opened, written, file, answer, dir]).len(), 1, "a new file");
+    assert_eq!(found(&[made, response, parent]).len(), 1, "the directory's own name");
+    assert_eq!(found(&[made, parent, opened, written, file, response, dir]).len(), 1, "a new file");
     assert_eq!(
-        found(&[made, parent, opened, file, written, renamed, dir, answer]).len(),
+        found(&[made, parent, opened, file, written, renamed, dir, response]).len(),
         1,
         "written after its sync"
     );
     assert_eq!(
-        found(&[made, parent, opened, written, renamed, dir, answer]).len(),
+        found(&[made, parent, opened, written, renamed, dir, response]).len(),
         1,
         "never synced"
     );
     let failed = "7 fsync(9</p/data/f.tmp>) = -1 EIO (Input/output error)";
     assert_eq!(
-        found(&[made, parent, opened, written, failed, renamed, dir, answer]).len(),
+        found(&[made, parent, opened, written, failed, renamed, dir, response]).len(),
         1,
         "not synced"
     );
-    let late = [made, parent, opened, written, file, renamed, answer, dir];
+    let late = [made, parent, opened, written, file, renamed, response, dir];
     assert!(!found(&late).is_empty(), "the directory is synced after the response");
-    let never = [made, parent, answer, opened, written, file, renamed];
+    let never = [made, parent, response, opened, written, file, renamed];
     assert_eq!(found(&never).len(), 1, "a later rename is never synced");
     let (begins, ends) = ("7 fsync(9</p/data> <unfinished ...>", "7 <... fsync resumed>) = 0");
     let early = [
@@ -216,9 +216,9 @@ fn checker_detects_a_name_that_is_not_durable() {
         begins,
         "8 rename(\"/p/data/f.tmp\", \"/p/data/f\") = 0",
         ends,
-        answer,
+        response,
     ];
     assert!(!found(&early).is_empty(), "a sync that began before the rename");
-    let gone = [made, parent, opened, "7 unlink(\"/p/data/f.tmp\") = 0", answer];
+    let gone = [made, parent, opened, "7 unlink(\"/p/data/f.tmp\") = 0", response];
     assert_eq!(found(&gone), [""; 0], "a deleted file need not be durable");
 }

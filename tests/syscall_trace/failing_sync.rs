@@ -51,8 +51,8 @@ fn has_failed(place: &Place) -> bool {
 /// Writes keys until a put fails or `enough` returns true. Returns the number of acknowledged puts.
 fn put_until(traced: &Traced<'_>, value: &str, mut enough: impl FnMut() -> bool) -> usize {
     for number in 0..5_000 {
-        let answer = traced.request(&format!("PUT /k{number}?timeout=60s"), value);
-        if !answer.is_some_and(|answer| answer.starts_with("HTTP/1.1 2")) {
+        let response = traced.request(&format!("PUT /k{number}?timeout=60s"), value);
+        if !response.is_some_and(|response| response.starts_with("HTTP/1.1 2")) {
             return number;
         }
         if enough() {
@@ -80,8 +80,8 @@ fn failed_once(place: &Place) -> PathBuf {
 fn assert_exit_message(traced: &mut Traced<'_>, place: &Place, named: &str) {
     let status = traced.ended();
     assert!(!status.success(), "{status}");
-    let said = place.said();
-    assert!(said.contains(named), "{said}");
+    let reported = place.said();
+    assert!(reported.contains(named), "{reported}");
 }
 
 /// Restarts without faults and checks that all acknowledged keys exist.
@@ -89,10 +89,10 @@ fn holds(place: &Place, serve: &[&str], acknowledged: usize, value: &str) {
     let traced = place.start(serve, &["-e".to_owned(), "trace=none".to_owned()]);
     assert!(acknowledged > 0, "nothing was acknowledged before the fault");
     for number in 0..acknowledged {
-        let answer = traced.request(&format!("GET /k{number}"), "").expect("a response");
+        let response = traced.request(&format!("GET /k{number}"), "").expect("a response");
         assert!(
-            answer.starts_with("HTTP/1.1 200") && answer.ends_with(value),
-            "key {number} of {acknowledged}: {answer}"
+            response.starts_with("HTTP/1.1 200") && response.ends_with(value),
+            "key {number} of {acknowledged}: {response}"
         );
     }
 }
@@ -190,8 +190,8 @@ fn fdatasyncs_of(place: &Place, name: &str) -> usize {
 }
 
 fn put(traced: &Traced<'_>, number: usize, value: &str) {
-    let answer = traced.request(&format!("PUT /k{number}?timeout=60s"), value).expect("a response");
-    assert!(answer.starts_with("HTTP/1.1 2"), "{answer}");
+    let response = traced.request(&format!("PUT /k{number}?timeout=60s"), value).expect("a response");
+    assert!(response.starts_with("HTTP/1.1 2"), "{response}");
 }
 
 /// Fails the final sync during shutdown. No acknowledged write is lost, but a later loss could go undetected, so the exit must report it.
@@ -223,7 +223,7 @@ fn rule_5_shutdown_reports_a_failed_sync_of_the_durability_record() {
     });
     // The record is synced within 50 ms or at shutdown. If it lagged for the previous put, it is synced before the response.
     let last = traced.request(&format!("PUT /k{puts}?timeout=60s"), "v");
-    let acknowledged = puts + usize::from(last.is_some_and(|answer| answer.starts_with("HTTP/1.1 2")));
+    let acknowledged = puts + usize::from(last.is_some_and(|response| response.starts_with("HTTP/1.1 2")));
     check_failed_shutdown_sync(
         &place,
         &serve,

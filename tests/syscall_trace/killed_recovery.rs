@@ -131,8 +131,8 @@ fn recovery_on_a_mount_point_is_atomic_if_killed() {
         give_away(&data);
     };
     let holds_it = |when: &str| {
-        let answer = volume.serve().unwrap_or_else(|said| panic!("{when}: {said}"));
-        assert!(answer.ends_with("before"), "{when}: {answer}");
+        let response = volume.serve().unwrap_or_else(|reported| panic!("{when}: {reported}"));
+        assert!(response.ends_with("before"), "{when}: {response}");
         assert!(!data.join("next").exists() && !data.join("replacing").exists(), "{when}");
         data.join("before-recovery-1/identity.toml").exists()
     };
@@ -173,7 +173,7 @@ fn killed_restore_to_a_mount_point_is_complete_or_can_be_repeated() {
     fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
     let restore = ["snapshot", "restore", file.to_str().unwrap()];
 
-    let (mut refused, mut whole) = (0, 0);
+    let (mut rejected, mut whole) = (0, 0);
     for moment in 1.. {
         empty(&data);
         give_away(&data);
@@ -187,20 +187,23 @@ fn killed_restore_to_a_mount_point_is_complete_or_can_be_repeated() {
         {
             continue;
         }
-        let answer = volume.serve().or_else(|said| {
-            assert!(said.contains("run metcd snapshot restore again"), "{when}: {said}");
-            refused += 1;
+        let response = volume.serve().or_else(|reported| {
+            assert!(reported.contains("run metcd snapshot restore again"), "{when}: {reported}");
+            rejected += 1;
             give_away(&data);
             let again = volume.run(&restore, &NONE);
             assert!(again.status.success(), "{when}: {}", String::from_utf8_lossy(&again.stderr));
             volume.serve()
         });
         whole += 1;
-        assert!(answer.as_ref().is_ok_and(|answer| answer.ends_with("before")), "{when}: {answer:?}");
+        assert!(
+            response.as_ref().is_ok_and(|response| response.ends_with("before")),
+            "{when}: {response:?}"
+        );
         if !is_cut_off {
             break;
         }
     }
-    println!("{whole} restores, {refused} of them repeated");
-    assert!(refused > 0);
+    println!("{whole} restores, {rejected} of them repeated");
+    assert!(rejected > 0);
 }

@@ -51,8 +51,8 @@ fn moments(trace: &str, dirs: &[std::path::PathBuf]) -> BTreeSet<usize> {
 
 fn holds_all(traced: &Traced<'_>) {
     for number in 0..KEYS {
-        let answer = traced.request(&format!("GET /k{number}"), "").expect("a response");
-        assert!(answer.starts_with("HTTP/1.1 200"), "key {number}: {answer}");
+        let response = traced.request(&format!("GET /k{number}"), "").expect("a response");
+        assert!(response.starts_with("HTTP/1.1 200"), "key {number}: {response}");
     }
 }
 
@@ -62,8 +62,8 @@ fn survives_a_killed_start(wal: &str, store: &str) {
     let none = ["-e".to_owned(), "trace=none".to_owned()];
     let traced = place.start(&serve, &none);
     for number in 0..KEYS {
-        let answer = traced.request(&format!("PUT /k{number}"), &"v".repeat(number * 10)).unwrap();
-        assert!(answer.starts_with("HTTP/1.1 201"), "{answer}");
+        let response = traced.request(&format!("PUT /k{number}"), &"v".repeat(number * 10)).unwrap();
+        assert!(response.starts_with("HTTP/1.1 201"), "{response}");
     }
     drop(traced);
     let (data, before) = (place.data(), place.data().with_extension("before"));

@@ -49,7 +49,7 @@ impl Place {
 
     /// Like [`start`](Self::start), but returns the exit status if the member exits before it is ready.
     pub fn try_start(&self, serve: &[&str], strace: &[String]) -> Result<Traced<'_>, ExitStatus> {
-        let said = std::fs::File::create(self.dir.path().join("said")).unwrap();
+        let reported = std::fs::File::create(self.dir.path().join("said")).unwrap();
         let started = Command::new("strace")
             .args(["-f", "-y", "-s", "64", "-e", "signal=none"])
             .args(strace)
@@ -62,7 +62,7 @@ impl Place {
             .arg(self.data())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
-            .stderr(said)
+            .stderr(reported)
             .spawn();
         let strace = started.unwrap_or_else(|error| panic!("strace cannot be run ({error}): install it, e.g. apt-get install strace"));
         let mut traced = Traced {

@@ -44,8 +44,8 @@ async fn peer_tls_rejects_wrong_secrets_plaintext_and_replays() {
     tokio::spawn(async move {
         let (client, _) = way.accept().await.unwrap();
         let ((mut from, mut back), server) = (client.into_split(), TcpStream::connect(address).await.unwrap());
-        let (mut answers, mut to) = server.into_split();
-        tokio::spawn(async move { tokio::io::copy(&mut answers, &mut back).await });
+        let (mut responses, mut to) = server.into_split();
+        tokio::spawn(async move { tokio::io::copy(&mut responses, &mut back).await });
         let mut buffer = [0; 4096];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
             record.lock().extend_from_slice(&buffer[..length]);

@@ -163,9 +163,9 @@ async fn rule_28_stalled_sender_blocks_the_receiver_only_until_the_timeout() {
         .await
         .expect("sent");
     // The file exists too briefly to wait for it.
-    let mut answer = [0; 12];
-    in_time(stream.read_exact(&mut answer)).await.expect("a response");
-    assert_eq!(&answer, b"HTTP/1.1 408");
+    let mut response = [0; 12];
+    in_time(stream.read_exact(&mut response)).await.expect("a response");
+    assert_eq!(&response, b"HTTP/1.1 408");
     assert_eq!(node.recorder.files(), 0);
     let (transport, events) = transport(1, long_timeouts(), vec![node.peer()]);
     let mut sent = 0;

@@ -354,11 +354,11 @@ async fn keep(client: Client, lease: Lease, lost: oneshot::Sender<String>) {
     let client = client.with_timeout((ttl / 3).max(Duration::from_millis(100)));
     let mut valid_until = Instant::now() + ttl;
     let why = loop {
-        let asked = Instant::now();
+        let sent = Instant::now();
         match timeout_at(valid_until, client.keep_lease_alive(&lease.id)).await {
             Ok(Ok(lease)) => {
                 // Count from before the request, so that the local deadline precedes the server's.
-                valid_until = asked + ttl;
+                valid_until = sent + ttl;
                 sleep(renewal(&lease)).await;
             }
             Ok(Err(error)) if error.is_not_met() => break error.to_string(),

@@ -151,26 +151,26 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
     });
     let mut seen = seen?;
     let (members, others) = rest?;
-    let answered: Vec<u64> = seen
+    let responded: Vec<u64> = seen
         .iter()
         .filter_map(|seen| seen.status.as_ref().ok()?.get("id")?.as_u64())
         .collect();
     // Skip members that already responded at another URL.
-    seen.extend(others.filter(|(id, _)| !answered.contains(id)).map(|(_, seen)| seen));
+    seen.extend(others.filter(|(id, _)| !responded.contains(id)).map(|(_, seen)| seen));
     for seen in seen.iter_mut().filter(|seen| seen.status.is_err()) {
         seen.known = members.iter().find(|member| is_at(member, &seen.url)).cloned();
     }
     let silent = members
         .into_iter()
-        .filter(|member| member.client_url.is_empty() && !answered.contains(&member.id));
+        .filter(|member| member.client_url.is_empty() && !responded.contains(&member.id));
     seen.extend(silent.map(|member| MemberRow {
         url: format!("member {}", member.id),
         status: Err(ClientError::Unreachable("no client URL is registered yet".to_owned())),
         known: Some(member),
     }));
     seen.sort_by_key(|seen| {
-        let answered = seen.status.as_ref().ok().and_then(|status| status.get("id")?.as_u64());
-        answered.or(seen.known.as_ref().map(|member| member.id)).unwrap_or(u64::MAX)
+        let responded = seen.status.as_ref().ok().and_then(|status| status.get("id")?.as_u64());
+        responded.or(seen.known.as_ref().map(|member| member.id)).unwrap_or(u64::MAX)
     });
     Ok(seen)
 }

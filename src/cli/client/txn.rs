@@ -59,11 +59,11 @@ pub(super) async fn commit(session: &Session, txn: &Value) -> Result<(), CliErro
     if deletes(txn, "then") || deletes(txn, "else") {
         undo::confirm(session, &everything).await?;
     }
-    let answer = session.client.txn(txn).await?;
-    let succeeded = answer.get("succeeded").and_then(Value::as_bool).unwrap_or(false);
-    show(session, &answer)?;
+    let response = session.client.txn(txn).await?;
+    let succeeded = response.get("succeeded").and_then(Value::as_bool).unwrap_or(false);
+    show(session, &response)?;
     if deletes(txn, if succeeded { "then" } else { "else" })
-        && let Some(revision) = answer.get("revision").and_then(Value::as_u64)
+        && let Some(revision) = response.get("revision").and_then(Value::as_u64)
     {
         undo::print_hint(session, b"", revision);
     }

@@ -66,8 +66,8 @@ impl Front {
         let revision = self.api.revision();
         let ttl = match self.api.keep_lease_alive(&call.context(), id.cast_unsigned(), None).await {
             Ok(ttl_ms) => ttl_ms / 1000,
-            Err(refused) if matches!(refused.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => 0,
-            Err(refused) => return Err(error::refused(refused)),
+            Err(rejected) if matches!(rejected.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => 0,
+            Err(rejected) => return Err(error::refused(rejected)),
         };
         Ok(Renewal {
             id,

@@ -27,7 +27,7 @@ use super::mvcc::counts::{Counts, Life};
 use super::mvcc::key::{descending, push_escaped, row_key};
 use super::mvcc::keyspace::{Changed, Current, Keyspace, Pending};
 use super::mvcc::row::{Origin, RowEvent, Version};
-use super::mvcc::txn::answer_size;
+use super::mvcc::txn::response_size;
 use super::tables::session::SequenceStatus;
 use crate::store::{KvStore, Table, WriteBatch};
 
@@ -479,7 +479,7 @@ impl<'a> Batch<'a> {
         let keys = self.keys().list(&delete.span, false, usize::MAX)?;
         if delete.want_prev && delete.max_response_bytes != 0 {
             let max = delete.max_response_bytes;
-            if keys.iter().map(|(key, current)| answer_size(key, &current.version)).sum::<u64>() > max {
+            if keys.iter().map(|(key, current)| response_size(key, &current.version)).sum::<u64>() > max {
                 return Ok(Err(CommandError::ResponseTooLarge { max }));
             }
         }

@@ -89,7 +89,7 @@ impl Bounds {
 }
 
 /// Estimates the response size of a key-value.
-pub(in crate::state) fn answer_size(key: &[u8], version: &Version) -> u64 {
+pub(in crate::state) fn response_size(key: &[u8], version: &Version) -> u64 {
     size(key, version.value_len)
 }
 
@@ -215,14 +215,14 @@ pub(in crate::state) fn check_reads(keys: Keyspace<'_>, operations: &[&Step<'_>]
                 bounds.charge_keys(keys.count_within(&delete.span, bounds.keys_left())?)?;
                 if delete.want_prev {
                     for (key, current) in keys.list(&delete.span, false, usize::MAX)? {
-                        bounds.answer(answer_size(&key, &current.version))?;
+                        bounds.answer(response_size(&key, &current.version))?;
                     }
                     bounds.answer(size_of_puts(&delete.span, true))?;
                 }
             }
             Step::Put(put) if put.want_prev => {
                 if let Some(current) = keys.current(&put.key, &mut Vec::new())? {
-                    bounds.answer(answer_size(&put.key, &current.version))?;
+                    bounds.answer(response_size(&put.key, &current.version))?;
                 }
             }
             Step::Put(_) | Step::Txn(_) => {}
@@ -293,7 +293,7 @@ fn choice(get: &TxnGet) -> Choice {
 
 /// Executes the operations of a transaction that changes nothing.
 pub(in crate::state) fn read(keys: Keyspace<'_>, path: &Path<'_>) -> Result<Vec<TxnResponse>, StateError> {
-    let answer = |step: &Step<'_>| match step {
+    let read_step = |step: &Step<'_>| match step {
         Step::Get(wanted) => get(keys, wanted),
         Step::Delete(_) => Ok(TxnResponse::Delete {
             deleted: 0,
@@ -305,5 +305,5 @@ pub(in crate::state) fn read(keys: Keyspace<'_>, path: &Path<'_>) -> Result<Vec<
         }),
         Step::Put(_) => Err(StateError::Corrupt("a transaction that changed nothing has a put".into())),
     };
-    path.steps.iter().map(answer).collect()
+    path.steps.iter().map(read_step).collect()
 }

@@ -186,12 +186,12 @@ impl IdempotencyTable {
     /// Finds the owner's record. A record created while authentication was disabled matches any user's identical request.
     fn find(&self, wanted: &Idempotency, owner: Option<CallerId>) -> Option<&Arc<[u8]>> {
         let own = self.by_key.get(&*own_key(&wanted.key, owner));
-        let of_nobody = || {
+        let anonymous = || {
             self.by_key
                 .get(&wanted.key)
                 .filter(|record| is_answer_to(&wanted.fingerprint, record))
         };
-        own.or_else(of_nobody)
+        own.or_else(anonymous)
     }
 
     /// Deletes the records created at or before `up_to_stamp_ms`.

@@ -92,13 +92,13 @@ impl MetaRecord {
         let Some(record) = store.get(Table::Meta, META_KEY)? else {
             return Ok(MetaRecord::initial());
         };
-        let damaged = |why: &str| StateError::Corrupt(format!("the state's meta record {why}"));
+        let corrupted = |why: &str| StateError::Corrupt(format!("the state's meta record {why}"));
         // The other fields of a newer record may not be decodable.
-        let LevelRecord { format: level } = LevelRecord::decode(&record[..]).map_err(|error| damaged(&error.to_string()))?;
+        let LevelRecord { format: level } = LevelRecord::decode(&record[..]).map_err(|error| corrupted(&error.to_string()))?;
         if level > own {
             return Err(StateError::NewerState { level, own });
         }
-        decode_whole(&record).ok_or_else(|| damaged("cannot be decoded or has unknown fields"))
+        decode_whole(&record).ok_or_else(|| corrupted("cannot be decoded or has unknown fields"))
     }
 
     /// Sets the cluster's feature level.

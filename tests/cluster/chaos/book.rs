@@ -177,9 +177,9 @@ impl Book {
         }
     }
 
-    pub fn put(&self, asked: Asked, key: &str, value: u64, expect: Expect, answer: &Answer) {
+    pub fn put(&self, requested: Asked, key: &str, value: u64, expect: Expect, response: &Answer) {
         self.judge(|inner, now| {
-            let (action, revision, is_change) = match answer {
+            let (action, revision, is_change) = match response {
                 Answer::Done(done) => {
                     inner.history.note_acknowledged(key, Some(&text_of(value)), done.revision);
                     (
@@ -195,18 +195,18 @@ impl Book {
                 }
                 Answer::NotApplied => return inner.not_applied(&[text_of(value)]),
                 Answer::Unknown => {
-                    inner.note_unknown(asked, key, expect, Some(value));
+                    inner.note_unknown(requested, key, expect, Some(value));
                     return Ok(());
                 }
             };
-            inner.linear.note(key, asked.at, now, action);
-            inner.floor.note(revision, asked.floor, is_change, "a put")
+            inner.linear.note(key, requested.at, now, action);
+            inner.floor.note(revision, requested.floor, is_change, "a put")
         });
     }
 
-    pub fn delete(&self, asked: Asked, key: &str, expect: Expect, answer: &Answer) {
+    pub fn delete(&self, requested: Asked, key: &str, expect: Expect, response: &Answer) {
         self.judge(|inner, now| {
-            let (action, revision, is_change) = match answer {
+            let (action, revision, is_change) = match response {
                 Answer::Done(done) => {
                     inner.history.note_acknowledged(key, None, done.revision);
                     (write(expect, None, Some(true), Some(true)), done.revision, true)
@@ -222,18 +222,18 @@ impl Book {
                 }
                 Answer::NotApplied => return inner.not_applied(&[]),
                 Answer::Unknown => {
-                    inner.note_unknown(asked, key, expect, None);
+                    inner.note_unknown(requested, key, expect, None);
                     return Ok(());
                 }
             };
-            inner.linear.note(key, asked.at, now, action);
-            inner.floor.note(revision, asked.floor, is_change, "a delete")
+            inner.linear.note(key, requested.at, now, action);
+            inner.floor.note(revision, requested.floor, is_change, "a delete")
         });
     }
 
     /// Records a read and returns its revision and value.
-    pub fn read(&self, asked: Asked, key: &str, is_linearizable: bool, answer: &Answer) -> Option<(u64, u64)> {
-        let (revision, found) = seen(answer)?;
+    pub fn read(&self, requested: Asked, key: &str, is_linearizable: bool, response: &Answer) -> Option<(u64, u64)> {
+        let (revision, found) = seen(response)?;
         let value = found.as_ref().and_then(|(_, text)| value_of(text));
         self.judge(|inner, now| {
             let text = found.as_ref().map(|(_, text)| text.as_str());
@@ -241,42 +241,42 @@ impl Book {
             if !is_linearizable {
                 return Ok(());
             }
-            inner.linear.note(key, asked.at, now, Action::Read(value));
-            inner.floor.note(revision, asked.floor, false, "a read")
+            inner.linear.note(key, requested.at, now, Action::Read(value));
+            inner.floor.note(revision, requested.floor, false, "a read")
         });
         found.and_then(|(mod_revision, _)| Some((mod_revision, value?)))
     }
 
     /// Records a linearizable list as a read of every key.
-    pub fn read_all(&self, asked: Asked, found: &BTreeMap<String, (String, u64)>) {
+    pub fn read_all(&self, requested: Asked, found: &BTreeMap<String, (String, u64)>) {
         self.judge(|inner, now| {
             for key in &inner.keys {
                 let value = found.get(key).and_then(|(text, _)| value_of(text));
-                inner.linear.note(key, asked.at, now, Action::Read(value));
+                inner.linear.note(key, requested.at, now, Action::Read(value));
             }
             Ok(())
         });
     }
 
     /// Records a transaction that writes two keys if the first has the expected value.
-    pub fn swap(&self, asked: Asked, (key, seen, value): (&str, u64, u64), (other, other_value): (&str, u64), answer: &Answer) {
+    pub fn swap(&self, requested: Asked, (key, seen, value): (&str, u64, u64), (other, other_value): (&str, u64), response: &Answer) {
         self.judge(|inner, now| {
             let texts = [text_of(value), text_of(other_value)];
-            let (succeeded, revision) = match answer {
+            let (succeeded, revision) = match response {
                 Answer::Done(done) => (succeeded(done)?, done.revision),
                 Answer::Refused { code, .. } => return Err(format!("a transaction returned {code}")),
                 Answer::NotApplied => return inner.not_applied(&texts),
                 Answer::Unknown => {
-                    inner.note_unknown(asked, key, Expect::Is(seen), Some(value));
-                    inner.note_unknown(asked, other, Expect::Anything, Some(other_value));
+                    inner.note_unknown(requested, key, Expect::Is(seen), Some(value));
+                    inner.note_unknown(requested, other, Expect::Anything, Some(other_value));
                     return Ok(());
                 }
             };
             let action = write(Expect::Is(seen), Some(value), Some(succeeded), None);
-            inner.linear.note(key, asked.at, now, action);
+            inner.linear.note(key, requested.at, now, action);
             if succeeded {
                 let action = write(Expect::Anything, Some(other_value), Some(true), None);
-                inner.linear.note(other, asked.at, now, action);
+                inner.linear.note(other, requested.at, now, action);
                 for (key, text) in [key, other].iter().zip(&texts) {
                     inner.history.note_acknowledged(key, Some(text), revision);
                 }
@@ -284,13 +284,13 @@ impl Book {
                 inner.tallies.refused += 1;
                 inner.refuse(&texts)?;
             }
-            inner.floor.note(revision, asked.floor, succeeded, "a transaction")
+            inner.floor.note(revision, requested.floor, succeeded, "a transaction")
         });
     }
 
     /// Checks a read of the bank and returns the accounts in order.
-    pub fn bank(&self, asked: Asked, is_linearizable: bool, answer: &Answer) -> Option<Vec<Account>> {
-        let Answer::Done(done) = answer else { return None };
+    pub fn bank(&self, requested: Asked, is_linearizable: bool, response: &Answer) -> Option<Vec<Account>> {
+        let Answer::Done(done) = response else { return None };
         let list: Value = serde_json::from_slice(&done.body).unwrap_or(Value::Null);
         let revision = list["revision"].as_u64().unwrap_or(0);
         let kvs = list["kvs"].as_array().cloned().unwrap_or_default();
@@ -315,7 +315,7 @@ impl Book {
                 return Err(format!("the bank is {list}"));
             }
             if is_linearizable {
-                inner.floor.note(revision, asked.floor, false, "a list")?;
+                inner.floor.note(revision, requested.floor, false, "a list")?;
             }
             Ok(())
         });
@@ -323,16 +323,16 @@ impl Book {
     }
 
     /// Records a transaction that writes the accounts if they are unchanged.
-    pub fn transfer(&self, asked: Asked, writes: &[(String, String)], answer: &Answer) {
+    pub fn transfer(&self, requested: Asked, writes: &[(String, String)], response: &Answer) {
         self.judge(|inner, _| {
             let texts: Vec<String> = writes.iter().map(|(_, text)| text.clone()).collect();
-            match answer {
+            match response {
                 Answer::Done(done) if succeeded(done)? => {
                     inner.tallies.transfers += 1;
                     for (key, text) in writes {
                         inner.history.note_acknowledged(key, Some(text), done.revision);
                     }
-                    inner.floor.note(done.revision, asked.floor, true, "a transfer")
+                    inner.floor.note(done.revision, requested.floor, true, "a transfer")
                 }
                 Answer::Done(_) => inner.refuse(&texts),
                 Answer::Refused { code, .. } => Err(format!("a transfer returned {code}")),
@@ -346,11 +346,11 @@ impl Book {
     }
 
     /// Records a write to a single-client key, which is excluded from the linearizability search.
-    pub fn own_put(&self, asked: Asked, key: &str, text: &str, answer: &Answer) {
-        self.judge(|inner, _| match answer {
+    pub fn own_put(&self, requested: Asked, key: &str, text: &str, response: &Answer) {
+        self.judge(|inner, _| match response {
             Answer::Done(done) => {
                 inner.history.note_acknowledged(key, Some(text), done.revision);
-                inner.floor.note(done.revision, asked.floor, true, "a put")
+                inner.floor.note(done.revision, requested.floor, true, "a put")
             }
             Answer::Refused { .. } => inner.refuse(&[text.to_owned()]),
             Answer::NotApplied => inner.not_applied(&[text.to_owned()]),
@@ -362,12 +362,12 @@ impl Book {
     }
 
     /// Records a read of a single-client key.
-    pub fn own_read(&self, asked: Asked, key: &str, answer: &Answer) {
-        let Some((revision, found)) = seen(answer) else { return };
+    pub fn own_read(&self, requested: Asked, key: &str, response: &Answer) {
+        let Some((revision, found)) = seen(response) else { return };
         self.judge(|inner, _| {
             let text = found.as_ref().map(|(_, text)| text.as_str());
             inner.history.note_seen(revision, key, text, "the owner of a lease");
-            inner.floor.note(revision, asked.floor, false, "a read")
+            inner.floor.note(revision, requested.floor, false, "a read")
         });
     }
 
@@ -432,12 +432,12 @@ impl Book {
 }
 
 impl Inner {
-    fn note_unknown(&mut self, asked: Asked, key: &str, expect: Expect, to: Option<u64>) {
+    fn note_unknown(&mut self, requested: Asked, key: &str, expect: Expect, to: Option<u64>) {
         self.tallies.unknown += 1;
         for (number, slot) in self.slots.iter_mut().enumerate() {
             slot.unknown += u64::from(key == key_name(number as u64, slot.generation));
         }
-        self.linear.note(key, asked.at, Micros::MAX, write(expect, to, None, None));
+        self.linear.note(key, requested.at, Micros::MAX, write(expect, to, None, None));
     }
 
     /// Keys without a lease can be deleted at any time.
@@ -468,8 +468,8 @@ impl Inner {
 }
 
 /// Returns the store revision of a GET, and the key's revision and value if it exists.
-fn seen(answer: &Answer) -> Option<(u64, Option<(u64, String)>)> {
-    match answer {
+fn seen(response: &Answer) -> Option<(u64, Option<(u64, String)>)> {
+    match response {
         Answer::Done(done) => {
             let text = String::from_utf8_lossy(&done.body).into_owned();
             Some((done.revision, Some((done.mod_revision, text))))
@@ -568,9 +568,9 @@ mod tests {
 
     #[test]
     fn stale_read_is_detected_at_any_revision() {
-        for answer in [done(200, 3, "v1"), done(200, 2, "v1"), absent(3)] {
+        for response in [done(200, 3, "v1"), done(200, 2, "v1"), absent(3)] {
             let (book, key) = two_puts();
-            book.read(book.asked(), &key, true, &answer);
+            book.read(book.asked(), &key, true, &response);
             assert!(book.check_end(3).is_err());
         }
     }

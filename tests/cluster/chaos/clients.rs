@@ -64,12 +64,12 @@ impl Client {
                 return number - 1;
             }
             let (key, text) = (format!("counter{counter}"), format!("{counter}-{number}"));
-            let asked = self.book.asked();
+            let requested = self.book.asked();
             loop {
                 let request = self.request(Method::PUT, &format!("/{key}"));
-                let answer = self.ask(request.header("idempotency-key", &text).body(text.clone())).await;
-                if matches!(answer, Answer::Done(_)) {
-                    self.book.own_put(asked, &key, &text, &answer);
+                let response = self.ask(request.header("idempotency-key", &text).body(text.clone())).await;
+                if matches!(response, Answer::Done(_)) {
+                    self.book.own_put(requested, &key, &text, &response);
                     break;
                 }
                 self.book.tally(|tallies| tallies.retries += 1);
@@ -94,17 +94,17 @@ impl Client {
     }
 
     pub async fn ask(&self, request: RequestBuilder) -> Answer {
-        let answer = ask(request).await.unwrap_or_else(|fault| {
+        let response = ask(request).await.unwrap_or_else(|fault| {
             self.book.fault(fault);
             Answer::Unknown
         });
-        match &answer {
+        match &response {
             Answer::Done(done) if done.is_replayed => self.book.tally(|tallies| tallies.replayed += 1),
             // Back off before the next request.
             Answer::NotApplied => tokio::time::sleep(Duration::from_millis(20)).await,
             Answer::Done(_) | Answer::Refused { .. } | Answer::Unknown => {}
         }
-        answer
+        response
     }
 
     async fn act(&mut self) {
@@ -128,10 +128,10 @@ impl Client {
 
     async fn read(&mut self, key: &str, is_linearizable: bool) {
         let consistency = if is_linearizable { "" } else { "?consistency=serializable" };
-        let asked = self.book.asked();
+        let requested = self.book.asked();
         let request = self.request(Method::GET, &format!("/{key}{consistency}"));
-        let answer = self.ask(request).await;
-        match self.book.read(asked, key, is_linearizable, &answer) {
+        let response = self.ask(request).await;
+        match self.book.read(requested, key, is_linearizable, &response) {
             Some(found) => self.known.insert(key.to_owned(), found),
             None => self.known.remove(key),
         };
@@ -140,7 +140,7 @@ impl Client {
     async fn put(&mut self, key: &str, expect: Expect, revision: Option<u64>) {
         let value = self.book.new_value();
         let is_retried = self.seed.below(10) < 4;
-        let asked = self.book.asked();
+        let requested = self.book.asked();
         let make = |client: &mut Client| {
             let request = client.request(Method::PUT, &format!("/{key}")).body(text_of(value));
             let request = if is_retried {
@@ -150,15 +150,15 @@ impl Client {
             };
             conditional(request, expect, revision)
         };
-        let answer = self.write(make, is_retried).await;
-        if let Answer::Done(done) = &answer {
+        let response = self.write(make, is_retried).await;
+        if let Answer::Done(done) = &response {
             self.known.insert(key.to_owned(), (done.revision, value));
         }
-        self.book.put(asked, key, value, expect, &answer);
+        self.book.put(requested, key, value, expect, &response);
     }
 
     async fn delete(&mut self, key: &str, expect: Expect, revision: Option<u64>) {
-        let asked = self.book.asked();
+        let requested = self.book.asked();
         let number = self.book.new_value();
         let is_retried = self.seed.below(10) < 4;
         let make = |client: &mut Client| {
@@ -172,8 +172,8 @@ impl Client {
             let expect = if expect == Expect::Present { Expect::Anything } else { expect };
             conditional(request, expect, revision)
         };
-        let answer = self.write(make, is_retried).await;
-        self.book.delete(asked, key, expect, &answer);
+        let response = self.write(make, is_retried).await;
+        self.book.delete(requested, key, expect, &response);
     }
 
     async fn swap(&mut self, key: &str, seen: u64, other: &str) {
@@ -182,10 +182,10 @@ impl Client {
             "compare": [{ "key": key, "target": "value", "op": "=", "value": text_of(seen) }],
             "then": [put(key, &text_of(value)), put(other, &text_of(other_value))],
         });
-        let asked = self.book.asked();
+        let requested = self.book.asked();
         let request = self.request(Method::POST, "/v1/txn").json(&body);
-        let answer = self.ask(request).await;
-        self.book.swap(asked, (key, seen, value), (other, other_value), &answer);
+        let response = self.ask(request).await;
+        self.book.swap(requested, (key, seen, value), (other, other_value), &response);
     }
 
     /// Sends a write. With an `Idempotency-Key`, a failure is retried on a random member with a probability of 80%.
@@ -193,39 +193,39 @@ impl Client {
         let mut was_unknown = false;
         loop {
             let request = make(self);
-            let answer = self.ask(request).await;
-            let has_failed = matches!(answer, Answer::Unknown | Answer::NotApplied);
-            was_unknown |= matches!(answer, Answer::Unknown);
+            let response = self.ask(request).await;
+            let has_failed = matches!(response, Answer::Unknown | Answer::NotApplied);
+            was_unknown |= matches!(response, Answer::Unknown);
             if has_failed && is_retried && self.seed.below(10) < 8 {
                 self.book.tally(|tallies| tallies.retries += 1);
                 continue;
             }
             // A rejected retry does not rule out that an earlier attempt took effect.
-            return if has_failed && was_unknown { Answer::Unknown } else { answer };
+            return if has_failed && was_unknown { Answer::Unknown } else { response };
         }
     }
 
     pub async fn read_bank(&mut self, is_linearizable: bool) -> Option<Vec<Account>> {
         let consistency = if is_linearizable { "" } else { "&consistency=serializable" };
-        let asked = self.book.asked();
+        let requested = self.book.asked();
         let request = self.request(Method::GET, &format!("/v1/kv?prefix=bank/{consistency}"));
-        let answer = self.ask(request).await;
-        self.book.bank(asked, is_linearizable, &answer)
+        let response = self.ask(request).await;
+        self.book.bank(requested, is_linearizable, &response)
     }
 
     /// Creates the accounts before the clients start.
     pub async fn found_bank(&mut self) {
         let writes: Vec<(String, String)> = (0..ACCOUNTS).map(|n| (account(n), format!("{DEPOSIT}:{n}-0"))).collect();
         let puts: Vec<Value> = writes.iter().map(|(key, text)| put(key, text)).collect();
-        let asked = self.book.asked();
+        let requested = self.book.asked();
         // The idempotency key makes retries safe.
-        let answer = eventually("the accounts to be created", SOON, async || {
+        let response = eventually("the accounts to be created", SOON, async || {
             let request = self.request(Method::POST, "/v1/txn").header("idempotency-key", "bank");
-            let answer = self.ask(request.json(&json!({ "then": puts }))).await;
-            matches!(answer, Answer::Done(_)).then_some(answer)
+            let response = self.ask(request.json(&json!({ "then": puts }))).await;
+            matches!(response, Answer::Done(_)).then_some(response)
         });
-        let answer = answer.await;
-        self.book.transfer(asked, &writes, &answer);
+        let response = response.await;
+        self.book.transfer(requested, &writes, &response);
     }
 
     async fn transfer(&mut self, accounts: &[Account]) {
@@ -243,10 +243,10 @@ impl Client {
             "compare": [is_unchanged(from), is_unchanged(to)],
             "then": writes.iter().map(|(key, text)| put(key, text)).collect::<Vec<Value>>(),
         });
-        let asked = self.book.asked();
+        let requested = self.book.asked();
         let request = self.request(Method::POST, "/v1/txn").json(&body);
-        let answer = self.ask(request).await;
-        self.book.transfer(asked, &writes, &answer);
+        let response = self.ask(request).await;
+        self.book.transfer(requested, &writes, &response);
     }
 }
 

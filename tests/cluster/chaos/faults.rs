@@ -25,10 +25,10 @@ const DISTURBED_EVERY: u64 = 40;
 
 /// Sends a removal request and returns whether the response confirms the removal.
 async fn is_removed(request: reqwest::RequestBuilder) -> bool {
-    let Ok(answer) = request.send().await else { return false };
-    let is_done = answer.status().is_success();
-    let answer: Value = answer.json().await.unwrap_or_default();
-    is_done || answer["code"] == "member_not_found"
+    let Ok(response) = request.send().await else { return false };
+    let is_done = response.status().is_success();
+    let response: Value = response.json().await.unwrap_or_default();
+    is_done || response["code"] == "member_not_found"
 }
 
 /// The active fault of a member.
@@ -159,9 +159,9 @@ impl Faults {
             8 => self.churn(cluster).await,
             9 => {
                 let url = format!("{}/leader?timeout=2s", cluster.url(id));
-                let asked = cluster.http.post(url).json(&json!({ "id": id })).send();
+                let requested = cluster.http.post(url).json(&json!({ "id": id })).send();
                 // The result is irrelevant, and a paused member must not delay the next fault.
-                tokio::spawn(asked);
+                tokio::spawn(requested);
                 self.count("transfer");
             }
             10..=11 => self.slow_down(cluster, id),
@@ -384,22 +384,22 @@ impl Faults {
         self.crowds.clear();
         self.is_churning = true;
         self.count(CHURN);
-        let asked = cluster.ids().into_iter().find(|&id| Some(id) != dead).expect("several members");
+        let requested = cluster.ids().into_iter().find(|&id| Some(id) != dead).expect("several members");
         self.next_id += 1;
         let id = self.next_id;
         let mut seed = Seed(self.seed.next());
-        self.begin_out_of_reach(cluster, id, asked).await;
+        self.begin_out_of_reach(cluster, id, requested).await;
         let readyz = format!("{}/readyz", cluster.url(id));
         eventually(&format!("{id} to be ready"), CHURN_WITHIN, async || {
             self.tend(cluster);
             self.disturb(cluster, dead, &mut seed);
             assert!(cluster.node(id).is_running(), "member {id} exited instead of becoming ready");
-            let answer = cluster.http.get(&readyz).send().await.ok()?;
-            answer.status().is_success().then_some(())
+            let response = cluster.http.get(&readyz).send().await.ok()?;
+            response.status().is_success().then_some(())
         })
         .await;
         // The leader can reject the removal until it has determined which members are reachable.
-        let url = format!("{}/members/{id}?timeout=20s", cluster.url(asked));
+        let url = format!("{}/members/{id}?timeout=20s", cluster.url(requested));
         let mut asking: Option<JoinHandle<bool>> = None;
         eventually(&format!("the removal of {id}"), CHURN_WITHIN, async || {
             self.tend(cluster);
@@ -427,7 +427,7 @@ impl Faults {
     }
 
     /// Starts a joining member behind a one-way partition. It must not become a voter until both directions work.
-    async fn begin_out_of_reach(&mut self, cluster: &mut Cluster, id: u64, asked: u64) {
+    async fn begin_out_of_reach(&mut self, cluster: &mut Cluster, id: u64, requested: u64) {
         cluster.joiner(Some(id));
         self.shut_out = Some((id, id.is_multiple_of(2)));
         self.cut_links(cluster);
@@ -435,7 +435,7 @@ impl Faults {
         cluster.node(id).start();
         let until = Instant::now() + SHUT_OUT_FOR;
         while Instant::now() < until {
-            let table = cluster.get_json(asked, "/members?timeout=1s").await.unwrap_or_default();
+            let table = cluster.get_json(requested, "/members?timeout=1s").await.unwrap_or_default();
             let members = table["members"].as_array().into_iter().flatten();
             for member in members.filter(|member| member["id"] == id) {
                 assert_eq!(member["role"], "learner", "{table}");

@@ -31,7 +31,7 @@ impl Client {
 
     async fn grant(&mut self) -> Option<Lease> {
         let ttl_ms = 1_500 + self.seed.below(3_000);
-        let asked = self.book.now();
+        let requested = self.book.now();
         let request = self.request(Method::POST, "/v1/leases");
         let body = json!({ "ttl": ttl_ms as f64 / 1e3 });
         let Answer::Done(done) = self.ask(request.json(&body)).await else {
@@ -44,17 +44,17 @@ impl Client {
         };
         self.book.tally(|tallies| tallies.leases += 1);
         let key = format!("lease/{id}");
-        self.book.promised(&key, asked + ttl_of(&granted));
+        self.book.promised(&key, requested + ttl_of(&granted));
         Some(Lease { id, key })
     }
 
     async fn live(&mut self, lease: Lease) {
         let text = format!("lease:{}", lease.id);
-        let asked = self.book.asked();
+        let requested = self.book.asked();
         let request = self.request(Method::PUT, &format!("/{}?lease={}", lease.key, lease.id));
-        let answer = self.ask(request.body(text.clone())).await;
-        self.book.own_put(asked, &lease.key, &text, &answer);
-        match answer {
+        let response = self.ask(request.body(text.clone())).await;
+        self.book.own_put(requested, &lease.key, &text, &response);
+        match response {
             Answer::Done(_) => {}
             Answer::Refused { .. } => return self.book.gone(&lease.key),
             Answer::NotApplied | Answer::Unknown => return,
@@ -74,12 +74,12 @@ impl Client {
 
     /// Renews the lease. Returns `false` if it is known to have expired.
     async fn renew(&mut self, lease: &Lease) -> bool {
-        let asked = self.book.now();
+        let requested = self.book.now();
         let request = self.request(Method::POST, &format!("/v1/leases/{}/keepalive", lease.id));
         match self.ask(request).await {
             Answer::Done(done) => {
                 let renewed: Value = serde_json::from_slice(&done.body).unwrap_or(Value::Null);
-                self.book.promised(&lease.key, asked + ttl_of(&renewed));
+                self.book.promised(&lease.key, requested + ttl_of(&renewed));
                 self.book.tally(|tallies| tallies.renewals += 1);
                 true
             }
@@ -92,11 +92,11 @@ impl Client {
     }
 
     async fn is_gone(&mut self, lease: &Lease) -> bool {
-        let asked = self.book.asked();
+        let requested = self.book.asked();
         let request = self.request(Method::GET, &format!("/{}", lease.key));
-        let answer = self.ask(request).await;
-        self.book.own_read(asked, &lease.key, &answer);
-        matches!(answer, Answer::Refused { .. })
+        let response = self.ask(request).await;
+        self.book.own_read(requested, &lease.key, &response);
+        matches!(response, Answer::Refused { .. })
     }
 }
 

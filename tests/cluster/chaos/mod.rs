@@ -96,9 +96,9 @@ fn report(cluster: &Cluster, when: &str) {
 /// Reads all keys from every member.
 async fn read_everything(cluster: &Cluster, book: &Book) {
     for id in cluster.ids() {
-        let asked = book.asked();
+        let requested = book.asked();
         let found = cluster.all(id, "k").await;
-        book.read_all(asked, &found);
+        book.read_all(requested, &found);
     }
 }
 
@@ -126,8 +126,8 @@ fn summary(book: &Book, record: &Record) {
 async fn chaos() {
     let seconds = parameter("METCD_CHAOS_SECONDS", 60);
     let number = parameter("METCD_CHAOS_SEED", 1);
-    let founders = parameter("METCD_CHAOS_NODES", 3);
-    let setup = Setup::of(founders).secured(parameter("METCD_CHAOS_SECURE", 0) > 0);
+    let initial_members = parameter("METCD_CHAOS_NODES", 3);
+    let setup = Setup::of(initial_members).secured(parameter("METCD_CHAOS_SECURE", 0) > 0);
     chaos_of(seconds, number, setup, &[]).await;
 }
 
@@ -152,24 +152,24 @@ async fn short_chaos_run() {
 async fn become_a_user(cluster: &Cluster) {
     let id = cluster.ids()[0];
     let all = json!({ "permissions": [{ "access": "readwrite", "prefix": "" }] });
-    let mut answer = Value::Null;
+    let mut response = Value::Null;
     for (method, path, body) in [
         (Method::PUT, "roles/all", all),
         (Method::PUT, "users/clients", json!({ "roles": ["all"] })),
         (Method::POST, "tokens", json!({ "user": "clients" })),
     ] {
-        let (status, answered) = cluster.call(method, id, &format!("/v1/auth/{path}"), Some(body)).await;
-        assert_eq!(status, 201, "{path}: {answered}");
-        answer = answered;
+        let (status, responded) = cluster.call(method, id, &format!("/v1/auth/{path}"), Some(body)).await;
+        assert_eq!(status, 201, "{path}: {responded}");
+        response = responded;
     }
-    secrets::sign_in(answer["token"].as_str().unwrap());
+    secrets::sign_in(response["token"].as_str().unwrap());
 }
 
 /// Runs until all `kinds` have occurred, even beyond `seconds`, because churn is slow on a busy machine.
 async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Faults {
-    let (founders, is_secured) = (setup.founders, setup.secured);
+    let (initial_members, is_secured) = (setup.founders, setup.secured);
     let secure = if is_secured { " --secure" } else { "" };
-    println!("scripts/chaos --seconds {seconds} --seed {number} --nodes {founders}{secure}");
+    println!("scripts/chaos --seconds {seconds} --seed {number} --nodes {initial_members}{secure}");
     let setup = setup.proxied().set("raft.snapshot_entries=500").set("raft.keep_entries=100");
     let mut cluster = Cluster::prepare(setup).await;
     let disk = SmallDisk::mount(&mut cluster, DISK_MEGABYTES);
@@ -237,8 +237,8 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
         let url = format!("{}/readyz", cluster.url(id));
         eventually("every member to be ready", SOON, async || {
             faults.tend(&mut cluster);
-            let answer = cluster.http.get(&url).send().await.ok()?;
-            answer.status().is_success().then_some(())
+            let response = cluster.http.get(&url).send().await.ok()?;
+            response.status().is_success().then_some(())
         })
         .await;
     }

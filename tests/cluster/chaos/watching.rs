@@ -38,8 +38,8 @@ impl Watch {
                 .send()
                 .await;
             match sent {
-                Ok(answer) if answer.status().is_success() => self.read(answer).await,
-                Ok(answer) if answer.status().as_u16() == 410 => {
+                Ok(response) if response.status().is_success() => self.read(response).await,
+                Ok(response) if response.status().as_u16() == 410 => {
                     self.book
                         .fault(format!("revision {from} is compacted, though history is kept for an hour"));
                     return;
@@ -51,11 +51,11 @@ impl Watch {
     }
 
     /// Reads a stream until it closes. A truncated message is ignored.
-    async fn read(&self, mut answer: reqwest::Response) {
+    async fn read(&self, mut response: reqwest::Response) {
         self.book.tally(|tallies| tallies.streams += 1);
         let mut text = Vec::new();
         while !self.stop.load(Ordering::Relaxed)
-            && let Ok(Some(chunk)) = answer.chunk().await
+            && let Ok(Some(chunk)) = response.chunk().await
         {
             text.extend_from_slice(&chunk);
             while let Some(end) = text.iter().position(|&byte| byte == b'\n') {

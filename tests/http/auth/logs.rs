@@ -96,10 +96,10 @@ fn audit_log_records_callers_and_account_changes() {
             let found = lines.iter().map(|line| &line["fields"]).find(|fields| fields[field] == value);
             found.unwrap_or_else(|| panic!("no {field} {value}: {lines:?}")).clone()
         };
-        let refused = fields("status", 403.into());
-        assert_eq!((&refused["user"], &refused["token"]), (&"alice".into(), &id.into()));
-        assert_eq!(refused["trace_id"].as_str().unwrap().len(), 32, "{refused}");
-        assert_eq!(refused["url"], if keys { json!("/b/hidden") } else { json!(null) });
+        let rejected = fields("status", 403.into());
+        assert_eq!((&rejected["user"], &rejected["token"]), (&"alice".into(), &id.into()));
+        assert_eq!(rejected["trace_id"].as_str().unwrap().len(), 32, "{rejected}");
+        assert_eq!(rejected["url"], if keys { json!("/b/hidden") } else { json!(null) });
         let nobody = fields("status", 401.into());
         assert!(nobody["client"].as_str().unwrap().starts_with("127.0.0.1:"), "{nobody}");
         assert_eq!(nobody.get("user"), None);

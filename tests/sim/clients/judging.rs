@@ -9,9 +9,9 @@ use crate::plan::Micros;
 use crate::world::World;
 
 impl World {
-    pub(super) fn judge(&mut self, client: usize, pending: &Pending, answer: Answer) -> Result<(), String> {
-        let asked = pending.asked;
-        match answer {
+    pub(super) fn judge(&mut self, client: usize, pending: &Pending, response: Answer) -> Result<(), String> {
+        let requested = pending.asked;
+        match response {
             Answer::Unknown => {
                 self.stats.unknown += 1;
                 self.judge_unknown(pending);
@@ -28,7 +28,7 @@ impl World {
             Answer::Page { revision, kvs } => self.judge_page(client, pending, revision, &kvs),
             Answer::Renewed { ttl_ms } => {
                 if let Intent::KeepAlive { lease } = pending.intent {
-                    self.oracle.lease.note_alive(lease, asked, ttl_ms);
+                    self.oracle.lease.note_alive(lease, requested, ttl_ms);
                     self.stats.renewals += 1;
                 }
                 Ok(())

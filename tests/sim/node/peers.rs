@@ -121,8 +121,8 @@ impl Process {
         }
         match self.admissions.admit(&self.reader, &sender, || self.view.clone()) {
             Ok(()) => true,
-            Err(refusal) => {
-                if refusal.code == MEMBER_REMOVED {
+            Err(rejection) => {
+                if rejection.code == MEMBER_REMOVED {
                     self.send_to_address(world, packet.from_member, PacketBody::Removed);
                 }
                 false

@@ -55,8 +55,8 @@ pub fn peer_url(id: u64) -> String {
 pub fn write_snapshot(view: SnapshotView) -> Result<Arc<[u8]>, snapshot::SnapshotError> {
     let mut writer = SnapshotWriter::new(view);
     let mut file = Vec::new();
-    while let Some(piece) = writer.next_chunk()? {
-        file.extend_from_slice(&piece);
+    while let Some(chunk) = writer.next_chunk()? {
+        file.extend_from_slice(&chunk);
     }
     Ok(file.into())
 }

@@ -36,9 +36,9 @@ impl LeaseOracle {
     }
 
     /// Records an acknowledged grant or renewal that was sent at `asked`.
-    pub fn note_alive(&mut self, id: u64, asked: Micros, ttl_ms: u64) {
+    pub fn note_alive(&mut self, id: u64, requested: Micros, ttl_ms: u64) {
         let lease = self.leases.entry(id).or_default();
-        let until = (asked + ttl_ms * MS * 1000 / FASTEST_CLOCK).saturating_sub(2 * MS);
+        let until = (requested + ttl_ms * MS * 1000 / FASTEST_CLOCK).saturating_sub(2 * MS);
         lease.until = lease.until.max(until);
         self.check(id);
     }

@@ -25,9 +25,9 @@ fn a_hole_in_the_log_stops_the_node() {
 #[test]
 fn an_entry_that_cannot_be_decoded_stops_the_node_without_a_panic() {
     let mut node = Node::new();
-    let mut damaged = entry(2, 1, &payload(1, 1, 1, Vec::new()));
-    damaged.data = Bytes::from_static(b"\xff\xff\xff");
-    assert!(matches!(node.state.apply(&[damaged]), Err(StateError::Corrupt(_))));
+    let mut corrupted = entry(2, 1, &payload(1, 1, 1, Vec::new()));
+    corrupted.data = Bytes::from_static(b"\xff\xff\xff");
+    assert!(matches!(node.state.apply(&[corrupted]), Err(StateError::Corrupt(_))));
 }
 
 #[test]

@@ -29,8 +29,8 @@ fn result_size_counts_towards_the_table_limit() {
         })
     };
     assert!(node.run_with(with_prev(b"1"), bounded("1")).result.is_ok());
-    let refused = node.run_with(with_prev(b"2"), bounded("2"));
-    assert_eq!(refusal(&refused), Some(&CommandError::IdempotencyTableFull));
+    let rejected = node.run_with(with_prev(b"2"), bounded("2"));
+    assert_eq!(refusal(&rejected), Some(&CommandError::IdempotencyTableFull));
     assert!(
         node.run_with(with_prev(b"1"), bounded("1")).replayed,
         "stored results are still replayed"
@@ -44,8 +44,8 @@ fn result_size_counts_towards_the_table_limit() {
 fn full_idempotency_table_rejects_new_keys_until_eviction() {
     let mut node = Node::new();
     node.run_with(delete(b"none"), idempotency("1", b"f", 1));
-    let refused = node.run_with(Body::Put(put(b"a", b"1")), idempotency("2", b"f", 1));
-    assert_eq!(refusal(&refused), Some(&CommandError::IdempotencyTableFull));
+    let rejected = node.run_with(Body::Put(put(b"a", b"1")), idempotency("2", b"f", 1));
+    assert_eq!(refusal(&rejected), Some(&CommandError::IdempotencyTableFull));
     assert_eq!((node.value(b"a"), node.reader().idempotency_len()), (None, 1));
     let up_to_stamp = node.reader().oldest_idempotency_stamp().unwrap();
     node.run(Body::Evict(Evict {

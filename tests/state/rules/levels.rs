@@ -45,8 +45,8 @@ fn state_and_snapshots_stay_compatible_until_all_members_are_upgraded() {
 
     newer.run(advertise(3, 2));
     assert_eq!(newer.reader().feature_level(), 2);
-    let refused = SnapshotReader::new_as(&head(&newer)[..], 1).err().unwrap();
-    assert!(matches!(refused, SnapshotError::TooNew { found: 2, own: 1 }), "{refused}");
+    let rejected = SnapshotReader::new_as(&head(&newer)[..], 1).err().unwrap();
+    assert!(matches!(rejected, SnapshotError::TooNew { found: 2, own: 1 }), "{rejected}");
     assert!(SnapshotReader::new_as(&head(&newer)[..], 2).is_ok());
     // The first release reads this field first and rejects any value other than 1.
     let record = newer.store.get(metcd::store::Table::Meta, b"state").unwrap().unwrap();

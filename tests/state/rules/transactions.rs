@@ -246,7 +246,7 @@ fn get_filters_and_sorts_before_the_limit_and_reads_past_revisions() {
         found(&result),
         expect(["c", "da", "a", "bc", "ac"], 4, [true, true, true, false, false])
     );
-    for (revision, refused) in [
+    for (revision, rejected) in [
         (7, CommandError::FutureRevision { current: 6 }),
         (2, CommandError::Compacted { compacted_revision: 3 }),
     ] {
@@ -259,8 +259,8 @@ fn get_filters_and_sorts_before_the_limit_and_reads_past_revisions() {
         });
         let body = txn_of(vec![at]);
         let Body::Txn(read) = &body else { panic!("a txn") };
-        assert_eq!(node.reader().read_txn(read).unwrap().1, Err(refused.clone()));
-        assert_eq!(node.run(body).result, Err(refused));
+        assert_eq!(node.reader().read_txn(read).unwrap().1, Err(rejected.clone()));
+        assert_eq!(node.run(body).result, Err(rejected));
     }
 }
 
@@ -316,8 +316,8 @@ fn delete_and_put_return_previous_values() {
         max_response_bytes: 100,
         ..all.clone()
     };
-    let refused = node.run(Body::DeleteRange(small)).result;
-    assert_eq!(refused, Err(CommandError::ResponseTooLarge { max: 100 }));
+    let rejected = node.run(Body::DeleteRange(small)).result;
+    assert_eq!(rejected, Err(CommandError::ResponseTooLarge { max: 100 }));
     let replace = Put {
         want_prev: true,
         ..put(b"a", b"3")

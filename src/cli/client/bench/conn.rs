@@ -186,10 +186,10 @@ mod tests {
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             let mut request = [0; 1];
-            for answer in responses {
+            for response in responses {
                 stream.read_exact(&mut request).await.unwrap();
-                let step = if dribble { 1 } else { answer.len() };
-                for chunk in answer.as_bytes().chunks(step) {
+                let step = if dribble { 1 } else { response.len() };
+                for chunk in response.as_bytes().chunks(step) {
                     stream.write_all(chunk).await.unwrap();
                     stream.flush().await.unwrap();
                 }

@@ -187,9 +187,9 @@ impl Worker {
             let Some(ordinal) = self.begin(measured) else { return };
             turn += 1;
             let kind = self.next_request(ordinal);
-            let answered = self.ask_in_time(&mut connection).await;
+            let responded = self.ask_in_time(&mut connection).await;
             self.live.answered.fetch_add(1, Ordering::Relaxed);
-            let ok = answered
+            let ok = responded
                 .as_ref()
                 .is_ok_and(|&status| status < 400 || (status == 404 && kind == Kind::Get));
             if !ok {
@@ -200,13 +200,13 @@ impl Worker {
                 let latency = begun.elapsed();
                 self.tally
                     .borrow_mut()
-                    .note(kind, answered.as_ref().map_err(ToString::to_string).copied(), ok, latency);
+                    .note(kind, responded.as_ref().map_err(ToString::to_string).copied(), ok, latency);
             }
             if is_spoilt {
                 // The measurement requires all keys.
                 return;
             }
-            if answered.is_err() {
+            if responded.is_err() {
                 sleep(PAUSE).await;
             }
         }
@@ -279,8 +279,8 @@ impl Worker {
         if !self.plan.fill {
             return self.ask(connection).await;
         }
-        let asked = tokio::time::timeout(self.plan.timeout, self.ask(connection)).await;
-        asked.unwrap_or_else(|_elapsed| Err(io::Error::new(io::ErrorKind::TimedOut, "request timed out")))
+        let result = tokio::time::timeout(self.plan.timeout, self.ask(connection)).await;
+        result.unwrap_or_else(|_elapsed| Err(io::Error::new(io::ErrorKind::TimedOut, "request timed out")))
     }
 
     async fn ask(&self, connection: &mut Option<Connection>) -> io::Result<u16> {

@@ -193,12 +193,12 @@ fn draw(bar: &ProgressBar, live: &Live, start: Instant, finished: &std::sync::mp
     let mut before = (start, 0);
     while finished.recv_timeout(DRAWN_EVERY) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
         let now = Instant::now();
-        let answered = live.answered.load(Ordering::Relaxed);
-        let rate = (answered - before.1) as f64 / (now - before.0).as_secs_f64();
-        before = (now, answered);
+        let responded = live.answered.load(Ordering::Relaxed);
+        let rate = (responded - before.1) as f64 / (now - before.0).as_secs_f64();
+        before = (now, responded);
         bar.set_position(start.elapsed().as_millis() as u64);
         bar.set_message(format!(
-            "{rate:.0}/s, {answered} requests, {} failed",
+            "{rate:.0}/s, {responded} requests, {} failed",
             live.failed.load(Ordering::Relaxed)
         ));
     }

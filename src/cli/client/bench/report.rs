@@ -227,10 +227,10 @@ impl Tally {
 
     /// Returns the failures and delays with their counts.
     fn troubles(&self) -> Vec<(String, u64)> {
-        let refused = self.statuses.iter().filter(|(status, _)| **status >= 400);
-        let refused = refused.map(|(status, count)| (format!("status {status}"), *count));
+        let rejected = self.statuses.iter().filter(|(status, _)| **status >= 400);
+        let rejected = rejected.map(|(status, count)| (format!("status {status}"), *count));
         let broken = self.results.iter().map(|(cause, count)| (cause.clone(), *count));
-        let mut troubles: Vec<_> = refused.chain(broken).collect();
+        let mut troubles: Vec<_> = rejected.chain(broken).collect();
         if let Some(Lateness { late, most, never_begun }) = self.lateness {
             let most = time(most.as_micros() as f64);
             troubles.push((

@@ -226,17 +226,17 @@ impl Source {
     pub(super) async fn lease_times(&mut self, ids: &[i64]) -> Result<Vec<(i64, Option<LeaseTime>)>, Trouble> {
         let mut times = Vec::with_capacity(ids.len());
         for ids in ids.chunks(LEASES_IN_A_CALL) {
-            let answers = self.ask(async |connection| {
+            let responses = self.ask(async |connection| {
                 let ask = |&id| async move {
                     let request = LeaseTimeToLiveRequest { id, keys: false };
                     let name = "etcdserverpb.Lease/LeaseTimeToLive";
                     let response: LeaseTimeToLiveResponse = connection.call(name, &request, MAX_ANSWER_BYTES).await?;
                     Ok::<_, Trouble>(response)
                 };
-                let answers = stream::iter(ids).map(ask).buffered(LEASES_AT_ONCE);
-                answers.try_collect::<Vec<_>>().await
+                let responses = stream::iter(ids).map(ask).buffered(LEASES_AT_ONCE);
+                responses.try_collect::<Vec<_>>().await
             });
-            times.extend(answers.await?);
+            times.extend(responses.await?);
         }
         let mut left = Vec::with_capacity(times.len());
         for response in times {
@@ -316,12 +316,12 @@ impl Source {
         let limit = self.timeout.map_or(CALL_TIMEOUT, |timeout| timeout.min(CALL_TIMEOUT));
         let mut tries = 0;
         loop {
-            let asked = async {
+            let attempt = async {
                 let connection = self.connect().await?;
                 let silent = |_| Trouble::Lost(format!("no response within {} s", limit.as_secs()));
                 timeout(limit, question(&connection)).await.map_err(silent)?
             };
-            let trouble = match asked.await {
+            let trouble = match attempt.await {
                 Ok(response) => {
                     if tries >= self.urls.len() && !self.is_quiet {
                         self.report.say("etcd is available again");
@@ -462,8 +462,8 @@ pub(super) fn successor(key: &[u8]) -> Bytes {
     next.freeze()
 }
 
-async fn next(answers: &mut ResponseStream) -> Result<WatchResponse, Trouble> {
-    let response = answers.next().await?;
+async fn next(responses: &mut ResponseStream) -> Result<WatchResponse, Trouble> {
+    let response = responses.next().await?;
     response.ok_or_else(|| Trouble::Lost("the watch was closed".to_owned()))
 }
 

@@ -100,7 +100,7 @@ impl Target {
 
     async fn write_portion(&self, portion: Vec<(&Bytes, &Change)>) -> Result<Written, CliError> {
         let mut written = Written::default();
-        let refused = match portion.as_slice() {
+        let rejected = match portion.as_slice() {
             [] => return Ok(written),
             [(key, change)] => self.persist_refusable(async || self.write_one(key, change).await).await?,
             many => {
@@ -108,7 +108,7 @@ impl Target {
                 self.persist_refusable(async || self.client.txn(&txn).await.map(drop)).await?
             }
         };
-        match (refused, portion.as_slice()) {
+        match (rejected, portion.as_slice()) {
             (None, _) => {}
             (Some(Refused::Lease), _) => written.lacks_lease = true,
             (Some(Refused::Size(why)), [(key, _)]) => written.refused.push(((*key).clone(), why)),

@@ -154,7 +154,8 @@ fn rule_5_failed_sync_of_the_durability_record_is_fatal() {
     let fault = Fault {
         calls: "fdatasync",
         files: files(&["wal/fence"]),
-        from: 4,
+        // A slow startup syncs the record after each of its entries.
+        from: 12,
     };
     check_failed_background_sync("raft-engine", &fault, "v", "the durability record cannot be written");
 }

@@ -10,7 +10,7 @@ use crate::etcd_snapshot::{Chunk, Export, NoAdministrator, STORAGE_VERSION};
 /// While clients write, a backup pauses this many times as long as it works.
 const PAUSE_FACTOR: u32 = 9;
 /// The longest pause between two steps.
-const MAX_PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_millis(100);
 
 /// The reason why a backup did not start.
 #[derive(Debug)]

@@ -123,7 +123,8 @@ impl Passwords {
         hasher.finalize()
     }
 
-    /// Verifies a password. The check takes the same time if the user does not exist or has no password.
+    /// Verifies a password. The check takes the time of Argon2id even if the user does not exist or has no password. The hash of a user
+    /// from etcd takes the time of bcrypt.
     pub(super) async fn compare(
         &self,
         user: &str,

@@ -121,7 +121,7 @@ struct Pass {
     state: StateExport,
     writer: Writer,
     has_all_keys: bool,
-    /// The revision that etcd derives from the records so far.
+    /// The revision of the last record, or that of an empty store.
     revision: u64,
     value: Vec<u8>,
 }
@@ -161,8 +161,9 @@ impl Pass {
     }
 
     fn end_keys(&mut self, view: &SnapshotView) {
-        if self.revision.max(view.compacted_revision) < view.revision {
-            // etcd stores no current revision. The empty key never exists, so its deletion only sets the revision.
+        if self.revision < view.revision {
+            // etcdutl takes the revision from the last record, also for `--bump-revision`. The empty key never exists, so its deletion only
+            // sets the revision.
             let kv = KeyValue {
                 mod_revision: view.revision,
                 ..KeyValue::default()

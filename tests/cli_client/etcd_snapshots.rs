@@ -165,12 +165,36 @@ fn etcd_compacts_a_file_whose_last_branch_is_as_small_as_possible() {
     post(&server.url, "kv/txn", "", json!({"success": (0..124).map(put).collect::<Vec<_>>()}));
     ok(&server.url, &format!("snapshot save {file}"));
     let etcd = Etcd::start(&dir.path().join("etcd"), Some(&file));
-    // The deletion stays in the last leaf, so the first compaction empties the leaves before it.
+    // The first compaction empties the leaves of the last branch.
     assert_eq!(ok(&etcd.url, "del k122 k124"), "2\n");
     ok(&etcd.url, "compaction --physical 3");
     assert_eq!(ok(&etcd.url, "del --prefix k"), "122\n");
     ok(&etcd.url, "compaction --physical 4");
     assert_eq!(ok(&etcd.url, "put k 1"), "OK\n");
+}
+
+#[test]
+fn etcd_continues_after_a_revision_jump() {
+    if !has_etcd("a revision jump of metcd in etcd") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (server, file) = (Server::start(), path(dir.path(), "file"));
+    server.ok(&["put", "a", "1"]);
+    let jump = [
+        "-sSf",
+        &format!("{}/v1/compact", server.url),
+        "-d",
+        r#"{"revision":5000,"leap":true}"#,
+    ];
+    assert_eq!(run(program("curl").args(jump), b"").code, 0);
+    ok(&server.url, &format!("snapshot save {file}"));
+    assert_eq!(etcd::revision_of(&file), 5000);
+    let etcd = Etcd::start(&dir.path().join("etcd"), Some(&file));
+    ok(&etcd.url, "put b 2");
+    ok(&etcd.url, "compaction --physical 5001");
+    let all = post(&etcd.url, "kv/range", "", json!({"key": "AA==", "range_end": "AA=="})).remove(0);
+    assert_eq!((&all["header"]["revision"], &all["count"]), (&json!("5001"), &json!("2")));
 }
 
 #[test]
@@ -240,6 +264,18 @@ fn snapshot_needs_a_role_and_an_administrator_with_a_bcrypt_hash() {
         restored.stderr
     );
     login(&start(&copy, &[]).url, "root", &long);
+}
+
+#[test]
+fn cluster_at_an_older_feature_level_stores_no_bcrypt_hash() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(
+        &path(dir.path(), "data"),
+        &["--set", "auth.store_bcrypt=true", "--set", "cluster.feature_level=2"],
+    );
+    add_users(&server.url, &[("root", "root-password", "root")]);
+    let error = download(&server.url, &login(&server.url, "root", "root-password")).unwrap_err();
+    assert!(error.contains("restored users would need new passwords"), "{error}");
 }
 
 #[test]

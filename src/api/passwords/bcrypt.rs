@@ -1,8 +1,11 @@
 //! bcrypt hashes, which are the only password hashes of etcd. As in etcd, a hash covers the first 72 bytes of a password.
 
+use tokio::time::{Instant, timeout_at};
+
 use super::Algorithm;
 use crate::api::access::Request;
 use crate::api::{Api, Caller, Context, Credentials, FailedRequest};
+use crate::state::StateReader;
 use crate::state::auth::command::{AddBcrypt, AuthChange};
 use crate::state::level::THIRD;
 
@@ -19,37 +22,51 @@ pub(super) fn is_right(given: &str, hash: &str) -> bool {
 }
 
 impl Api {
-    /// Returns the bcrypt hash of a new password. It is empty without `auth.store_bcrypt`, and while an older release is a member.
+    /// Returns the bcrypt hash of a new password, or an empty string if such hashes are not stored.
     pub(in crate::api) async fn bcrypt_hash(&self, context: &Context<'_>, password: &str) -> Result<String, FailedRequest> {
-        let access = &self.0.access;
-        if !self.0.config.auth.store_bcrypt || access.look(&Caller::Local, Request::Identity)?.reader().feature_level() < THIRD {
+        if !self.stores_bcrypt()? {
             return Ok(String::new());
         }
-        access.hash_password(context, password, Algorithm::Bcrypt).await
+        self.0.access.hash_password(context, password, Algorithm::Bcrypt).await
     }
 
     /// Stores the missing bcrypt hash of the caller's verified password. A failure does not affect the login, and the next login retries.
     pub(in crate::api) async fn add_bcrypt_hash(&self, context: &Context<'_>, user: &str, password: &str) {
-        if let Err(failed) = self.try_add_bcrypt_hash(context, user, password).await {
+        if let Ok(Err(failed)) = timeout_at(context.deadline, self.try_add_bcrypt_hash(context, user, password)).await {
             tracing::debug!(user, cause = ?failed.rejection, "cannot store a bcrypt hash; the next login retries");
         }
     }
 
     async fn try_add_bcrypt_hash(&self, context: &Context<'_>, user: &str, password: &str) -> Result<(), FailedRequest> {
-        let verified = context.caller.credentials().and_then(Credentials::password_id);
-        let known = self.0.access.look(&Caller::Local, Request::Identity)?.reader().password_of(user);
-        let Some(known) = known.filter(|known| !known.has_bcrypt && Some(known.id) == verified) else {
+        let Some(id) = context.caller.credentials().and_then(Credentials::password_id) else {
             return Ok(());
         };
-        let add = AddBcrypt {
-            user: user.to_owned(),
-            password: known.id,
-            bcrypt: self.bcrypt_hash(context, password).await?,
-        };
-        if !add.bcrypt.is_empty() {
+        let reader = self.local_reader()?;
+        let is_missing = || reader.password_of(user).is_some_and(|known| known.id == id && !known.has_bcrypt);
+        if !self.stores_bcrypt()? || !is_missing() {
+            return Ok(());
+        }
+        // The connections of a client often log in at the same time. The lock lets them share one hash.
+        let login = self.0.logins.of(id, Instant::now()).unwrap_or_default();
+        let _locked = login.lock().await;
+        if is_missing() {
+            let add = AddBcrypt {
+                user: user.to_owned(),
+                password: id,
+                bcrypt: self.bcrypt_hash(context, password).await?,
+            };
             self.change(context, AuthChange::AddBcrypt(add)).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether `auth.store_bcrypt` is set and all members understand the hashes.
+    fn stores_bcrypt(&self) -> Result<bool, FailedRequest> {
+        Ok(self.0.config.auth.store_bcrypt && self.local_reader()?.feature_level() >= THIRD)
+    }
+
+    fn local_reader(&self) -> Result<&StateReader, FailedRequest> {
+        Ok(self.0.access.look(&Caller::Local, Request::Identity)?.reader())
     }
 }
 

@@ -42,6 +42,19 @@ pub fn ok(url: &str, line: &str) -> String {
     done.text()
 }
 
+/// Runs a command that etcd 3.6 moved from etcdctl to etcdutl. Asserts success and returns stdout.
+fn offline(args: &[&str]) -> String {
+    let done = run(tool(if is_installed("etcdutl") { "etcdutl" } else { "etcdctl" }).args(args), b"");
+    assert_eq!(done.code, 0, "{args:?}: {}", done.stderr);
+    done.text()
+}
+
+/// Verifies the pages of a snapshot and returns its revision.
+pub fn revision_of(snapshot: &str) -> u64 {
+    let status: serde_json::Value = serde_json::from_str(&offline(&["snapshot", "status", snapshot, "-w", "json"])).unwrap();
+    status["revision"].as_u64().unwrap()
+}
+
 /// A single member of etcd.
 pub struct Etcd {
     pub url: String,
@@ -62,12 +75,8 @@ impl Etcd {
             &cluster,
         ];
         if let Some(snapshot) = snapshot {
-            // etcd 3.6 moved these commands from etcdctl to etcdutl.
-            let name = if is_installed("etcdutl") { "etcdutl" } else { "etcdctl" };
-            for (command, options) in [("status", &[][..]), ("restore", &member)] {
-                let done = run(tool(name).args(["snapshot", command, snapshot]).args(options), b"");
-                assert_eq!(done.code, 0, "{name} snapshot {command}: {}", done.stderr);
-            }
+            revision_of(snapshot);
+            offline(&[&["snapshot", "restore", snapshot][..], &member].concat());
         }
         let child = tool("etcd")
             .args(member)

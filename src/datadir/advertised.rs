@@ -49,6 +49,11 @@ impl Advertised {
         Advertised { told }
     }
 
+    /// Returns the last published peer URL.
+    pub fn peer_url(&self) -> Option<&str> {
+        self.told.as_ref()?.peer_url.as_deref()
+    }
+
     /// Returns the value to publish for a field that is `record` in the cluster and `now` in the configuration.
     pub fn news(&self, field: fn(&AdvertisedInfo) -> &str, record: &str, now: &str) -> Option<String> {
         let has_changed = self.told.as_ref().is_some_and(|told| field(told) != now);
@@ -58,7 +63,7 @@ impl Advertised {
     /// Returns the peer URL that a single member publishes if the setting has changed. If the previous setting is unknown, only a loopback
     /// address is replaced, because an operator may have set the registered URL.
     pub fn new_peer_url(&self, record: &str, now: &str) -> Option<String> {
-        let has_changed = match self.told.as_ref().and_then(|told| told.peer_url.as_deref()) {
+        let has_changed = match self.peer_url() {
             Some(told) => told != now,
             None => MemberUrl::parse(record).is_ok_and(|url| url.is_loopback()),
         };

@@ -74,7 +74,7 @@ impl Guard {
             .chain(configured)
             .map(|host| host_of(host).trim_end_matches('.').to_ascii_lowercase());
         let origins = config.http.allowed_origins.iter();
-        let mut listeners = config.client_listeners().chain(config.listen.metrics_urls.iter().copied());
+        let mut listeners = config.client_listeners();
         Guard {
             hosts: hosts.collect(),
             is_public: listeners.any(|url| !url.address.ip().to_canonical().is_loopback()),
@@ -137,7 +137,9 @@ impl Guard {
         let host = host_of(authority);
         // With TLS, the client has verified the name.
         let is_sure = parts.extensions.get::<OverTls>().is_some();
-        if !authority.contains('@') && (is_sure || any_host || self.knows(host)) {
+        // Scrapers and load balancers use any name of the machine, and that listener serves no keys.
+        let is_monitoring = || parts.extensions.get::<super::monitoring::OnMetricsListener>().is_some();
+        if !authority.contains('@') && (is_sure || any_host || self.knows(host) || is_monitoring()) {
             return Ok(authority);
         }
         let shown: String = host.chars().take(80).collect();

@@ -14,7 +14,7 @@ use crate::etcd;
 use crate::http::error::{ApiError, Problem};
 use crate::http::route::{self, Route};
 
-/// Request extension that exempts `GET /metrics` from authentication.
+/// Request extension that exempts `GET /metrics` from authentication, and the request from the host check.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct OnMetricsListener;
 

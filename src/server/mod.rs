@@ -372,7 +372,12 @@ fn start_protocol(
         security,
     )
     .map_err(no_transport)?;
-    let listed = config.cluster.members.iter();
+    // The default list has the URL of this member with ID 1.
+    let listed = config
+        .cluster
+        .members
+        .iter()
+        .filter(|member| member.peer_url != config.advertise.peer_url);
     transport.set_listed(listed.map(|member| (member.id, member.peer_url.clone())).collect());
     let options = replica_options(config, identity, name, data_dir, shared.store.survives_crashes());
     let replica = Replica::new(core, found.state.reader(), options, found.durable_index);

@@ -353,8 +353,12 @@ impl ClientCertVerifier for PeerKeys {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(own, |ca| ca.verify_client_cert(own, others, now).map(drop))
-            .map(|()| ClientCertVerified::assertion())
+        // A client certificate of a shared CA can have the host name of a member, but lacks serverAuth.
+        let by_ca = |ca: &CaVerifier| match has_both_usages(own) {
+            true => ca.verify_client_cert(own, others, now).map(drop),
+            false => Err(CertificateError::InvalidPurpose.into()),
+        };
+        self.check(own, by_ca).map(|()| ClientCertVerified::assertion())
     }
 
     verify_signatures!();
@@ -383,6 +387,33 @@ mod tests {
         };
         let (accepted, heard) = tokio::join!(accept, dial);
         accepted.and(heard)
+    }
+
+    #[test]
+    fn client_certificate_of_the_ca_is_not_a_peer() {
+        let directory = tempfile::tempdir().unwrap();
+        let (authority, ca) = crate::tls::Authority::create().unwrap();
+        let own = authority.sign_peer(&["a".to_owned()], 1).unwrap();
+        let write = |name: &str, text: &str| {
+            std::fs::write(directory.path().join(name), text).unwrap();
+            directory.path().join(name)
+        };
+        let certificate = Some(CertFiles {
+            cert: write("cert", &own.cert),
+            key: write("key", &own.key),
+            ca: Some(write("ca", &ca.cert)),
+            ..CertFiles::default()
+        });
+        let keys = PeerKeys::load(PeerFiles {
+            certificate,
+            ..PeerFiles::default()
+        })
+        .unwrap();
+        let accepts = |cert: &str| {
+            let chain = crate::tls::pem::leading_certificates(cert.as_bytes());
+            keys.verify_client_cert(&chain[0], &[], UnixTime::now()).is_ok()
+        };
+        assert!(accepts(&own.cert) && !accepts(&authority.sign_client("a", 1).unwrap().cert));
     }
 
     #[tokio::test]

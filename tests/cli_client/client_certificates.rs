@@ -351,6 +351,7 @@ async fn required_certificate_leaves_only_metrics_and_probes_on_their_own_listen
     for path in ["/metrics", "/health", "/livez", "/readyz", "/readyz/linearizable_read"] {
         until(path, || status(&[&format!("{metrics}{path}")]) == "200");
     }
+    assert_eq!(status(&["-H", "Host: node1.example.com", &format!("{metrics}/metrics")]), "200");
     let bearer = format!("Authorization: Bearer {}", member.root_token);
     for path in ["/a", "/status", "/v1/snapshot", "/v3/kv/range", "/metrics/../a"] {
         assert_eq!(

@@ -59,7 +59,7 @@ const GROUPS: &[Group] = &[
     (Translated("etcd.progress_interval"), &[("watch-progress-notify-interval", Duration)]),
     (Translated("tls.client"), &[
         ("cert-file", Text), ("key-file", Text), ("trusted-ca-file", Text), ("client-cert-auth", Bool), ("client-crl-file", Text),
-        ("client-cert-allowed-hostname", Text), ("cipher-suites", Text), ("tls-min-version", Text),
+        ("client-cert-allowed-cn", Text), ("client-cert-allowed-hostname", Text), ("cipher-suites", Text), ("tls-min-version", Text),
     ]),
     (Translated("tls.peer"), &[
         ("peer-cert-file", Text), ("peer-key-file", Text), ("peer-trusted-ca-file", Text), ("peer-client-cert-auth", Bool),

@@ -159,7 +159,7 @@ fn add_variables(input: &mut Input, env: &[(OsString, OsString)]) -> Result<(), 
     Ok(())
 }
 
-/// Parses a configuration file. As in etcd, an unknown key is no error.
+/// Parses a configuration file. As in etcd, an unknown key is no error, unless it could weaken TLS.
 pub(super) fn from_yaml(file: &str, text: &str) -> Result<Input, CliError> {
     let document: Value = serde_norway::from_str(text).map_err(|error| CliError::Failed(format!("{file}: not valid YAML: {error}")))?;
     let mut input = Input::default();
@@ -185,6 +185,11 @@ fn add_section(input: &mut Input, file: &str, section: &str, entries: &Value) ->
             continue;
         }
         let Some(flag) = flags::find(&flag_of(section, &key)) else {
+            if section.contains("security") && !value.is_null() {
+                return Err(CliError::Failed(format!(
+                    "{origin} is not a known TLS setting: correct or remove it"
+                )));
+            }
             input
                 .warnings
                 .push(format!("{origin} is not a setting of etcd and is ignored{}", suggestion(&key, "")));
@@ -207,6 +212,7 @@ fn flag_of(section: &str, key: &str) -> String {
     match (section.split('-').next().unwrap_or_default(), key) {
         ("client", "allowed-cn" | "allowed-hostname") => format!("client-cert-{key}"),
         ("client", "crl-file") => format!("client-{key}"),
+        ("client", "skip-client-san-verification") => format!("peer-{key}"),
         ("peer", "allowed-cn" | "allowed-hostname") => format!("peer-cert-{key}"),
         (prefix @ ("peer" | "socket"), _) => format!("{prefix}-{key}"),
         _ => key.to_owned(),

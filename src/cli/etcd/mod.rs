@@ -64,6 +64,6 @@ pub(crate) fn fuzz(text: &str) {
         false => input::from_yaml("fuzz.yml", text),
     };
     if let Ok(input) = input {
-        let _ = translate::settings(&input, &[], &translate::Directory::Empty);
+        let _ = translate::settings(&input, &[], None);
     }
 }

@@ -104,7 +104,7 @@ fn configuration_file_replaces_flags_and_variables() {
         listen-client-urls: https://127.0.0.1:2379\nlisten-client-http-urls: https://127.0.0.1:2382\nadvertise-client-urls: https://a:2379\n\
         listen-peer-urls: https://127.0.0.1:2380,https://10.0.0.1:2380\nlog-outputs:\n- stderr\nsocket-options:\n  reuse-port: true\n\
         experimental-watch-progress-notify-interval: 7000000000\nauto-compaction-retention: '2'\ndata-dri: x\n\
-        client-transport-security:\n  cert-file: c\n  key-file: k\n  client-cert-auth: true\n  trusted-ca-file: ca\n\
+        client-transport-security:\n  cert-file: c\n  key-file: k\n  client-cert-auth: true\n  trusted-ca-file: ca\n  allowed-cn: [api]\n\
         peer-transport-security:\n  cert-file: pc\n  key-file: pk\n  trusted-ca-file: pca\n  allowed-cn: [one, two]\n";
     for text in [yaml.to_owned(), format!("\u{feff}{}", yaml.replace('\n', "\r\n"))] {
         std::fs::write(&file, text).unwrap();
@@ -117,6 +117,7 @@ fn configuration_file_replaces_flags_and_variables() {
         );
         assert_eq!(texts(config.peer_listeners()), ["127.0.0.1:2380", "10.0.0.1:2380"]);
         assert_eq!(config.tls_peer.allowed_names, ["CN=one", "CN=two"]);
+        assert_eq!(config.tls_client.allowed_names, ["CN=api"]);
         let (raft, millis) = (&config.raft, config.raft.tick.as_millis() as usize);
         assert_eq!((raft.heartbeat_ticks * millis, raft.election_ticks * millis), (500, 5_000));
         assert_eq!(
@@ -220,6 +221,42 @@ fn each_flag_is_unique_and_rejected_or_noted_as_declared() {
             Effect::Ignored(_) => assert_eq!(result.unwrap().1.len(), 1, "{}", flag.name),
             Effect::Translated(_) => {}
         }
+    }
+}
+
+#[test]
+fn unknown_tls_setting_in_the_file_is_an_error() {
+    let error = input::from_yaml("etcd.yml", "client-transport-security:\n  allowed-nc: [api]\n").unwrap_err();
+    assert!(error.to_string().contains("allowed-nc is not a known TLS setting"), "{error}");
+}
+
+#[test]
+fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
+    let directory = tempfile::tempdir().unwrap();
+    let common = format!(
+        "--name=b --data-dir={} --listen-peer-urls=http://127.0.0.1:7",
+        directory.path().display()
+    );
+    let initial = "--initial-advertise-peer-urls=http://b:7 --initial-cluster=a=http://a:7,b=http://b:7 --initial-cluster-token=one";
+    let first = config(&format!("{common} {initial}"));
+    let cluster_id = crate::datadir::initial_cluster_id(&first.cluster.name, &first.cluster.members);
+    crate::datadir::DataDir::open(&first).unwrap().set_cluster(cluster_id, 2).unwrap();
+    assert!(try_load(&common, &[]).is_err_and(|error| error.to_string().contains("--initial-advertise-peer-urls")));
+    let advertised = crate::datadir::advertised::AdvertisedInfo {
+        name: "b".to_owned(),
+        client_url: first.advertise.client_url.clone(),
+        peer_url: Some(first.advertise.peer_url.clone()),
+    };
+    advertised.write(directory.path()).unwrap();
+
+    assert_eq!(config(&format!("{common} {initial}")), first);
+    for flags in ["", "--initial-cluster=b=http://b:7,c=http://c:7 --initial-cluster-token=two"] {
+        let later = config(&format!("{common} {flags}"));
+        assert_eq!(
+            (&later.advertise, &later.cluster.name, later.cluster.members.len()),
+            (&first.advertise, &first.cluster.name, 1)
+        );
+        crate::datadir::DataDir::open(&later).unwrap();
     }
 }
 

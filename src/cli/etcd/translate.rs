@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use super::flags::Effect;
 use super::input::{Input, parse_duration};
-use crate::config::{Flag, FlagValue, ListenUrl, parse_peer_url};
-use crate::datadir::Identity;
+use crate::config::{Flag, FlagValue, InitialMember, ListenUrl, parse_peer_url};
+use crate::datadir::advertised::Advertised;
+use crate::datadir::{Identity, initial_cluster_id};
 
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
@@ -21,13 +22,11 @@ const MAX_REVISIONS: u64 = 1_000_000_000_000;
 const MAX_VALUE_BYTES: i64 = 2 << 20;
 const MAX_REQUEST_BYTES: i64 = 8 << 20;
 
-/// The content of the data directory.
-pub(super) enum Directory {
-    Empty,
-    /// The directory belongs to a cluster, so the `--initial-cluster` flags do not apply.
-    Member {
-        cluster_name: String,
-    },
+/// A data directory that belongs to a cluster. As in etcd, it takes precedence over the `--initial-` flags.
+pub(super) struct Directory {
+    identity: Identity,
+    /// The last advertised peer URL.
+    peer_url: Option<String>,
 }
 
 /// metcd's settings, and a note for each flag that has no effect.
@@ -44,15 +43,11 @@ pub(super) fn translate(input: &Input, env: &[(OsString, OsString)]) -> Result<T
              all members, move {path} away, and run `metcd snapshot restore FILE --data-dir {path}` (docs/control-plane.md)"
         ));
     }
-    let directory = match identity {
-        Some(Identity {
-            cluster_id: Some(_),
-            cluster_name,
-            ..
-        }) => Directory::Member { cluster_name },
-        Some(_) | None => Directory::Empty,
-    };
-    settings(input, env, &directory)
+    let directory = identity.filter(|identity| identity.cluster_id.is_some()).map(|identity| Directory {
+        identity,
+        peer_url: Advertised::read(Path::new(&path)).peer_url().map(str::to_owned),
+    });
+    settings(input, env, directory.as_ref())
 }
 
 fn name(input: &Input) -> &str {
@@ -66,7 +61,7 @@ fn data_dir(input: &Input) -> String {
 }
 
 /// Like [`translate`], without access to the disk.
-pub(super) fn settings(input: &Input, env: &[(OsString, OsString)], directory: &Directory) -> Result<Translated, String> {
+pub(super) fn settings(input: &Input, env: &[(OsString, OsString)], directory: Option<&Directory>) -> Result<Translated, String> {
     let mut translation = Translation {
         input,
         env,
@@ -219,8 +214,7 @@ impl<'a> Translation<'a> {
         self.copy("cert-file", "tls.client.cert");
         self.copy("key-file", "tls.client.key");
         self.copy("client-crl-file", "tls.client.crl");
-        let names = input.list("client-cert-allowed-hostname");
-        self.set_list("client-cert-allowed-hostname", "tls.client.allowed_names", names);
+        self.allowed_names("client")?;
         if input.is_true("client-cert-auth") {
             self.require("--client-cert-auth", &["trusted-ca-file"])?;
         }
@@ -298,13 +292,20 @@ impl<'a> Translation<'a> {
             self.copy(flag, key);
         }
         self.copy("peer-crl-file", "tls.peer.crl");
-        let (common_names, hosts) = (input.list("peer-cert-allowed-cn"), input.list("peer-cert-allowed-hostname"));
+        self.allowed_names("peer")
+    }
+
+    /// `side` is `client` or `peer`.
+    fn allowed_names(&mut self, side: &str) -> Result<(), String> {
+        let [by_name, by_host] = ["cn", "hostname"].map(|kind| format!("{side}-cert-allowed-{kind}"));
+        let (common_names, hosts) = (self.input.list(&by_name), self.input.list(&by_host));
         if !common_names.is_empty() && !hosts.is_empty() {
-            return Err("--peer-cert-allowed-cn and --peer-cert-allowed-hostname exclude each other: remove one of them".to_owned());
+            let (one, other) = (self.origin(&by_name), self.origin(&by_host));
+            return Err(format!("{one} and {other} exclude each other: remove one of them"));
         }
-        let common_names = common_names.iter().map(|name| format!("CN={name}"));
-        self.set_list("peer-cert-allowed-cn", "tls.peer.allowed_names", common_names);
-        self.set_list("peer-cert-allowed-hostname", "tls.peer.allowed_names", hosts);
+        let key = format!("tls.{side}.allowed_names");
+        self.set_list(&by_name, &key, common_names.iter().map(|name| format!("CN={name}")));
+        self.set_list(&by_host, &key, hosts);
         Ok(())
     }
 
@@ -326,10 +327,17 @@ impl<'a> Translation<'a> {
         Ok(members)
     }
 
-    fn cluster(&mut self, directory: &Directory) -> Result<(), String> {
+    fn cluster(&mut self, directory: Option<&'a Directory>) -> Result<(), String> {
         const FLAG: &str = "initial-cluster";
         let (input, own_name) = (self.input, name(self.input));
-        let advertised = self.advertised("initial-advertise-peer-urls", DEFAULT_PEER_URL);
+        let last_url = directory.and_then(|directory| directory.peer_url.as_deref());
+        if directory.is_some()
+            && last_url.or(input.text("initial-advertise-peer-urls")).is_none()
+            && input.get("listen-peer-urls").is_some()
+        {
+            return Err("the data directory does not record the peer URL of this member: set --initial-advertise-peer-urls".to_owned());
+        }
+        let advertised = self.advertised("initial-advertise-peer-urls", last_url.unwrap_or(DEFAULT_PEER_URL));
         let members = self.initial_cluster(advertised)?;
         let own_urls = input.list("initial-advertise-peer-urls");
         let is_same = |a: &str, b: &str| parse_peer_url(a).is_ok_and(|a| Ok(a) == parse_peer_url(b));
@@ -351,9 +359,24 @@ impl<'a> Translation<'a> {
             let others = members.iter().filter(|(name, _)| **name != own_name);
             self.set_list(FLAG, "cluster.join_peers", others.map(|(_, url)| url));
         }
-        if let Directory::Member { cluster_name } = directory {
-            if !cluster_name.is_empty() {
-                self.set("initial-cluster-token", "cluster.name", cluster_name);
+        // All members derive the same IDs from the sorted names.
+        let numbered = || (1_u64..).zip(&members);
+        let list = || numbered().map(|(id, (_, url))| format!("{id}={url}"));
+        if let Some(Directory { identity, .. }) = directory {
+            if !identity.cluster_name.is_empty() {
+                self.set("initial-cluster-token", "cluster.name", &identity.cluster_name);
+            }
+            // A changed list is ignored. The original list still provides addresses, and shows that the first start was correct.
+            let initial = numbered().filter_map(|(id, (_, url))| {
+                Some(InitialMember {
+                    id,
+                    peer_url: parse_peer_url(url).ok()?,
+                })
+            });
+            let is_original = identity.cluster_id == Some(initial_cluster_id(&identity.cluster_name, &initial.collect::<Vec<_>>()));
+            if let Some(id) = identity.node_id.filter(|_| is_original && !is_joining) {
+                self.set_list(FLAG, "cluster.members", list());
+                self.set(FLAG, "node.id", id);
             }
             return Ok(());
         }
@@ -367,9 +390,7 @@ impl<'a> Translation<'a> {
             return Err("--initial-cluster-state=existing requires the other members in --initial-cluster".to_owned());
         }
         if !is_joining {
-            // All members derive the same IDs from the sorted names.
-            let numbered = || (1_u64..).zip(&members);
-            self.set_list(FLAG, "cluster.members", numbered().map(|(id, (_, url))| format!("{id}={url}")));
+            self.set_list(FLAG, "cluster.members", list());
             if let Some((id, _)) = numbered().find(|(_, (name, _))| **name == own_name) {
                 self.set(FLAG, "node.id", id);
             }

@@ -1,7 +1,7 @@
 //! The feature level, permissions and growth of each command, declared once in `describe`.
 //!
-//! The patterns name every field, so a new command or field does not compile until it is declared here. A field that affects the result
-//! needs a new level whenever it is not at its default.
+//! The patterns name every field, except in `of_auth`. A new command or field therefore does not compile until it is declared here. A field
+//! that affects the result needs a new level whenever it is not at its default.
 
 use std::convert::Infallible;
 

@@ -376,7 +376,11 @@ fn encode_block(block: &Block) -> Vec<u8> {
     for done in &block.done {
         out.push(done.offset);
         out.push(done.code as u8);
-        encode_varint(done.revision.wrapping_sub(previous), &mut out);
+        match done.revision.wrapping_sub(previous) {
+            // A varint of one byte. Each applied batch encodes the whole block, and `encode_varint` is not always inlined.
+            delta @ 0..0x80 => out.push(delta as u8),
+            delta => encode_varint(delta, &mut out),
+        }
         previous = done.revision;
         if let Some(kept) = block.kept.get(&done.offset) {
             encode_varint(kept.len() as u64, &mut out);

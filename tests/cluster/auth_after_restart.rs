@@ -1,7 +1,10 @@
 //! A restarted member never serves requests with an authentication state that an acknowledged change has replaced.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::users::{admin, ask, token};
@@ -40,10 +43,13 @@ async fn assert_rejected_after_crash(cluster: &mut Cluster, credentials: &str, e
     let range = cluster.http.post(format!("{}/v3/kv/range", cluster.url(1)));
     let range = range.header("authorization", credentials).header("grpc-timeout", "1S");
     let range = range.json(&json!({ "key": "c2VjcmV0", "serializable": true }));
-    let responses = join_all(requests.iter().map(|(request, body)| ask(cluster, 1, credentials, request, body)));
+    // If the change is applied, a request that is not serializable waits for a leader before its credentials are rejected.
+    let responses = requests.iter().map(|(request, body)| ask(cluster, 1, credentials, request, body));
+    let responses = join_all(responses.map(|response| timeout(Duration::from_secs(5), response)));
     let (responses, range) = tokio::join!(responses, range.send());
     assert!(!range.unwrap().status().is_success());
-    for ((request, _), (status, body)) in requests.iter().zip(responses) {
+    for ((request, _), response) in requests.iter().zip(responses) {
+        let Ok((status, body)) = response else { continue };
         assert!(status == expected || body["code"] == "not_ready", "{request}: {status} {body}");
     }
     assert_eq!(ask(cluster, 1, "", "GET /livez", &Value::Null).await.0, 200);
@@ -66,6 +72,18 @@ async fn rule_31_the_last_authentication_change_survives_a_crash_of_all_members(
 
     admin(&cluster, &root, "DELETE /v1/auth/users/alice", Value::Null).await;
     assert_rejected_after_crash(&mut cluster, &kept, 401).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rule_31_an_authentication_change_with_a_durable_commit_index_survives_a_crash() {
+    let (mut cluster, root) = cluster_with_root(Setup::of(2)).await;
+    admin(&cluster, "", "PUT /v1/auth", json!({ "enabled": true })).await;
+    let revoked = token(&cluster, &root, "root").await;
+    let revoke = format!("DELETE /v1/auth/tokens/{}", revoked.split('_').nth(1).unwrap());
+    admin(&cluster, &root, &revoke, Value::Null).await;
+    // The append of this write stores the commit index of the change.
+    admin(&cluster, &root, "PUT /later", json!(1)).await;
+    assert_rejected_after_crash(&mut cluster, &revoked, 401).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -148,6 +148,15 @@ pub struct Space {
     pub total: u64,
 }
 
+impl Space {
+    /// Returns `limits.min_free_disk`. The default is capped at a fraction of the disk, so that small volumes accept writes.
+    pub fn min_free(self, configured: Option<u64>) -> u64 {
+        const DEFAULT: u64 = 256 << 20;
+        const SHARE: u64 = 8;
+        configured.unwrap_or_else(|| DEFAULT.min(self.total / SHARE))
+    }
+}
+
 /// The space of the disk that holds `path`.
 pub fn space(path: &Path) -> io::Result<Space> {
     let stat = rustix::fs::statvfs(path)?;

@@ -43,10 +43,11 @@ fn peer_messages(data: &[u8]) {
     crate::consensus::fuzzing::step_all(role, crate::transport::fuzzing::received(body));
 }
 
-/// Reads a snapshot of metcd, and a snapshot or database of etcd.
+/// Reads a snapshot of metcd, a snapshot or database of etcd, and the objects of a continuous backup.
 fn snapshot_stream(data: &[u8]) {
     crate::snapshot::fuzzing::snapshot_stream(data);
     crate::etcd_snapshot::fuzzing::etcd_file(data);
+    crate::backup::fuzzing::objects(data);
 }
 
 /// Parses client request bodies, leader requests and responses, and member tables.

@@ -22,6 +22,7 @@
 //! | [`store`] | ordered storage engines (memory, sled, RocksDB) |
 //! | [`snapshot`] | checksummed snapshot streams and files |
 //! | [`etcd_snapshot`] | snapshots in the format of etcd: export and import |
+//! | [`backup`] | continuous backup to an object store: upload, verification, retention and restore |
 //! | [`disk`] | durable file operations |
 //! | [`client`] | Rust client, used by the command line |
 //! | [`v1`] | JSON types of the HTTP API, shared by the server and the client |
@@ -35,6 +36,7 @@
 pub mod mutants;
 
 pub mod api;
+pub mod backup;
 pub mod cli;
 pub mod client;
 pub mod config;

@@ -79,6 +79,7 @@ const MODULES: &[&str] = &[
     "serve",
     "transport",
     "runtime",
+    "backup",
     "api",
     "v1",
     "etcd",

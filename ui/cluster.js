@@ -33,7 +33,7 @@ export function cluster() {
     fill(own, fact('Member', `${status.name}, ${status.role}, ID ${status.id}`), fact('Version', status.version), fact('Uptime', duration(status.uptime_seconds)),
       fact('Applied', `${number(status.applied_index)} of ${number(status.commit_index)} committed entries`), fact('Data', `${size(status.store.bytes)} in ${status.store.backend}`),
       fact('Log', `${size(status.wal.bytes)} in ${status.wal.engine}`), fact('History', `from revision ${number(Math.max(1, status.compacted_revision))}`),
-      status.not_ready_reason && fact('Not ready', status.not_ready_reason));
+      status.not_ready_reason && fact('Not ready', status.not_ready_reason), ...backupFacts(status.backup));
     showMinutes(minutes);
   }
 
@@ -65,6 +65,15 @@ async function compact() {
 }
 
 const fact = (name, value) => h('div', {}, h('dt', {}, name), h('dd', {}, value));
+
+/** Describes the continuous backup. Only the leader knows the time at risk. */
+function backupFacts(backup) {
+  if (!backup) return [fact('Backup', 'not configured')];
+  const risk = backup.seconds_at_risk === null ? 'uploaded by the leader' : `${duration(Math.round(backup.seconds_at_risk))} at risk`;
+  const verified = backup.verified_revision === null ? 'none' : `revision ${number(backup.verified_revision)}, ${duration(backup.verified_age_seconds)} ago`;
+  return [fact('Backup', backup.revision === null ? 'no full backup' : `to revision ${number(backup.revision)}, ${risk}`), fact('Last verified', verified),
+    backup.verification_error && fact('Verification failed', backup.verification_error), backup.error && fact('Backup error', backup.error)];
+}
 
 function row(member, status, lag) {
   const isOwn = member.id === status.id;

@@ -67,7 +67,7 @@ pub use self::watch::{NewWatch, Watch};
 use crate::config::Config;
 pub use crate::consensus::{PeerProgress, Role};
 pub use crate::replica::NewMember;
-pub use crate::runtime::{Histogram, HistogramView, StageTimes, Stages, TimeoutCause, Unavailable, WalShare};
+pub use crate::runtime::{BackupStatus, Histogram, HistogramView, StageTimes, Stages, TimeoutCause, Unavailable, WalShare};
 pub use crate::state::auth::command::{DeleteNamed, Permission, PermissionType as KeyAccess, PutRole, PutUser, RoleNames};
 pub use crate::state::auth::needs::BuiltIn;
 pub use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};

@@ -8,7 +8,7 @@ use super::access::Request;
 use super::context::{Caller, Context, IdempotencyKey, WriteResult};
 use super::error::{FailedRequest, RequestError};
 use super::node::NodeStatus;
-use super::{Api, TimeoutCause, Unavailable, blocking};
+use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
 use crate::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump};
 use crate::state::outcome::Success;
 
@@ -38,6 +38,8 @@ pub struct Status {
     pub feature_level: u32,
     /// The highest feature level that this build supports.
     pub own_feature_level: u32,
+    /// The status of the continuous backup, if one is configured.
+    pub backup: Option<BackupStatus>,
     /// Time since the member started serving.
     pub uptime: Duration,
 }
@@ -67,6 +69,7 @@ impl Api {
             watchers: self.watchers(),
             feature_level: reader.feature_level(),
             own_feature_level: FEATURE_LEVEL,
+            backup: node.shared().backup.get().map(|backup| backup.report()),
             uptime: self.0.started.elapsed(),
         })
     }

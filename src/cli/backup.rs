@@ -77,8 +77,14 @@ pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
         }
         failed(error)
     })?;
+    report_effects(&restored, &config, !args.drop_tokens && !is_from_etcd);
+    Ok((config.node.data_dir, restored))
+}
+
+/// Prints the warnings and notes of a restore. `has_old_tokens` is set if the tokens of the backup were restored.
+pub fn report_effects(restored: &Restored, config: &config::Config, has_old_tokens: bool) {
     restored.warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
-    if restored.is_auth_enabled && !args.drop_tokens && !is_from_etcd {
+    if restored.is_auth_enabled && has_old_tokens {
         warn(
             "warning: the backup contains credentials: passwords and tokens that were revoked after the backup are valid again. \
              Use --drop-tokens to omit all tokens",
@@ -92,7 +98,6 @@ pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
     if config.cluster.members.len() == 1 && restored.id != 1 {
         warn("note: the restored cluster has one member. For several members, restore each of them with the complete --member list");
     }
-    Ok((config.node.data_dir, restored))
 }
 
 /// Describes an unusable snapshot file and the remedy.

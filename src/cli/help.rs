@@ -14,7 +14,10 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Coordination commands", &["lease", "lock", "elect"]),
     ("Cluster commands", &["status", "health", "member", "leader", "compact", "hash"]),
     ("Security commands", &["auth", "login", "logout", "user", "role", "token", "cert"]),
-    ("Backup and migration commands", &["snapshot", "recover", "export", "import"]),
+    (
+        "Backup and migration commands",
+        &["backup", "snapshot", "recover", "export", "import"],
+    ),
 ];
 const OTHER: &str = "Other commands";
 const REFERENCE: &str = "For the client options (--endpoints, --output, --timeout and more), see `metcd --help`.";

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::backup_url::BackupUrl;
 use super::kind::{Kind, days, hours, mins, ms, secs};
 use super::texts;
 use super::types::{
@@ -238,6 +239,29 @@ configuration! {
         /// 429. The sustainable rate of such requests is max_entries / retain (833 per second by default). Each entry uses about 600 bytes
         /// of memory, plus any values in the response (prev, gets of a transaction).
         max_entries: u64, default 500000, Integer(1, 10_000_000);
+    }
+    backup: BackupConfig in "backup" {
+        /// Destination of the continuous backup: `s3://bucket/prefix`, `gs://bucket/prefix`, `az://container/prefix` or an existing
+        /// directory. Use the same value on all members, and a separate prefix for each cluster. Default: no backup.
+        url: Option<BackupUrl>, example "s3://backups/metcd", Text(texts::backup_url);
+        /// File with the encryption key, which `metcd cert secret` creates. A restore needs the key. For rotation, list one key per line:
+        /// the first encrypts and all decrypt. Default: no encryption.
+        key_file: Option<PathBuf>, example "backup.key", File;
+        /// Maximum age of a change that is not in the backup, while the destination is available.
+        max_lag: Duration, default "10s", Duration(ms(200), hours(1));
+        /// Interval of full backups. Each full backup is verified with a restore.
+        full_interval: Duration, default "1h", Duration(secs(1), days(30));
+        /// Number of hours for which one full backup and all changes are retained. Hours without a full backup do not count.
+        keep_hourly: usize, default 24, Integer(0, 100_000);
+        /// Number of days for which one full backup is retained.
+        keep_daily: usize, default 7, Integer(0, 100_000);
+        /// Number of weeks for which one full backup is retained.
+        keep_weekly: usize, default 4, Integer(0, 100_000);
+        /// Limit of uploads and downloads, in bytes per second. 0 disables the limit.
+        max_bandwidth: u64, default 0, Size(0, TIB);
+        /// Memory for recent changes on each member. If more changes accumulate during an outage of the destination, the backup has a gap
+        /// and continues with a full backup.
+        buffer_bytes: u64, default "64MiB", Size(64 * KIB, TIB);
     }
     auth: AuthConfig in "auth" {
         /// Enables authentication in a new cluster. The file contains the token of the user `root` (`mct_1_` and 64 random hexadecimal

@@ -9,6 +9,7 @@
 //! - Unknown keys and out-of-range values are errors, so that a typo never silently selects the default.
 //! - Keys contain the paths of secret files, never the secrets.
 
+mod backup_url;
 mod bare;
 mod check;
 mod environment;
@@ -27,6 +28,7 @@ mod texts;
 mod types;
 pub mod units;
 
+pub use backup_url::{BackupLocation, BackupUrl, Bucket, Provider};
 pub use error::{ConfigError, Problem};
 pub use filter::parse_filter;
 use home::member_of;

@@ -60,6 +60,10 @@ pub(super) fn rotation(text: &str) -> Result<String, String> {
     text.parse().map(|rotation: LogRotation| rotation.to_string())
 }
 
+pub(super) fn backup_url(text: &str) -> Result<String, String> {
+    text.parse().map(|url: super::BackupUrl| url.to_string())
+}
+
 pub(super) fn log_filter(text: &str) -> Result<String, String> {
     filter::parse_filter(text).map(|_| text.to_owned())
 }

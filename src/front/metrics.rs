@@ -16,7 +16,9 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 use super::Frontend;
-use crate::api::{Histogram, HistogramView, MemberMetrics, PeerMetrics, PeerProgress, RequestError, Role, Status, StreamMetrics};
+use crate::api::{
+    BackupStatus, Histogram, HistogramView, MemberMetrics, PeerMetrics, PeerProgress, RequestError, Role, Status, StreamMetrics,
+};
 use crate::http::call::{HttpCall, Reply};
 use crate::http::respond;
 use crate::http::route::Route;
@@ -139,7 +141,7 @@ impl Collector for Scrape {
         for (name, help, value) in self.gauges() {
             ConstGauge::new(signed(value)).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }
-        for (name, help, value) in self.counters() {
+        for (name, help, value) in self.counters().into_iter().chain(status.backup.iter().flat_map(backup_counters)) {
             ConstCounter::new(value).encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
         Ok(())
@@ -302,6 +304,7 @@ impl Scrape {
     fn gauges(&self) -> Vec<Row> {
         let mut rows = self.raft_gauges();
         rows.extend(self.store_gauges());
+        rows.extend(self.status.backup.iter().flat_map(backup_gauges));
         rows.extend([
             (
                 "connections",
@@ -454,6 +457,56 @@ impl Scrape {
             ),
         ]
     }
+}
+
+/// Returns the gauges of the continuous backup. Unknown values are omitted.
+fn backup_gauges(status: &BackupStatus) -> Vec<Row> {
+    let rows = [
+        (
+            "backup_uploader",
+            "1 if this member uploads the backup",
+            Some(u64::from(status.is_uploader)),
+        ),
+        (
+            "backup_failing",
+            "1 if the last access to the backup failed",
+            Some(u64::from(status.error().is_some())),
+        ),
+        ("backup_revision", "Newest revision that can be restored", status.revision),
+        (
+            "backup_at_risk_seconds",
+            "Age of the oldest change that cannot be restored (uploader only)",
+            status.time_at_risk.map(|time| time.as_secs()),
+        ),
+        (
+            "backup_verification_failed",
+            "1 if the last verification found a defect",
+            Some(u64::from(status.verification_error.is_some())),
+        ),
+        (
+            "backup_verified_age_seconds",
+            "Seconds since the last successful verification",
+            status.verified_age().map(|age| age.as_secs()),
+        ),
+    ];
+    rows.into_iter()
+        .filter_map(|(name, help, value)| Some((name, help, value?)))
+        .collect()
+}
+
+fn backup_counters(status: &BackupStatus) -> [Row; 2] {
+    [
+        (
+            "backup_gaps",
+            "Number of gaps in the backup that this member has detected",
+            status.gaps,
+        ),
+        (
+            "backup_uploaded_bytes",
+            "Bytes of changes and full backups uploaded",
+            status.uploaded_bytes,
+        ),
+    ]
 }
 
 /// Returns the resident memory of this process, or 0 if it is unavailable.

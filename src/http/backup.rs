@@ -1,14 +1,16 @@
-//! `GET /v1/snapshot`: streams a consistent snapshot with embedded checksums.
+//! Backups: `GET /v1/snapshot` streams a consistent snapshot with embedded checksums. `GET /status` reports the continuous backup.
 
 use std::io;
 
 use axum::body::Body;
 use futures_util::stream;
 use http::{HeaderValue, header};
+use serde_json::{Value, json};
 
 use super::call::{HttpCall, Reply};
 use super::error::ApiError;
 use super::respond;
+use crate::api::BackupStatus;
 use crate::serve::WriteTimeout;
 
 /// `GET /v1/snapshot`
@@ -35,4 +37,24 @@ pub(super) async fn snapshot(call: &mut HttpCall<'_>) -> Reply {
         response.headers_mut().insert(header::CONTENT_DISPOSITION, name);
     }
     Ok(response)
+}
+
+/// Returns the field `backup` of `GET /status`.
+pub(super) fn status(status: &BackupStatus) -> Value {
+    let verification = match (&status.verification_error, status.verified) {
+        (Some(_), _) => "failed",
+        (None, Some(_)) => "passed",
+        (None, None) => "pending",
+    };
+    json!({
+        "role": if status.is_uploader { "uploader" } else { "standby" },
+        "error": status.error(),
+        "revision": status.revision,
+        "seconds_at_risk": status.time_at_risk.map(|time| time.as_millis() as f64 / 1000.0),
+        "gaps": status.gaps,
+        "verification": verification,
+        "verification_error": status.verification_error,
+        "verified_revision": status.verified.map(|(revision, _)| revision),
+        "verified_age_seconds": status.verified_age().map(|age| age.as_secs()),
+    })
 }

@@ -74,6 +74,7 @@ pub(super) fn status(call: &mut HttpCall<'_>) -> Reply {
         "feature_level": status.feature_level,
         "own_feature_level": status.own_feature_level,
         "uptime_seconds": status.uptime.as_secs(),
+        "backup": status.backup.as_ref().map(super::backup::status),
     });
     Ok(respond::json(StatusCode::OK, &body))
 }

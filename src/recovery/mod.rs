@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 pub use from_etcd::restore_from_etcd;
 pub use log::reconcile;
-pub use new_cluster::{REVISION_JUMP, Restored, force_new_cluster, restore};
+pub use new_cluster::{REVISION_JUMP, Restored, force_new_cluster, prepare_restore, restore};
 pub use replay::replay;
 pub use start::{RecoveredMember, check_formats, open};
 

@@ -127,6 +127,15 @@ impl RecordSource for Kept {
     }
 }
 
+/// Fails if [`restore`] would reject the configuration or the data directory. Creates the directory.
+///
+/// # Errors
+/// See [`RecoveryError`].
+pub fn prepare_restore(config: &Config) -> Result<(), RecoveryError> {
+    require_members(config)?;
+    new_directory(config).map(drop)
+}
+
 pub(super) fn require_members(config: &Config) -> Result<(), RecoveryError> {
     if config.cluster.members.is_empty() {
         return Err(RecoveryError::Refused(

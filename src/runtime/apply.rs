@@ -11,7 +11,7 @@ use raft::eraftpb::Entry;
 use tokio::sync::oneshot;
 
 use super::stages::{ApplyTimes, ProposalResult};
-use super::{Event, NodeShared};
+use super::{AppliedBatch, Event, NodeShared};
 use crate::disk;
 use crate::replica::applier::{Applier, ApplyResults};
 use crate::replica::{self, ApplyJob, Fatal};
@@ -226,18 +226,28 @@ impl ApplyThread {
             let run = run_length(rest);
             if run == 0 {
                 self.apply_conf(first)?;
+                self.keep_for_backup(&rest[..1]);
                 rest = &rest[1..];
                 continue;
             }
             let outcomes = self.applier.apply(&rest[..run], &|| self.shared.metrics.apply_turns.begin())?;
             let applied = Instant::now();
             self.answer(outcomes, ApplyTimes { committed, begun, applied });
+            self.keep_for_backup(&rest[..run]);
             rest = &rest[run..];
         }
         self.shared.metrics.applies.observe(begun.elapsed());
         self.garbage = true;
         self.report_applied();
         Ok(())
+    }
+
+    fn keep_for_backup(&self, applied: &[Entry]) {
+        if let Some(backup) = self.shared.backup.get()
+            && let Some(batch) = AppliedBatch::of(applied, &self.shared.reader)
+        {
+            backup.backlog.push(batch);
+        }
     }
 
     fn report_applied(&mut self) {

@@ -13,6 +13,8 @@
 
 mod apply;
 mod auth_gate;
+mod backlog;
+mod backup_status;
 mod checkpoints;
 mod clock;
 mod cluster_check;
@@ -52,6 +54,8 @@ use shared::Published;
 use watchdog::Watchdog;
 
 pub use crate::telemetry::{Histogram, HistogramView};
+pub use backlog::{AppliedBatch, Backlog, Dropped};
+pub use backup_status::{BackupShared, BackupStatus};
 pub(crate) use cluster_check::{CheckReport, CheckState};
 pub use error::{ProposeError, TimeoutCause, Unavailable};
 pub use event::{Event, Queued, Reply};
@@ -60,6 +64,7 @@ pub use log_metrics::{WalMetrics, WalShare};
 pub use read_gate::ReadGate;
 pub use shared::{NodeMetrics, NodeShared, SharedParts};
 pub use stages::{ApplyTimes, StageTimes, Stages};
+pub(crate) use time_of_day::now_ms;
 
 use crate::consensus::Persist;
 use crate::replica::admission::Peer;

@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -18,7 +18,7 @@ use super::lifecycle::{Lifecycle, Phase};
 use super::progress::ProgressCounter;
 use super::reach::Unreached;
 use super::stages::ProposalResult;
-use super::{Event, Histogram, ProposeError, ReadGate, TimeoutCause, Unavailable, WalMetrics};
+use super::{BackupShared, Event, Histogram, ProposeError, ReadGate, TimeoutCause, Unavailable, WalMetrics};
 use crate::consensus::proposals::{Gate, Proposal};
 use crate::consensus::{PeerProgress, View};
 use crate::datadir;
@@ -59,6 +59,8 @@ pub struct NodeShared {
     leadership: watch::Sender<(u64, u64)>,
     readiness: Readiness,
     pub(crate) quota: StorageQuota,
+    /// Set before the first apply if the member has a continuous backup.
+    pub(crate) backup: OnceLock<Arc<BackupShared>>,
     /// Metrics of the threads.
     pub metrics: NodeMetrics,
 }
@@ -184,6 +186,7 @@ impl NodeShared {
                 max_store_bytes: parts.max_store_bytes,
                 rejection: RwLock::new(None),
             },
+            backup: OnceLock::new(),
             metrics: NodeMetrics {
                 wal_engine: parts.wal_engine,
                 wal: WalMetrics::default(),

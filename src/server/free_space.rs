@@ -9,9 +9,6 @@ use crate::disk::{self, Space};
 use crate::runtime::NodeShared;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The default of `limits.min_free_disk`, capped at a fraction of the disk so that small volumes accept writes.
-const MIN_FREE: u64 = 256 << 20;
-const MIN_FREE_SHARE: u64 = 8;
 
 /// Monitors the free space of the file system that contains `path`.
 pub async fn watch(shared: Arc<NodeShared>, path: PathBuf, configured: Option<u64>) {
@@ -26,7 +23,7 @@ pub async fn watch(shared: Arc<NodeShared>, path: PathBuf, configured: Option<u6
                 continue;
             }
         };
-        let min_free = min_free(configured, space);
+        let min_free = space.min_free(configured);
         if let Some(reason) = rejection(space, min_free) {
             if !failed {
                 tracing::warn!(free = space.free, min_free, "writes fail with 507: {reason}");
@@ -46,10 +43,6 @@ pub async fn watch(shared: Arc<NodeShared>, path: PathBuf, configured: Option<u6
             tokio::task::spawn_blocking(move || keep_reserve(&path));
         }
     }
-}
-
-fn min_free(configured: Option<u64>, space: Space) -> u64 {
-    configured.unwrap_or_else(|| MIN_FREE.min(space.total / MIN_FREE_SHARE))
 }
 
 /// Returns the error message if disk space is low.
@@ -80,12 +73,12 @@ mod tests {
     #[test]
     fn default_limit_scales_with_small_disks() {
         let disk = |total| Space { free: total, total };
-        assert_eq!(min_free(None, disk(100 << 30)), 256 * MIB);
-        assert_eq!(min_free(None, disk(400 * MIB)), 50 * MIB);
-        assert_eq!(min_free(Some(300 * MIB), disk(200 * MIB)), 300 * MIB, "an explicit limit is kept");
-        assert_eq!(min_free(Some(0), disk(100 << 30)), 0);
+        assert_eq!(disk(100 << 30).min_free(None), 256 * MIB);
+        assert_eq!(disk(400 * MIB).min_free(None), 50 * MIB);
+        assert_eq!(disk(200 * MIB).min_free(Some(300 * MIB)), 300 * MIB, "an explicit limit is kept");
+        assert_eq!(disk(100 << 30).min_free(Some(0)), 0);
         assert_eq!(
-            rejection(disk(64 * MIB), min_free(None, disk(64 * MIB))),
+            rejection(disk(64 * MIB), disk(64 * MIB).min_free(None)),
             None,
             "an empty disk accepts writes"
         );

@@ -36,6 +36,7 @@ use stop::Running;
 
 use crate::api::node::Node;
 use crate::api::{Administration, Api};
+use crate::backup;
 use crate::config::Config;
 use crate::consensus::{self, Consensus};
 use crate::datadir::advertised::{Advertised, AdvertisedInfo};
@@ -123,6 +124,8 @@ fn bind_hint(error: &std::io::Error) -> &'static str {
 /// Runs a member until `stop` resolves or the member fails.
 pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
     let drain = config.server.drain;
+    // An invalid key file is reported before the member joins a cluster.
+    backup_destination(&config)?;
     let mut data_dir = DataDir::open(&config)?;
     recovery::check_formats(&config, &data_dir)?;
     let clients = Clients::listen(&config, data_dir.node_id()).await?;
@@ -136,7 +139,7 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
         Ok(None) => Ok(None),
         Err(error) => Err(error),
     };
-    let (member, api) = match started {
+    let (member, api, backup) = match started {
         Ok(Some(started)) => started,
         not_started => {
             clients.give_up().await;
@@ -159,9 +162,16 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
         // The next start learns it from the peers again.
         tracing::warn!(%error, "cannot mark the data directory as unusable");
     }
-    let orderly = stop::shut_down(member, client_server);
-    if tokio::time::timeout(STOP_WITHIN, orderly).await.is_err() {
+    let deadline = tokio::time::Instant::now() + STOP_WITHIN;
+    backup.iter().for_each(backup::Service::begin_shutdown);
+    if tokio::time::timeout_at(deadline, stop::shut_down(member, client_server))
+        .await
+        .is_err()
+    {
         tracing::warn!("graceful shutdown timed out; no acknowledged write is lost");
+    }
+    if let Some(backup) = backup {
+        backup.finish(deadline).await;
     }
     match failure.or_else(|| failed_in_stopping(&shared)) {
         None => Ok(()),
@@ -184,7 +194,7 @@ async fn start(
     data_dir: &mut DataDir,
     settled: Settled,
     clients: &Clients,
-) -> Result<(Running, front::Service), ServerError> {
+) -> Result<(Running, front::Service, Option<backup::Service>), ServerError> {
     let config = Arc::new(config);
     let id = settled.id;
     clients.set_member(id);
@@ -284,7 +294,7 @@ async fn start(
         peer_thread: protocol.peer_thread,
         peer_server,
     };
-    Ok((running, api))
+    Ok((running, api, protocol.backup))
 }
 
 /// Sets up the local administrator token and the initial root token.
@@ -324,6 +334,14 @@ struct Protocol {
     intake: Arc<peers::Intake>,
     threads: runtime::Threads,
     peer_thread: PeerThread,
+    backup: Option<backup::Service>,
+}
+
+/// Returns the destination of the continuous backup, if one is configured.
+fn backup_destination(config: &Config) -> Result<Option<backup::Destination>, ServerError> {
+    let (url, key_file) = (config.backup.url.as_ref(), config.backup.key_file.as_deref());
+    let destination = url.map(|url| backup::Destination::new(url, key_file, config.backup.max_bandwidth));
+    destination.transpose().map_err(|error| ServerError::Config(error.to_string()))
 }
 
 fn no_transport(error: reqwest::Error) -> ServerError {
@@ -388,6 +406,9 @@ fn start_protocol(
         snapshot_dir: data_dir.snapshot_dir(),
         hang_timeout: HANG_TIMEOUT,
     };
+    let backup =
+        backup_destination(config)?.map(|destination| backup::Service::start(destination, config, data_dir.path(), shared.clone()));
+    let backup = backup.transpose()?;
     let threads = runtime::start(
         replica,
         found.wal,
@@ -403,6 +424,7 @@ fn start_protocol(
         intake,
         threads,
         peer_thread,
+        backup,
     })
 }
 

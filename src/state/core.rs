@@ -33,6 +33,8 @@ pub(super) struct Core {
     pub(super) own_level: u32,
     /// The ID of the local member, or 0 if not set.
     pub(super) own_id: u64,
+    /// No command is executed once this revision is reached. Only a restore sets it.
+    pub(super) last_revision: u64,
     /// The feature level of the table formats, see [`migrate`].
     pub(super) tables: u32,
 }
@@ -44,6 +46,7 @@ impl Core {
             auth: Auth::load(store, meta.since_2.as_ref().and_then(|since_2| since_2.auth))?,
             own_level,
             own_id: 0,
+            last_revision: u64::MAX,
             tables: migrate::bring_up_to_date(store, meta.feature_level, migrate::STEPS)?,
             meta,
             samples: Samples::load(store)?,

@@ -166,6 +166,12 @@ impl State {
         self.core.own_id = id;
     }
 
+    /// Skips all commands after the one that creates `revision`, also within an entry. The state can then only become
+    /// [a new cluster](Self::force_new_cluster).
+    pub fn stop_at_revision(&mut self, revision: u64) {
+        self.core.last_revision = revision;
+    }
+
     /// Revokes all tokens before the state is used for [a new cluster](Self::force_new_cluster).
     pub fn forget_tokens(&mut self) {
         self.core.forget_tokens();

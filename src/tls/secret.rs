@@ -61,7 +61,7 @@ impl PeerSecret {
     }
 
     /// Derives a 256-bit key for the given purpose.
-    pub(super) fn derive(&self, purpose: &str) -> [u8; 32] {
+    pub(crate) fn derive(&self, purpose: &str) -> [u8; 32] {
         blake3::derive_key(purpose, &self.0)
     }
 }

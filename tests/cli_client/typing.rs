@@ -207,7 +207,7 @@ fn commands_of_other_tools_get_a_hint_and_are_not_executed() {
     assert!(!server.fails(2, &["member", "remov", "1"]).contains("remove'"));
     for (line, expected) in [
         ("ping", "(did you mean 'health'? health)"),
-        ("backup", "metcd snapshot save FILE"),
+        ("backup save", "metcd snapshot save FILE"),
         ("keys *", "ls"),
         ("ttl a", "which names the lease, then lease show ID)"),
     ] {

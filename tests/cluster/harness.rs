@@ -32,7 +32,7 @@ fn turn() -> Arc<Semaphore> {
 }
 
 /// Returns the binary under test: this build, or the path from `scripts/chaos --bin`.
-fn binary() -> OsString {
+pub fn binary() -> OsString {
     std::env::var_os("METCD_CHAOS_BIN").unwrap_or_else(|| METCD.into())
 }
 
@@ -43,6 +43,8 @@ pub struct Setup {
     pub store: &'static str,
     pub wal: &'static str,
     pub sets: Vec<String>,
+    /// Environment variables of all members.
+    pub envs: Vec<(&'static str, &'static str)>,
     pub proxied: bool,
     /// Enables client TLS, peer TLS and authentication. At most one cluster per test process can use it.
     pub secured: bool,
@@ -55,6 +57,7 @@ impl Default for Setup {
             store: "memory",
             wal: "sled",
             sets: Vec::new(),
+            envs: Vec::new(),
             proxied: false,
             secured: false,
         }
@@ -341,7 +344,11 @@ impl Cluster {
             log: self.dir.path().join(format!("{name}.log")),
             open_files: None,
             args,
-            envs: vec![(REQUEST_TIMEOUT.0, REQUEST_TIMEOUT.1.into())],
+            envs: [REQUEST_TIMEOUT]
+                .iter()
+                .chain(&self.setup.envs)
+                .map(|&(name, value)| (name, value.into()))
+                .collect(),
             program: binary(),
             child: None,
         }

@@ -25,6 +25,7 @@ mod wrong_clock;
 mod addresses;
 mod anywhere;
 mod auth_after_restart;
+mod backup;
 mod behind_proxies;
 mod chaos;
 mod compaction;

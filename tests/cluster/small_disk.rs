@@ -14,7 +14,11 @@ pub struct SmallDisk(PathBuf);
 impl SmallDisk {
     /// Mounts a tmpfs on the data directory of member 1 before it starts. Returns `None` without permission to mount.
     pub fn mount(cluster: &mut Cluster, megabytes: u64) -> Option<SmallDisk> {
-        let disk = cluster.node(1).data_dir.clone();
+        SmallDisk::mount_at(cluster.node(1).data_dir.clone(), megabytes)
+    }
+
+    /// Creates a directory and mounts a tmpfs on it.
+    pub fn mount_at(disk: PathBuf, megabytes: u64) -> Option<SmallDisk> {
         std::fs::create_dir_all(&disk).unwrap();
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={megabytes}m"), "tmpfs"])

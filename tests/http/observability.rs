@@ -38,6 +38,8 @@ fn every_metric_is_documented_and_nothing_else_is() {
     let there: BTreeSet<String> = metrics().into_iter().map(|(name, _)| name).collect();
     let mut documented = names_in(&repository("docs/metrics.md"));
     assert!(documented.remove("metcd_tls_expiry_seconds"), "this server has no certificate");
+    // The tests of the continuous backup check these metrics.
+    documented.retain(|name| !name.starts_with("metcd_backup_"));
     let missing: Vec<_> = there.difference(&documented).collect();
     let gone: Vec<_> = documented.difference(&there).collect();
     assert!(

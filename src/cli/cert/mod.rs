@@ -31,7 +31,7 @@ pub enum CertCommand {
         #[arg(value_name = "FILE|URL")]
         what: String,
     },
-    /// Create a peer secret, which members use to authenticate each other.
+    /// Create a peer secret, which members use to authenticate each other, or a key for the backup.
     #[command(
         after_help = "Example:\n  metcd cert secret peer.secret\n\nThe file can contain several secrets. The first is used, and all are \
          accepted. To rotate the secret, complete each step on all members: append the new secret, move it to the first line, \

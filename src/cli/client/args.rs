@@ -124,6 +124,12 @@ impl ClientArgs {
         Ok(args)
     }
 
+    /// Returns a copy that connects to `endpoints`, a list with commas.
+    pub(super) fn with_endpoints(&self, endpoints: &str) -> ClientArgs {
+        let endpoints = vec![endpoints.to_owned()];
+        ClientArgs { endpoints, ..self.clone() }
+    }
+
     /// Returns at least one base URL, without validation.
     pub(super) fn endpoints(&self) -> Vec<String> {
         let typed = if self.endpoints.is_empty() {

@@ -4,6 +4,7 @@ mod args;
 mod atomic_file;
 mod auth;
 mod bench;
+mod continuous;
 mod history;
 mod holder;
 mod import;
@@ -117,7 +118,15 @@ pub enum ClientCommand {
     Export(transfer::ExportArgs),
     /// Import keys from a file or from a running etcd.
     Import(import::ImportArgs),
-    /// Save, verify and restore backups.
+    /// List, verify and restore the continuous backup.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  metcd backup list s3://backups/metcd\n  metcd backup verify s3://backups/metcd\n  \
+                      metcd backup restore s3://backups/metcd --at 2027-01-31T14:05:00Z --data-dir new\n\n\
+                      The server writes this backup if backup.url is set. For a single file, use `metcd snapshot save`."
+    )]
+    Backup(Box<continuous::BackupCommand>),
+    /// Save, verify and restore snapshot files.
     #[command(
         subcommand,
         after_help = "Examples:\n  metcd snapshot save backup.metcd\n  metcd snapshot status backup.metcd\n  metcd snapshot restore backup.metcd --data-dir new"
@@ -213,6 +222,9 @@ pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
     if let ClientCommand::Snapshot(SnapshotCommand::Restore(restore)) = command {
         return snapshot::restore(restore, args.format());
     }
+    if let ClientCommand::Backup(command) = command {
+        return continuous::run(args, command);
+    }
     if let ClientCommand::Shell = command {
         return shell::run(args);
     }
@@ -258,7 +270,7 @@ async fn dispatch(session: &Session, command: &ClientCommand) -> Result<(), CliE
         ClientCommand::Import(args) => import::run(session, args).await,
         ClientCommand::Snapshot(SnapshotCommand::Save(args)) => snapshot::save(session, args).await,
         // Handled in `run`.
-        ClientCommand::Bench(_) | ClientCommand::Shell | ClientCommand::Snapshot(_) => Ok(()),
+        ClientCommand::Backup(_) | ClientCommand::Bench(_) | ClientCommand::Shell | ClientCommand::Snapshot(_) => Ok(()),
     }
 }
 

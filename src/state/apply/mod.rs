@@ -120,6 +120,9 @@ impl<'a> Batch<'a> {
         results.reserve(payload.commands.len());
         self.write.ops.reserve(payload.commands.len() * 2 + 4);
         for command in &payload.commands {
+            if self.core.meta.revision >= self.core.last_revision {
+                break;
+            }
             (self.pulse)();
             let proposal = ProposalId {
                 member,

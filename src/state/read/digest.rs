@@ -54,26 +54,31 @@ impl StateReader {
 
     /// Recomputes the hash from the stored rows in bounded memory. Fails if a value does not match its index record.
     pub fn recompute_hash(&self, revision: u64) -> Result<u128, ReadError> {
+        Ok(self.recompute_hash_paced(revision, &mut || true)?.unwrap_or_default())
+    }
+
+    /// Like [`recompute_hash`](Self::recompute_hash), but calls `proceed` between groups of keys. Returns `None` if it returns false.
+    pub fn recompute_hash_paced(&self, revision: u64, proceed: &mut dyn FnMut() -> bool) -> Result<Option<u128>, ReadError> {
         let pin = self.pin(Some(revision))?;
-        let hash = self.hash_rows(&pin);
+        let hash = self.hash_rows(&pin, proceed);
         pin.check()?;
         hash
     }
 
-    fn hash_rows(&self, pin: &Pin) -> Result<u128, ReadError> {
+    fn hash_rows(&self, pin: &Pin, proceed: &mut dyn FnMut() -> bool) -> Result<Option<u128>, ReadError> {
         const KEYS_AT_ONCE: usize = 1000;
         let store = &*self.shared.store;
         let mut scratch = Vec::new();
         let mut hash = 0u128;
         let mut lower = Bound::Unbounded;
-        loop {
+        while proceed() {
             let span = IndexSpan {
                 lower,
                 upper: Bound::Unbounded,
             };
             let hits = kv::list(self.index(pin.revision), span, false, KEYS_AT_ONCE)?;
             let Some(last) = hits.last() else {
-                return Ok(hash);
+                return Ok(Some(hash));
             };
             let mut bound = escaped(&last.key);
             bound.extend_from_slice(&descending(0));
@@ -88,5 +93,6 @@ impl StateReader {
                 hash = hash.wrapping_add(hit.version.digest(&hit.key, &mut scratch));
             }
         }
+        Ok(None)
     }
 }

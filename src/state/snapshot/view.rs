@@ -116,6 +116,11 @@ impl SnapshotView {
         self.core.meta.logical_bytes()
     }
 
+    /// Returns the hash of the live keys.
+    pub fn hash(&self) -> u128 {
+        self.core.meta.hash()
+    }
+
     /// Returns an independent view of the same state, positioned at the start.
     pub fn fork(&self) -> SnapshotView {
         SnapshotView::new(self.core.clone(), self.applied.clone(), self.shared.clone(), self.pin.fork())

@@ -4,6 +4,7 @@
 //! history must have no gaps, and must contain each acknowledged write once and no write that returned `not_applied`.
 
 mod asking;
+mod backups;
 mod book;
 mod clients;
 mod faults;
@@ -171,6 +172,13 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
     let secure = if is_secured { " --secure" } else { "" };
     println!("scripts/chaos --seconds {seconds} --seed {number} --nodes {initial_members}{secure}");
     let setup = setup.proxied().set("raft.snapshot_entries=500").set("raft.keep_entries=100");
+    let (backups, setup) = match std::env::var("METCD_CHAOS_BACKUP").ok().filter(|kind| !kind.is_empty()) {
+        Some(kind) => {
+            let (backups, setup) = backups::Backups::start(&kind, setup, number).await;
+            (Some(backups), setup)
+        }
+        None => (None, setup),
+    };
     let mut cluster = Cluster::prepare(setup).await;
     let disk = SmallDisk::mount(&mut cluster, DISK_MEGABYTES);
     for node in &mut cluster.nodes {
@@ -298,5 +306,8 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
     );
     assert_eq!(checked.given_up, 0, "a key had too many unknown outcomes");
     faults.check_overlap();
+    if let Some(backups) = backups {
+        backups.check(&mut cluster, parameter("METCD_CHAOS_MOMENTS", 20), number).await;
+    }
     faults
 }

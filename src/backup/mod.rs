@@ -1,0 +1,107 @@
+//! The continuous backup: full snapshots and the applied log entries between them, in an object store or a directory.
+//!
+//! A restore loads a full backup and applies the entries after it, which reproduces the state because apply is deterministic (rule 12).
+//!
+//! ```text
+//! owner/GENERATION                                      the cluster that writes to this destination
+//! parts/FULL/NUMBER                                     a snapshot stream in parts
+//! full/FULL                                             the manifest, written after all parts; FULL = SEQUENCE-INDEX-REVISION-TIME
+//! changes/LAST-FIRST-REVISION-TIME-BYTES                the entries FIRST to LAST
+//! checks/FULL-SEQUENCE-REVISION-TIME-PASSED             the result of a verification
+//! ```
+//!
+//! *Invariants*
+//! - Objects contain only committed data and are never changed. Two uploaders during a leader change can only create overlapping objects.
+//! - Each object is authenticated together with its name (`envelope`), and records the hash that the live cluster had.
+//! - The names are the only index. A listing shows what can be restored, so no separate record can become stale.
+//! - The order of objects never depends on a clock.
+//! - Apply never waits for the backup, and an upload never pins history.
+
+mod catalog;
+mod connect;
+mod destination;
+mod envelope;
+mod full;
+pub(crate) mod fuzzing;
+mod member;
+mod names;
+mod owner;
+mod rebuild;
+mod records;
+mod retention;
+mod scheduler;
+mod service;
+mod throttle;
+mod uploader;
+mod verify;
+
+use std::io;
+
+pub use self::catalog::{Catalog, Target, Window};
+pub use self::destination::Destination;
+pub use self::names::{CheckName, FullName, Point, format_time};
+pub use self::rebuild::{Rebuilt, rebuild, scratch_directory};
+pub use self::service::Service;
+pub use self::verify::{Verification, verify};
+use crate::recovery::RecoveryError;
+use crate::snapshot::SnapshotError;
+use crate::state::StateError;
+use crate::store::StoreError;
+
+/// The reason why a backup operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum BackupError {
+    /// The destination is unavailable or rejected a request. A retry can succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// An object is missing, truncated or altered.
+    #[error("the object {name} {problem}")]
+    Corrupted {
+        /// The name, relative to the URL.
+        name: String,
+        /// A predicate, such as "is missing".
+        problem: String,
+    },
+    /// The destination belongs to another cluster, or the key does not match it.
+    #[error("{0}")]
+    Foreign(String),
+    /// The requested point is not in the backup.
+    #[error("{0}")]
+    NotCovered(String),
+    /// The restored state differs from that of the cluster.
+    #[error("{0}")]
+    Mismatch(String),
+    /// A setting, the local disk or the local state prevents the operation.
+    #[error("{0}")]
+    Local(String),
+    /// This member is no longer the uploader.
+    #[error("the backup was interrupted by a leader change or a shutdown")]
+    Cancelled,
+}
+
+impl BackupError {
+    fn corrupted(name: &str, problem: impl Into<String>) -> BackupError {
+        let (name, problem) = (name.to_owned(), problem.into());
+        BackupError::Corrupted { name, problem }
+    }
+
+    /// Returns whether the error shows that the stored backup is unusable, in contrast to a failure of the attempt.
+    pub fn is_defect(&self) -> bool {
+        matches!(self, BackupError::Corrupted { .. } | BackupError::Mismatch(_))
+    }
+}
+
+macro_rules! local_errors {
+    ($($Error:ty),*) => {$(
+        impl From<$Error> for BackupError {
+            fn from(error: $Error) -> BackupError {
+                BackupError::Local(error.to_string())
+            }
+        }
+    )*};
+}
+
+local_errors!(io::Error, RecoveryError, SnapshotError, StateError, StoreError);
+
+/// Called between the steps of a long operation. It can pause the operation, or cancel it with an error.
+pub type Pace<'a> = dyn FnMut() -> Result<(), BackupError> + 'a;

@@ -1,0 +1,128 @@
+//! Ensures that only one cluster writes to a destination.
+//!
+//! The cluster ID is not sufficient, because it is derived from the configuration: a cluster that is started again with empty data
+//! directories has the same ID. The owner record therefore also lists the incarnations of the members.
+
+use prost::Message as _;
+
+use super::BackupError;
+use super::destination::Destination;
+use super::names::{self, owner_name, parse_owner};
+use super::records::OwnerRecord;
+use crate::state::StateReader;
+
+/// The local cluster, as it appears in an owner record.
+pub(super) struct Claimant {
+    pub(super) record: OwnerRecord,
+    pub(super) removed: Vec<u64>,
+}
+
+impl Claimant {
+    pub(super) fn of(reader: &StateReader) -> Claimant {
+        let members = reader.members().into_iter();
+        let record = OwnerRecord {
+            cluster_id: reader.cluster_id(),
+            incarnations: members
+                .filter(|member| member.incarnation != 0)
+                .map(|member| (member.id, member.incarnation))
+                .collect(),
+        };
+        let removed = reader.removed();
+        Claimant { record, removed }
+    }
+
+    fn owns(&self, owner: &OwnerRecord) -> bool {
+        let mut members = owner.incarnations.iter();
+        let has_common_member = members.any(|(id, incarnation)| self.record.incarnations.get(id) == Some(incarnation));
+        let has_replaced_all = owner.incarnations.keys().all(|id| self.removed.contains(id));
+        owner.cluster_id == self.record.cluster_id && (has_common_member || has_replaced_all)
+    }
+}
+
+/// Returns the highest generation and the newest intact owner record. Fails if that record belongs to another cluster.
+pub(super) fn check(destination: &Destination, claimant: &Claimant) -> Result<(u64, Option<OwnerRecord>), BackupError> {
+    let objects = destination.list(names::OWNER, None)?;
+    let mut generations: Vec<u64> = objects.iter().filter_map(|object| parse_owner(&object.name)).collect();
+    generations.sort_unstable();
+    let highest = generations.last().copied().unwrap_or(0);
+    for generation in generations.into_iter().rev() {
+        match destination.read_record::<OwnerRecord>(&owner_name(generation)) {
+            Ok(owner) if claimant.owns(&owner) => return Ok((highest, Some(owner))),
+            Ok(owner) => {
+                let same = if owner.cluster_id == claimant.record.cluster_id {
+                    " with the same configuration"
+                } else {
+                    ""
+                };
+                return Err(foreign(destination, &format!("another cluster{same} ({:016x})", owner.cluster_id)));
+            }
+            Err(error) if error.is_defect() => {}
+            Err(error) => return Err(error),
+        }
+    }
+    match destination
+        .list(names::FULL, None)?
+        .iter()
+        .any(|object| names::FullName::parse(&object.name).is_some())
+    {
+        true => Err(foreign(
+            destination,
+            "an unknown cluster, because its owner records are missing or corrupted",
+        )),
+        false => Ok((highest, None)),
+    }
+}
+
+/// Becomes or remains the owner. A new record is written if the members have changed, or if `is_renewal` is set. Renewals apply a new
+/// key, and keep the record younger than a lifecycle rule of the bucket.
+pub(super) fn claim(destination: &Destination, claimant: &Claimant, is_renewal: bool) -> Result<(), BackupError> {
+    let (generation, owner) = check(destination, claimant)?;
+    if owner.as_ref() == Some(&claimant.record) && !is_renewal {
+        return Ok(());
+    }
+    let name = owner_name(generation + 1);
+    destination.create(&name, &claimant.record.encode_to_vec())?;
+    // Another cluster may have created the same generation first.
+    match check(destination, claimant)? {
+        (_, Some(_)) => Ok(()),
+        (_, None) => Err(BackupError::Unavailable(format!(
+            "{} did not store {name} intact",
+            destination.url()
+        ))),
+    }
+}
+
+/// Returns the error for a destination that contains the backup of `owner`.
+pub(super) fn foreign(destination: &Destination, owner: &str) -> BackupError {
+    let url = destination.url();
+    BackupError::Foreign(format!(
+        "{url} contains the backup of {owner}, so this cluster writes no backup: set backup.url to an unused prefix or directory"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(cluster_id: u64, members: &[(u64, u64)]) -> OwnerRecord {
+        let incarnations = members.iter().copied().collect();
+        OwnerRecord { cluster_id, incarnations }
+    }
+
+    #[test]
+    fn a_cluster_owns_its_backup_across_membership_changes_but_not_after_a_wipe() {
+        let owner = record(7, &[(1, 11), (2, 22)]);
+        let owns = |record, removed: &[u64]| {
+            Claimant {
+                record,
+                removed: removed.to_vec(),
+            }
+            .owns(&owner)
+        };
+        assert!(owns(record(7, &[(2, 22), (3, 33)]), &[1]));
+        assert!(owns(record(7, &[(3, 33)]), &[1, 2]));
+        assert!(!owns(record(7, &[(1, 98), (2, 99)]), &[]));
+        assert!(!owns(record(7, &[(2, 99)]), &[1]));
+        assert!(!owns(record(8, &[(1, 11), (2, 22)]), &[]));
+    }
+}

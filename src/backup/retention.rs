@@ -1,0 +1,232 @@
+//! Selects and deletes obsolete objects.
+//!
+//! The rules count the hours, days and weeks that contain a backup, and never compare a time with the current time. A wrong clock or a long
+//! outage therefore cannot make all backups obsolete.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::BackupError;
+use super::catalog::Catalog;
+use super::destination::Destination;
+use super::names::{self, FullName};
+use crate::config::BackupConfig;
+
+const HOUR_MS: u64 = 3_600_000;
+const DAY_MS: u64 = 24 * HOUR_MS;
+const WEEK_MS: u64 = 7 * DAY_MS;
+/// The Unix epoch was on a Thursday, and weeks start on Monday.
+const WEEK_OFFSET_MS: u64 = 3 * DAY_MS;
+/// Older owner records are a fallback for a corrupted one.
+const OWNER_RECORDS: usize = 3;
+
+/// The numbers of periods with a retained full backup.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Policy {
+    pub(super) hourly: usize,
+    pub(super) daily: usize,
+    pub(super) weekly: usize,
+}
+
+impl From<&BackupConfig> for Policy {
+    fn from(config: &BackupConfig) -> Policy {
+        Policy {
+            hourly: config.keep_hourly,
+            daily: config.keep_daily,
+            weekly: config.keep_weekly,
+        }
+    }
+}
+
+/// The objects to keep.
+#[derive(Debug, PartialEq, Eq)]
+struct Retained {
+    fulls: BTreeSet<FullName>,
+    /// The changes after this index are kept.
+    changes_after: u64,
+    /// The last verified full backup. Older parts without a manifest are abandoned uploads.
+    verified: FullName,
+}
+
+/// Returns `None` if no backup is verified. Nothing is deleted then.
+fn select(catalog: &Catalog, policy: Policy) -> Option<Retained> {
+    let verified = catalog.last_verified()?.full;
+    let hourly = one_per_period(catalog, policy.hourly, |time_ms| time_ms / HOUR_MS);
+    let mut fulls: BTreeSet<FullName> = catalog
+        .fulls
+        .iter()
+        .filter(|full| **full >= verified)
+        .chain(&hourly)
+        .copied()
+        .collect();
+    let changes_after = fulls.iter().map(|full| full.point.index).min()?;
+    // After a gap, the changes are useless without the first full backup that follows it.
+    let windows = catalog.windows().into_iter().filter(|window| window.end.index > changes_after);
+    fulls.extend(
+        windows
+            .filter_map(|window| window.fulls.first().copied())
+            .filter(|full| full.point.index > changes_after),
+    );
+    fulls.extend(one_per_period(catalog, policy.daily, |time_ms| time_ms / DAY_MS));
+    fulls.extend(one_per_period(catalog, policy.weekly, |time_ms| {
+        (time_ms + WEEK_OFFSET_MS) / WEEK_MS
+    }));
+    Some(Retained {
+        fulls,
+        changes_after,
+        verified,
+    })
+}
+
+/// Returns one full backup for each of the `count` most recently used periods: the first verified one, or else the first unverified one.
+fn one_per_period(catalog: &Catalog, count: usize, period_of: fn(u64) -> u64) -> Vec<FullName> {
+    let mut chosen: BTreeMap<u64, FullName> = BTreeMap::new();
+    let is_verified = |full: &FullName| catalog.check_of(full).is_some();
+    for full in catalog.fulls.iter().rev().filter(|full| !catalog.has_failed(full)) {
+        let (period, has_room) = (period_of(full.point.time_ms), chosen.len() < count);
+        if chosen
+            .get(&period)
+            .map_or(has_room, |later| is_verified(full) || !is_verified(later))
+        {
+            chosen.insert(period, *full);
+        }
+    }
+    chosen.into_values().collect()
+}
+
+/// Deletes the obsolete objects, and returns their number.
+pub(super) fn prune(destination: &Destination, policy: Policy) -> Result<usize, BackupError> {
+    let catalog = Catalog::load(destination)?;
+    let Some(retained) = select(&catalog, policy) else { return Ok(0) };
+    let is_obsolete = |full: &FullName| *full < retained.verified && !retained.fulls.contains(full);
+    // Manifests are deleted first, so that an interruption leaves no full backup with missing parts.
+    let manifests: Vec<String> = catalog
+        .fulls
+        .iter()
+        .filter(|full| is_obsolete(full))
+        .map(FullName::manifest)
+        .collect();
+    let deleted = destination.delete(&manifests);
+    // Object lock can protect a manifest for longer than its parts, which are older.
+    let remaining = Catalog::load_fulls(destination)?.fulls;
+    let is_unused = |full: &FullName| is_obsolete(full) && remaining.binary_search(full).is_err();
+
+    let names_in = |directory: &str| Ok::<_, BackupError>(destination.list(directory, None)?.into_iter().map(|object| object.name));
+    let mut others: Vec<String> = names_in(names::PARTS)?
+        .filter(|name| FullName::parse_part(name).is_some_and(|full| is_unused(&full)))
+        .collect();
+    let is_replaced = |check: &names::CheckName| is_unused(&check.full) || catalog.check_of(&check.full) != Some(*check);
+    others.extend(catalog.checks.iter().filter(|check| is_replaced(check)).map(names::CheckName::name));
+    let changes = catalog.changes.iter().chain(&catalog.truncated);
+    others.extend(
+        changes
+            .filter(|changes| changes.end.index <= retained.changes_after)
+            .map(names::ChangesName::name),
+    );
+    let owners: BTreeSet<u64> = names_in(names::OWNER)?.filter_map(|name| names::parse_owner(&name)).collect();
+    others.extend(owners.into_iter().rev().skip(OWNER_RECORDS).map(names::owner_name));
+    deleted.and(destination.delete(&others)).map(|()| manifests.len() + others.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::destination::Listed;
+    use super::super::names::{ChangesName, CheckName, Point};
+    use super::*;
+
+    /// A Monday.
+    const START_MS: u64 = 2976 * WEEK_MS - WEEK_OFFSET_MS;
+    const DEFAULT: Policy = Policy {
+        hourly: 24,
+        daily: 7,
+        weekly: 4,
+    };
+
+    /// Full backup `n` has index `10 * n`. The changes before it are missing if `gaps` contains `n`.
+    fn catalog(fulls: &[(u64, Option<bool>)], gaps: &[u64]) -> Catalog {
+        let mut names = Vec::new();
+        for (&(time_ms, result), sequence) in fulls.iter().zip(1..) {
+            let point = Point {
+                index: 10 * sequence,
+                revision: 10 * sequence,
+                time_ms,
+            };
+            let full = FullName { sequence, point };
+            names.push(full.manifest());
+            names.extend(result.map(|has_passed| {
+                CheckName {
+                    full,
+                    sequence,
+                    revision: 1,
+                    time_ms,
+                    has_passed,
+                }
+                .name()
+            }));
+            names.extend((!gaps.contains(&sequence)).then(|| {
+                ChangesName {
+                    end: point,
+                    first: point.index - 9,
+                    bytes: 1,
+                }
+                .name()
+            }));
+        }
+        let mut catalog = Catalog::default();
+        catalog.add(names.into_iter().map(|name| Listed { name, bytes: 1 }).collect());
+        catalog
+    }
+
+    fn kept(catalog: &Catalog, policy: Policy) -> Option<(Vec<u64>, u64)> {
+        let retained = select(catalog, policy)?;
+        Some((retained.fulls.iter().map(|full| full.sequence).collect(), retained.changes_after))
+    }
+
+    fn hourly(hours: u64) -> Vec<(u64, Option<bool>)> {
+        (0..hours).map(|hour| (START_MS + hour * HOUR_MS, Some(true))).collect()
+    }
+
+    #[test]
+    fn the_first_backup_of_each_hour_day_and_week_is_kept() {
+        let (fulls, changes_after) = kept(&catalog(&hourly(5 * 168), &[]), DEFAULT).unwrap();
+        let weeks = (1..4).map(|week| 168 * week + 1);
+        let days = (0..6).map(|day| 4 * 168 + 24 * day + 1);
+        assert_eq!(fulls, weeks.chain(days).chain(817..=840).collect::<Vec<_>>());
+        assert_eq!(changes_after, 8170);
+    }
+
+    #[test]
+    fn the_last_verified_backup_and_its_changes_are_never_deleted() {
+        let none = Policy {
+            hourly: 0,
+            daily: 0,
+            weekly: 0,
+        };
+        let mut fulls = hourly(6);
+        (fulls[3].1, fulls[4].1, fulls[5].1) = (Some(false), None, Some(false));
+        assert_eq!(kept(&catalog(&fulls, &[]), none), Some((vec![3, 4, 5, 6], 30)));
+        assert_eq!(kept(&catalog(&fulls[3..], &[]), none), None);
+    }
+
+    #[test]
+    fn a_wrong_clock_displaces_one_backup_per_rule_at_most() {
+        let (before, _) = kept(&catalog(&hourly(5 * 168), &[]), DEFAULT).unwrap();
+        for wrong_ms in [0, START_MS + 5000 * WEEK_MS] {
+            let mut fulls = hourly(5 * 168);
+            fulls.extend([(wrong_ms, Some(true)), (wrong_ms + 1, Some(true))]);
+            let (after, _) = kept(&catalog(&fulls, &[]), DEFAULT).unwrap();
+            assert!(after.ends_with(&[841, 842]), "{after:?}");
+            assert!(before.iter().filter(|full| !after.contains(full)).count() <= 3, "{after:?}");
+        }
+    }
+
+    #[test]
+    fn the_backup_after_a_gap_is_kept_and_a_verified_backup_is_preferred() {
+        let minutes = [None, Some(false), Some(true), Some(true), Some(true), Some(true), Some(true)];
+        let fulls: Vec<_> = minutes
+            .into_iter()
+            .zip(0..)
+            .map(|(result, minute)| (START_MS + minute * 60_000, result))
+            .collect();
+        assert_eq!(kept(&catalog(&fulls, &[5]), DEFAULT), Some((vec![3, 5, 7], 30)));
+    }
+}

@@ -103,6 +103,8 @@ configuration! {
         /// Directory for all persistent data. It belongs to one member permanently and is locked by the running process.
         /// A relative path is resolved against the working directory.
         data_dir: PathBuf, default "metcd-data", Text(texts::path);
+        /// Run as a witness: a voter that stores no keys and serves no data. Cannot be changed for an existing data directory.
+        witness: bool, default false, Bool;
     }
     listen: ListenConfig in "listen" {
         /// IP address and port for client requests. Port 0 selects a free port and requires `advertise.client_url`.
@@ -151,6 +153,8 @@ configuration! {
         /// Peer URLs of a running cluster that has already added this member with its peer URL (`metcd member add`). An alternative to
         /// `join` that needs no client credentials.
         join_peers: Vec<String>, default [], TextList(texts::peer_url);
+        /// Let a member with an empty data directory replace the unreachable member of the same name, without a command.
+        replace_lost_members: bool, default false, Bool;
         /// Highest feature level that this member advertises. Set it during an upgrade to keep a rollback possible: new formats are written
         /// only after all members advertise a higher level. A value above the level of this release has no effect.
         /// Default: the level of this release.

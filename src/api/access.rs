@@ -528,6 +528,7 @@ fn is_change(request: &LeaderRequest) -> bool {
         | LeaderRequest::Promote { .. }
         | LeaderRequest::Remove { .. }
         | LeaderRequest::Replace { .. }
+        | LeaderRequest::ReplaceLost(_)
         | LeaderRequest::Transfer { .. } => true,
     }
 }

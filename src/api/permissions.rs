@@ -30,7 +30,7 @@ fn of_leader(request: &LeaderRequest) -> Need<'_> {
         LeaderRequest::KeepAlive { lease, .. } => Need::Lease(PermissionType::Write, *lease),
         LeaderRequest::TimeToLive { lease } => Need::Lease(PermissionType::Read, *lease),
         // A joining member that registers itself sends its incarnation.
-        LeaderRequest::AddMember(NewMember { incarnation: Some(_), .. }) => Need::Role(BuiltIn::Join),
+        LeaderRequest::AddMember(NewMember { incarnation: Some(_), .. }) | LeaderRequest::ReplaceLost(_) => Need::Role(BuiltIn::Join),
         LeaderRequest::AddMember(NewMember { incarnation: None, .. })
         | LeaderRequest::Promote { .. }
         | LeaderRequest::Remove { .. }

@@ -144,6 +144,7 @@ impl<F> Replica<F> {
             | LeaderRequest::Promote { .. }
             | LeaderRequest::Remove { .. }
             | LeaderRequest::Replace { .. }
+            | LeaderRequest::ReplaceLost(_)
             | LeaderRequest::Transfer { .. } => self.begin_task(ticket, request, deadline_ms),
         }
     }

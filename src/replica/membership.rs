@@ -3,6 +3,8 @@
 //! A request with several steps is a [`Task`], which is polled until it completes, fails or times out. A replacement is recorded in the
 //! replicated state, so that a later leader can complete it.
 
+mod lost;
+
 use std::collections::BTreeMap;
 use std::task::{Poll, ready};
 
@@ -58,6 +60,7 @@ enum Work {
     Promote(Promotion),
     Remove(Removal),
     Replace(Box<Replacement>),
+    ReplaceLost(Box<lost::Succession>),
     Transfer(Transfer),
 }
 
@@ -143,6 +146,7 @@ impl<F> Replica<F> {
                 entering: None,
                 entered: None,
             })),
+            LeaderRequest::ReplaceLost(member) => Work::ReplaceLost(Box::new(lost::Succession::new(member, self.now_ms))),
             LeaderRequest::Transfer { to } => Work::Transfer(self.begin_transfer(to)?),
             LeaderRequest::KeepAlive { .. } | LeaderRequest::TimeToLive { .. } | LeaderRequest::Progress => {
                 return Err(LeaderError::Invalid("this request is not a membership change".into()));
@@ -165,6 +169,7 @@ impl<F> Replica<F> {
             Work::Promote(promotion) => self.advance_promotion(promotion, deadline_ms),
             Work::Remove(removal) => self.advance_removal(removal, deadline_ms),
             Work::Replace(replacement) => self.advance_replacement(ticket, replacement, deadline_ms),
+            Work::ReplaceLost(succession) => self.advance_succession(ticket, succession, deadline_ms),
             Work::Transfer(transfer) => self.advance_transfer(transfer, deadline_ms),
         };
         match step {

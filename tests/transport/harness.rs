@@ -158,6 +158,7 @@ impl PeerService for Recorder {
                 | LeaderRequest::AddMember(_)
                 | LeaderRequest::Remove { .. }
                 | LeaderRequest::Replace { .. }
+                | LeaderRequest::ReplaceLost(_)
                 | LeaderRequest::Transfer { .. }
                 | LeaderRequest::Progress => std::future::pending().await,
             }

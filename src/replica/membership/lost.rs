@@ -1,0 +1,252 @@
+//! Replacement of a lost member by a new data directory with the same name or peer URL (`cluster.replace_lost_members`).
+//!
+//! The new member is added as a learner with a new ID and `replaces`. The reconciler of any leader then swaps both members in one joint
+//! change. A wrong verdict therefore costs no safety: the old member is an ordinary voter until that change, and is rejected afterwards.
+//!
+//! *Invariants*
+//! - A member that responds to the leader is never selected.
+//! - A replacement starts only if a majority of the voters has responded since the request, and no other replacement is pending.
+
+use std::task::{Poll, ready};
+
+use super::{Addition, Step};
+use crate::replica::change::{PendingConfChange, conflict};
+use crate::replica::{LeaderError, LeaderReply, NewMember, Replica};
+use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
+use crate::state::outcome::ConflictCode;
+
+/// Time after the request for which the old member must not respond.
+const SILENT_FOR_MS: u64 = 2_000;
+
+/// The request of a new data directory to succeed its predecessor.
+#[derive(Debug)]
+pub(super) struct Succession {
+    member: NewMember,
+    since_ms: u64,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Checking,
+    /// Removes a learner that was lost before its promotion.
+    Discarding(PendingConfChange),
+    Adding(Addition),
+}
+
+impl Succession {
+    pub(super) fn new(member: NewMember, since_ms: u64) -> Succession {
+        Succession {
+            member,
+            since_ms,
+            stage: Stage::Checking,
+        }
+    }
+}
+
+impl NewMember {
+    /// Returns whether `record` has the name or the peer URL of this member. A record without a data directory has nothing to lose.
+    pub fn succeeds(&self, record: &MemberRecord) -> bool {
+        let has_name = self.name.as_ref().is_some_and(|name| !name.is_empty() && *name == record.name);
+        record.incarnation != 0 && (has_name || record.peer_url.trim_end_matches('/') == self.peer_url.trim_end_matches('/'))
+    }
+}
+
+/// The next step of a succession, according to the member table.
+#[derive(Debug, PartialEq, Eq)]
+enum Plan {
+    /// An earlier attempt added the member.
+    Added(u64),
+    /// The member has no predecessor.
+    Add,
+    Discard(u64),
+    Replace(u64),
+}
+
+fn plan(new: &NewMember, members: &[MemberRecord], voters: &[u64]) -> Result<Plan, LeaderError> {
+    if let Some(own) = members.iter().find(|member| Some(member.incarnation) == new.incarnation) {
+        return Ok(Plan::Added(own.id));
+    }
+    let (old_voters, old_learners): (Vec<_>, Vec<_>) = members
+        .iter()
+        .filter(|member| new.succeeds(member))
+        .partition(|member| voters.contains(&member.id));
+    let exists = |detail| Err(conflict(ConflictCode::MemberExists, detail));
+    let old = match (&old_voters[..], old_learners.first()) {
+        ([one, other, ..], _) => {
+            let (one, other) = (one.id, other.id);
+            return exists(format!(
+                "members {one} and {other} both have the name or the peer URL of the new member: remove the lost member"
+            ));
+        }
+        (_, Some(learner)) if learner.wanted_role == MemberRole::Learner as i32 => {
+            let id = learner.id;
+            return exists(format!(
+                "member {id} is a permanent learner and is not replaced automatically: remove it, then add it again"
+            ));
+        }
+        (_, Some(learner)) => return Ok(Plan::Discard(learner.id)),
+        ([], None) => return Ok(Plan::Add),
+        ([old], None) => old.id,
+    };
+    match members.iter().find(|member| member.replaces != 0) {
+        None => Ok(Plan::Replace(old)),
+        Some(MemberRecord { id, replaces, .. }) => Err(conflict(
+            ConflictCode::ChangeInProgress,
+            format!("member {id} is still replacing member {replaces}, and lost members are replaced one at a time"),
+        )),
+    }
+}
+
+/// Peer URLs must be unique, so a successor at the same address differs by a trailing slash. `server::addresses` removes it later.
+fn unique_url(url: &str, members: &[MemberRecord]) -> String {
+    match members.iter().any(|member| member.peer_url == url) {
+        true => format!("{url}/"),
+        false => url.to_owned(),
+    }
+}
+
+impl<F> Replica<F> {
+    pub(super) fn advance_succession(&mut self, ticket: u64, succession: &mut Succession, deadline_ms: u64) -> Step {
+        loop {
+            match &mut succession.stage {
+                Stage::Adding(addition) => return self.advance_addition(addition, deadline_ms),
+                Stage::Discarding(change) => {
+                    ready!(self.advance_change(change, deadline_ms))?;
+                    succession.stage = Stage::Checking;
+                    // The next poll reads the result from the member table.
+                    return Poll::Pending;
+                }
+                Stage::Checking => {}
+            }
+            if !self.leads() {
+                return Poll::Ready(Err(LeaderError::NoLeader));
+            }
+            // The member table of a new leader can lack a pending replacement.
+            let view = self.core.view();
+            if !view.applied_current_term || view.conf_pending || view.joint || !self.tasks.hold_voters(ticket) {
+                return self.wait_for_replacement(deadline_ms);
+            }
+            let members = self.reader.members();
+            let adding = |replaces| {
+                let member = NewMember {
+                    peer_url: match replaces {
+                        0 => succession.member.peer_url.clone(),
+                        _ => unique_url(&succession.member.peer_url, &members),
+                    },
+                    ..succession.member.clone()
+                };
+                Stage::Adding(Addition {
+                    member,
+                    replaces,
+                    change: None,
+                })
+            };
+            succession.stage = match plan(&succession.member, &members, &view.voters)? {
+                Plan::Added(id) => return Poll::Ready(Ok(LeaderReply::Member { id, existed: true })),
+                Plan::Add => adding(0),
+                Plan::Discard(id) => {
+                    ready!(self.confirm_loss(id, succession.since_ms, deadline_ms))?;
+                    tracing::info!(member = id, "removing a learner that was lost before its promotion");
+                    Stage::Discarding(self.begin_change(MembershipChange {
+                        remove: vec![id],
+                        ..Default::default()
+                    })?)
+                }
+                Plan::Replace(id) => {
+                    ready!(self.confirm_loss(id, succession.since_ms, deadline_ms))?;
+                    tracing::warn!(member = id, "replacing a lost member (cluster.replace_lost_members)");
+                    adding(id)
+                }
+            };
+        }
+    }
+
+    /// Waits until member `id` has been silent for [`SILENT_FOR_MS`] while a majority of the voters has responded.
+    fn confirm_loss(&self, id: u64, since_ms: u64, deadline_ms: u64) -> Poll<Result<(), LeaderError>> {
+        let unsafe_change = |detail| Poll::Ready(Err(conflict(ConflictCode::UnsafeChange, detail)));
+        let has_responded = |id: u64| id == self.options.id || self.last_response_ms.get(&id).is_some_and(|&at_ms| at_ms > since_ms);
+        if has_responded(id) {
+            return unsafe_change(format!(
+                "member {id} has the name or the peer URL of the new member and is still running: stop it, or choose another name"
+            ));
+        }
+        let peers = self.core.progress();
+        let is_active = |id: u64| id == self.options.id || peers.iter().any(|peer| peer.id == id && peer.active);
+        let voters = self.core.view().voters;
+        let healthy = voters.iter().filter(|&&voter| has_responded(voter) && is_active(voter)).count();
+        if self.now_ms >= since_ms + SILENT_FOR_MS && !is_active(id) && healthy > voters.len() / 2 {
+            return Poll::Ready(Ok(()));
+        }
+        if self.now_ms < deadline_ms {
+            return Poll::Pending;
+        }
+        unsafe_change(format!(
+            "member {id} is replaced only after {SILENT_FOR_MS} ms without a response, and with a reachable majority: {healthy} of {} \
+             voters responded before the timeout",
+            voters.len()
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(id: u64, name: &str, replaces: u64) -> MemberRecord {
+        MemberRecord {
+            id,
+            name: name.to_owned(),
+            peer_url: format!("http://{name}:1{}", if replaces == 0 { "" } else { "/" }),
+            incarnation: 100 + id,
+            wanted_role: MemberRole::Voter as i32,
+            replaces,
+            ..MemberRecord::default()
+        }
+    }
+
+    /// Plans for a new member in a cluster with the voters `a`, `b` and `c`.
+    fn planned(name: &str, host: &str, learner: Option<MemberRecord>) -> Result<Plan, ConflictCode> {
+        let new = NewMember {
+            id: None,
+            peer_url: format!("http://{host}:1"),
+            client_url: None,
+            name: Some(name.to_owned()),
+            voter: true,
+            incarnation: Some(109),
+        };
+        let voters = [record(1, "a", 0), record(2, "b", 0), record(3, "c", 0)];
+        let members: Vec<MemberRecord> = voters.into_iter().chain(learner).collect();
+        plan(&new, &members, &[1, 2, 3]).map_err(|error| {
+            let LeaderError::Conflict { code, .. } = error else {
+                panic!("{error}")
+            };
+            code
+        })
+    }
+
+    #[test]
+    fn predecessor_has_the_same_name_or_peer_url() {
+        assert_eq!(planned("b", "b", None), Ok(Plan::Replace(2)));
+        assert_eq!(planned("b", "moved", None), Ok(Plan::Replace(2)));
+        assert_eq!(planned("renamed", "b", None), Ok(Plan::Replace(2)));
+        assert_eq!(planned("d", "d", None), Ok(Plan::Add));
+        assert_eq!(planned("b", "c", None), Err(ConflictCode::MemberExists));
+    }
+
+    #[test]
+    fn pending_replacement_is_resumed_discarded_or_awaited() {
+        assert_eq!(planned("b", "b", Some(record(9, "b", 2))), Ok(Plan::Added(9)));
+        assert_eq!(planned("b", "b", Some(record(4, "b", 2))), Ok(Plan::Discard(4)));
+        assert_eq!(planned("b", "b", Some(record(4, "c", 3))), Err(ConflictCode::ChangeInProgress));
+    }
+
+    #[test]
+    fn members_that_an_operator_added_are_kept() {
+        let (mut permanent, mut unbound) = (record(4, "d", 0), record(4, "d", 0));
+        permanent.wanted_role = MemberRole::Learner as i32;
+        unbound.incarnation = 0;
+        assert_eq!(planned("d", "d", Some(permanent)), Err(ConflictCode::MemberExists));
+        assert_eq!(planned("d", "d", Some(unbound)), Ok(Plan::Add));
+    }
+}

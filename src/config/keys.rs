@@ -153,7 +153,8 @@ configuration! {
         /// Peer URLs of a running cluster that has already added this member with its peer URL (`metcd member add`). An alternative to
         /// `join` that needs no client credentials.
         join_peers: Vec<String>, default [], TextList(texts::peer_url);
-        /// Let a member with an empty data directory replace the unreachable member of the same name, without a command.
+        /// Let a member with an empty data directory replace the unreachable member with the same name or peer URL, without a command.
+        /// The new member gets a new ID, which overrides `node.id`. Set it on all members.
         replace_lost_members: bool, default false, Bool;
         /// Highest feature level that this member advertises. Set it during an upgrade to keep a rollback possible: new formats are written
         /// only after all members advertise a higher level. A value above the level of this release has no effect.

@@ -141,6 +141,11 @@ fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError>
     }
     config.cluster.members.sort_by_key(|member| member.id);
     advertise(config, settings)?;
+    // A member that replaced a lost member keeps its configuration, but has another ID.
+    if config.cluster.replace_lost_members && config.id_is_given {
+        config.node.name = config.name();
+        config.id_is_given = member_of(&config.node.data_dir).is_none();
+    }
     if let (Some(id), false, true) = (config.node.id, config.cluster.joins(), config.cluster.members.is_empty()) {
         let peer_url = config.advertise.peer_url.clone();
         config.cluster.members = vec![InitialMember { id, peer_url }];
@@ -150,7 +155,10 @@ fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError>
 
 /// Derives the advertised URLs. Once the data directory is initialized, its ID selects this member's entry in `cluster.members`.
 fn advertise(config: &mut Config, settings: &Settings) -> Result<(), ConfigError> {
-    let id = member_of(&config.node.data_dir).or(config.node.id);
+    let id = match config.cluster.replace_lost_members && config.id_is_given {
+        true => config.node.id,
+        false => member_of(&config.node.data_dir).or(config.node.id),
+    };
     let own_entry = config.cluster.members.iter().find(|member| Some(member.id) == id);
     let advertise = &mut config.advertise;
     if advertise.client_url.is_empty() {

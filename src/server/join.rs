@@ -1,5 +1,6 @@
 //! Determines the member ID and the cluster ID at startup. An initial member checks that its peers do not know its ID with another data
-//! directory. A joining member registers with a running cluster.
+//! directory. A joining member registers with a running cluster. With `cluster.replace_lost_members`, a member whose ID is used
+//! registers without an ID, and the cluster decides whether it replaces a member.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -49,18 +50,22 @@ pub async fn settle(config: &Config, data_dir: &mut DataDir) -> Result<Settled, 
             founds: false,
         });
     }
-    if !config.cluster.joins() {
-        return found(config, data_dir).await;
-    }
+    let (urls, id) = match config.cluster.joins() {
+        true => (config.cluster.join.clone(), data_dir.node_id()),
+        false => match found(config, data_dir).await? {
+            FirstStart::New(settled) => return Ok(settled),
+            FirstStart::Lost { client_urls } => (client_urls, None),
+        },
+    };
     let incarnation = data_dir.identity().incarnation;
     // Fails for invalid TLS files, before a member that cannot start is registered.
     let transport = probing_transport(config, data_dir, 0)?;
-    let (id, cluster_id) = if config.cluster.join.is_empty() {
+    let (id, cluster_id) = if urls.is_empty() {
         join_added::find_own_record(config, incarnation, &transport).await?
     } else {
-        let client = client(config)?;
-        check_one_cluster(&config.cluster.join, &client).await?;
-        register(config, data_dir.node_id(), incarnation, &client).await?
+        let client = client_at(config, &urls)?;
+        check_one_cluster(&urls, &client).await?;
+        register(config, &urls, id, incarnation, &client).await?
     };
     data_dir.set_cluster(cluster_id, id)?;
     let origin = Origin {
@@ -94,12 +99,16 @@ async fn check_one_cluster(urls: &[String], client: &Client) -> Result<(), Serve
 
 /// Creates a client for `cluster.join`.
 pub(super) fn client(config: &Config) -> Result<Client, ServerError> {
+    client_at(config, &config.cluster.join)
+}
+
+fn client_at(config: &Config, urls: &[String]) -> Result<Client, ServerError> {
     let wrong = |error: ClientError| ServerError::Config(error.to_string());
     let read = |key: &str, file: &Path| {
         let read = text::read_file(file);
         read.map_err(|error| ServerError::Config(format!("{key}: {}: {error}", file.display())))
     };
-    let mut client = Client::new(&config.cluster.join).map_err(wrong)?.with_timeout(REQUEST_TIMEOUT);
+    let mut client = Client::new(urls).map_err(wrong)?.with_timeout(REQUEST_TIMEOUT);
     if let Some(file) = &config.cluster.join_ca {
         client = client.with_ca(read("cluster.join_ca", file)?).map_err(wrong)?;
     }
@@ -137,7 +146,16 @@ fn probing_transport(config: &Config, data_dir: &DataDir, cluster_id: u64) -> Re
     Transport::start(identity, limits, Arc::new(NoEvents), Handle::current(), security).map_err(super::no_transport)
 }
 
-async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerError> {
+/// The result of the checks of an initial member with an empty data directory.
+enum FirstStart {
+    New(Settled),
+    /// Another data directory has used the ID, and this member can replace it through these URLs.
+    Lost {
+        client_urls: Vec<String>,
+    },
+}
+
+async fn found(config: &Config, data_dir: &DataDir) -> Result<FirstStart, ServerError> {
     let id = data_dir
         .node_id()
         .ok_or_else(|| ServerError::Refused("an initial member needs an ID: specify --id".into()))?;
@@ -146,15 +164,26 @@ async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerErr
     let transport = probing_transport(config, data_dir, cluster_id)?;
     for member in config.cluster.members.iter().filter(|member| member.id != id) {
         match transport.fetch_members(&member.peer_url, PROBE_TIMEOUT).await {
-            Ok(table) => check_is_new(&table, id, own_incarnation).map_err(|what| {
-                ServerError::Refused(format!(
+            Ok(table) => {
+                let Err(what) = check_is_new(&table, id, own_incarnation) else {
+                    continue;
+                };
+                let client_urls = client_urls_of_peers(&table, config);
+                if config.cluster.replace_lost_members && !client_urls.is_empty() {
+                    tracing::warn!(
+                        "the data directory is empty, and member {} {what}; joining with a new ID",
+                        member.id
+                    );
+                    return Ok(FirstStart::Lost { client_urls });
+                }
+                return Err(ServerError::Refused(format!(
                     "{} is empty, and member {} at {} {what}: a member that lost its data must not vote again. Run `metcd member \
                      remove {id}`, then start this member with a new ID and --join",
                     data_dir.path().display(),
                     member.id,
                     member.peer_url,
-                ))
-            })?,
+                )));
+            }
             Err(FetchError::Unreachable(error)) => tracing::debug!(member = member.id, error, "initial member is not reachable yet"),
             // Empty members could otherwise form a second cluster with the same configuration.
             Err(FetchError::Refused { code, .. }) if code == "cluster_mismatch" => {
@@ -175,11 +204,17 @@ async fn found(config: &Config, data_dir: &DataDir) -> Result<Settled, ServerErr
             ),
         }
     }
-    Ok(Settled {
+    Ok(FirstStart::New(Settled {
         id,
         cluster_id,
         founds: true,
-    })
+    }))
+}
+
+fn client_urls_of_peers(table: &serde_json::Value, config: &Config) -> Vec<String> {
+    let members = MemberTable::deserialize(table).map(|table| table.members).unwrap_or_default();
+    let urls = members.into_iter().map(|member| member.client_url);
+    urls.filter(|url| !url.is_empty() && *url != config.advertise.client_url).collect()
 }
 
 /// Describes an initial member that belongs to another cluster, and the remedy.
@@ -223,7 +258,7 @@ fn check_is_new(table: &serde_json::Value, id: u64, own_incarnation: u64) -> Res
     Ok(())
 }
 
-async fn register(config: &Config, id: Option<u64>, incarnation: u64, client: &Client) -> Result<(u64, u64), ServerError> {
+async fn register(config: &Config, urls: &[String], id: Option<u64>, incarnation: u64, client: &Client) -> Result<(u64, u64), ServerError> {
     let mut request = json!({
         "peer_url": config.advertise.peer_url,
         "client_url": config.advertise.client_url,
@@ -237,8 +272,8 @@ async fn register(config: &Config, id: Option<u64>, incarnation: u64, client: &C
     }
     let mut said = BTreeMap::new();
     loop {
-        for url in &config.cluster.join {
-            match register_at(client, url.trim_end_matches('/'), &request).await? {
+        for url in urls {
+            match register_at(config, client, url.trim_end_matches('/'), &mut request).await? {
                 Ok(registered) => return Ok(registered),
                 // Log each reason once.
                 Err(reason) if said.get(url) == Some(&reason) => {}
@@ -252,13 +287,25 @@ async fn register(config: &Config, id: Option<u64>, incarnation: u64, client: &C
     }
 }
 
-/// The outer error is permanent. The inner error can be retried.
-async fn register_at(client: &Client, url: &str, request: &serde_json::Value) -> Result<Result<(u64, u64), String>, ServerError> {
+/// The outer error is permanent. The inner error can be retried. Deletes a used ID from the request if this member can replace a member.
+async fn register_at(
+    config: &Config,
+    client: &Client,
+    url: &str,
+    request: &mut serde_json::Value,
+) -> Result<Result<(u64, u64), String>, ServerError> {
     let client = client
         .with_endpoints([url])
         .map_err(|error| ServerError::Refused(error.to_string()))?;
     let id = match client.register(request).await {
         Ok(member) => member.id,
+        // The conflict ends when the old member stops, a majority returns or the leader is upgraded.
+        Err(ClientError::Refused(problem)) if config.cluster.replace_lost_members && problem.status == 409 => {
+            if let ("member_exists" | "member_id_used", Some(fields)) = (problem.code.as_str(), request.as_object_mut()) {
+                fields.remove("id");
+            }
+            return Ok(Err(problem.detail));
+        }
         Err(error) => return rejection(url, error),
     };
     match client.members().await {
@@ -302,7 +349,12 @@ pub async fn find_peers(config: Arc<Config>, cluster_id: u64, shared: Arc<NodeSh
     let mut phases = shared.phases();
     let client = client(&config);
     let peer = |id, url| Peer { id, url, boot: 0 };
-    if !config.cluster.joins() {
+    let mut peer_urls = config.cluster.join_peers.clone();
+    if config.cluster.replace_lost_members {
+        let listed = config.cluster.members.iter().map(|member| member.peer_url.clone());
+        peer_urls.extend(listed.filter(|url| *url != config.advertise.peer_url));
+    }
+    if config.cluster.join.is_empty() && peer_urls.is_empty() {
         tracing::warn!("this member has no state yet and cluster.join is empty: specify --join until it has caught up");
     }
     let (begun, mut is_said) = (Instant::now(), false);
@@ -325,7 +377,7 @@ pub async fn find_peers(config: Arc<Config>, cluster_id: u64, shared: Arc<NodeSh
                 Err(error) => tracing::debug!(%error, "cannot get the member list"),
             }
         }
-        for url in &config.cluster.join_peers {
+        for url in &peer_urls {
             let remote = probe::peer(&transport, cluster_id, url).await;
             if let Some(remote) = remote.filter(|remote| remote.cluster_id == cluster_id) {
                 let peers = remote.members.into_iter().map(|member| peer(member.id, member.peer_url));

@@ -80,6 +80,8 @@ mod tests {
             cluster_id,
             applied_index,
             members: vec![record],
+            removed: vec![],
+            departed: vec![],
             report: crate::runtime::CheckReport::default(),
         }
     }

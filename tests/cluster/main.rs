@@ -35,6 +35,7 @@ mod figures;
 mod full_disk;
 mod grpc;
 mod hashes;
+mod lost_members;
 mod membership;
 mod mixed;
 mod peer_certificates;

@@ -23,8 +23,8 @@ use super::{election_timeout, join};
 use crate::client::{Client, Member};
 use crate::config::Config;
 use crate::datadir::origin::Origin;
-use crate::replica::Fatal;
-use crate::runtime::{CheckReport, CheckState, NodeShared, Phase};
+use crate::replica::{self, Fatal};
+use crate::runtime::{CheckReport, CheckState, Event, NodeShared, Phase};
 use crate::transport::Transport;
 use rules::{Action, Local, Observations};
 
@@ -113,6 +113,7 @@ impl Checker {
 
     async fn check(&mut self) {
         self.probe_peers().await;
+        self.probe_own_departure().await;
         self.probe_endpoints().await;
         let (action, conflict) = self.local().conflict(&self.seen).unzip();
         let is_blocked = matches!(action, Some(Action::Block | Action::Exit));
@@ -169,6 +170,29 @@ impl Checker {
             if !was_seen || remote.report.state != CheckState::Starting {
                 peers.insert(target, remote);
             }
+        }
+    }
+
+    /// Finds out whether this member was removed while it was down. If its peers were also replaced, their successors reject its messages as
+    /// misaddressed, and send no removal notice. Only the leader can confirm a departure, and it can be unknown to this member.
+    async fn probe_own_departure(&self) {
+        let id = self.shared.id;
+        let is_successor = |remote: &probe::Remote| remote.cluster_id == self.cluster_id && remote.removed.contains(&id);
+        let Some(remote) = self.seen.peers.values().find(|remote| is_successor(remote)) else {
+            return;
+        };
+        if self.shared.is_led() {
+            return;
+        }
+        let members = remote.members.iter();
+        let tables = join_all(members.map(|member| probe::peer(&self.transport, self.cluster_id, &member.peer_url))).await;
+        if tables
+            .iter()
+            .flatten()
+            .any(|table| is_successor(table) && table.departed.contains(&id))
+        {
+            tracing::info!("newer members report that this member was removed");
+            self.shared.send(Event::Replica(replica::Event::RemovalNotice));
         }
     }
 

@@ -17,6 +17,9 @@ pub struct Remote {
     pub cluster_id: u64,
     pub applied_index: u64,
     pub members: Vec<MemberRecord>,
+    pub removed: Vec<u64>,
+    /// Removed members whose votes are no longer needed.
+    pub departed: Vec<u64>,
     pub report: CheckReport,
 }
 
@@ -26,6 +29,10 @@ struct Table {
     #[serde(default)]
     applied_index: u64,
     members: Vec<MemberRecord>,
+    #[serde(default)]
+    removed: Vec<u64>,
+    #[serde(default)]
+    departed: Vec<u64>,
     /// Missing in release 0.1.0, which never blocks requests.
     check: Option<CheckReport>,
 }
@@ -43,6 +50,8 @@ pub async fn peer(transport: &Transport, own_cluster: u64, url: &str) -> Option<
     let Table {
         applied_index,
         members,
+        removed,
+        departed,
         check,
     } = Table::deserialize(table).ok()?;
     let report = check.unwrap_or(CheckReport {
@@ -53,6 +62,8 @@ pub async fn peer(transport: &Transport, own_cluster: u64, url: &str) -> Option<
         cluster_id,
         applied_index,
         members,
+        removed,
+        departed,
         report,
     })
 }

@@ -30,6 +30,10 @@ FROM debian:bookworm-slim
 LABEL org.opencontainers.image.title="metcd" \
       org.opencontainers.image.description="A replicated key-value server with etcd's guarantees and a plain HTTP API" \
       org.opencontainers.image.licenses="Apache-2.0"
+# The pods of the Helm chart call the Kubernetes API with curl. Backups to S3 need the CA certificates.
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends curl ca-certificates \
+    && rm -rf /var/lib/apt/lists/*
 RUN groupadd --system --gid 3379 metcd \
     && useradd --system --uid 3379 --gid 3379 --home-dir /data --shell /usr/sbin/nologin metcd \
     && install -d -o metcd -g metcd -m 0750 /data

@@ -1,0 +1,139 @@
+# Alert rules for a Prometheus job named "metcd". The metrics are described in docs/metrics.md.
+# Validate changes with `promtool check rules config/prometheus/alerts.yml`. Tests check that all metrics used here are documented.
+groups:
+  - name: metcd
+    rules:
+      - alert: MetcdMemberDown
+        expr: up{job="metcd"} == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "metcd on {{ $labels.instance }} is down"
+          description: "The cluster remains available while it has a quorum. If the machine cannot be recovered, replace the member."
+
+      - alert: MetcdNoLeader
+        # Also fires if no member can be scraped.
+        expr: max by (job) (metcd_raft_leader) == 0 or absent(metcd_raft_leader)
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "the cluster has no leader"
+          description: "Writes and linearizable reads fail. Check that a majority of the members is running and that their peer ports are reachable."
+
+      - alert: MetcdNotReady
+        expr: metcd_ready == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "metcd on {{ $labels.instance }} is not ready"
+          description: "GET /readyz?verbose reports the reason."
+
+      - alert: MetcdLeaderUnstable
+        expr: sum(increase(metcd_raft_leader_changes_total[15m])) > 12
+        labels: { severity: warning }
+        annotations:
+          summary: "frequent leader changes"
+          description: "Check for slow disks, packet loss and CPU starvation. If network latency is high, increase raft.election_ticks."
+
+      - alert: MetcdQuarantined
+        expr: metcd_quarantined == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "the state of {{ $labels.instance }} differs from the majority"
+          description: "The member is quarantined and serves no requests. Keep its data directory for analysis and replace the member."
+
+      - alert: MetcdPeerBehind
+        expr: metcd_peer_lag_entries > 10000
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "member {{ $labels.id }} lags by {{ $value }} entries"
+          description: "The disk, network or CPU of the member is too slow. While it lags, the cluster tolerates one failure fewer."
+
+      - alert: MetcdPeerUnreachable
+        # Only the leader reports this metric. One response per minute prevents the alert.
+        expr: max by (job, id) (max_over_time(metcd_peer_active[1m])) == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "the leader cannot reach member {{ $labels.id }}"
+          description: "Check that the member is running, its peer URL is correct and its peer port is reachable. The leader logs the reason."
+
+      - alert: MetcdSlowDisk
+        expr: histogram_quantile(0.99, sum by (instance, le) (rate(metcd_wal_sync_duration_seconds_bucket[5m]))) > 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "p99 log sync latency on {{ $labels.instance }} exceeds 100 ms"
+          description: "Slow syncs delay writes and can cause elections. Check for other load on the disk and for hardware failure."
+
+      - alert: MetcdSlowRequests
+        expr: sum by (instance) (rate(metcd_http_slow_requests_total[5m])) > 1
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "metcd on {{ $labels.instance }} has more than one slow request per second"
+          description: "The warnings in the member's log show the time per phase: queue, replication, log, apply."
+
+      - alert: MetcdServerErrors
+        expr: |
+          sum by (instance) (rate(metcd_http_requests_total{status=~"5..",status!="507"}[5m]))
+            > 0.01 * sum by (instance) (rate(metcd_http_requests_total[5m]))
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "more than 1 % of the responses of {{ $labels.instance }} are 5xx"
+          description: "500 indicates a bug or a disk failure (see the log). 503 and 504 indicate quorum loss or overload."
+
+      - alert: MetcdOverloaded
+        expr: sum by (instance) (rate(metcd_http_requests_total{status="429"}[5m])) > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "metcd on {{ $labels.instance }} rejects requests with 429"
+          description: "The detail field of the response names the table or queue that is full."
+
+      - alert: MetcdDiskFull
+        expr: metcd_disk_full == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "the disk of {{ $labels.instance }} is nearly full: writes fail with 507"
+          description: "Free disk space. Deletes and compaction still work. Writes resume automatically."
+
+      - alert: MetcdStoreNearLimit
+        expr: metcd_store_limit_bytes > 0 and metcd_store_bytes > 0.8 * metcd_store_limit_bytes
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the store of {{ $labels.instance }} exceeds 80 % of limits.max_store_bytes"
+          description: "At the limit, writes fail with 507. Reduce history.retain, delete keys or increase the limit on every member."
+
+      - alert: MetcdIdempotencyTableNearLimit
+        expr: metcd_idempotency_entries > 0.8 * metcd_idempotency_limit_entries
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "over 80 % of idempotency.max_entries are in use"
+          description: "At the limit, requests with a new Idempotency-Key fail with 429. Reduce idempotency.retain or increase the limit."
+
+      - alert: MetcdCertificateEnds
+        expr: metcd_tls_expiry_seconds < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Replace the certificate and key files. The member reloads them within 10 seconds, without a restart."
+
+      - alert: MetcdCertificateUnusable
+        expr: increase(metcd_tls_reload_errors_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} failed to reload its certificate"
+          description: "The member continues to use the previous certificate until it expires. The member's log contains the error."
+
+      - alert: MetcdVersionsDiffer
+        expr: count(count by (version) (metcd_build_info)) > 1
+        for: 1d
+        labels: { severity: info }
+        annotations:
+          summary: "members have been running different versions for a day"
+          description: "A rolling upgrade is incomplete."

@@ -1,0 +1,89 @@
+# Number of members. `kubectl scale` also works. Members are added and removed automatically.
+replicas: 3
+
+# The image of the Dockerfile.
+image:
+  repository: metcd
+  # Default: the appVersion of the chart.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# Any keys of config/metcd.toml. They override the settings of the chart.
+config:
+  limits:
+    # Adjust it together with the memory. See docs/sizing.md.
+    max_store_bytes: 1GiB
+  server:
+    drain: 10s
+
+resources:
+  requests: {cpu: 500m, memory: 2560Mi}
+  limits: {memory: 2560Mi}
+
+storage:
+  size: 10Gi
+  # Default: the default StorageClass.
+  className: ""
+
+# Must exceed 60 s for the removal of the member, plus server.drain, plus 10 s.
+terminationGracePeriodSeconds: 90
+
+# "required" keeps a pod pending instead of placing it with another member. "preferred" allows a cluster with one node.
+spread:
+  nodes: required
+  zones: preferred
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+
+# Restricts the peer port to the members.
+networkPolicy: true
+
+# One certificate for clients and peers. Choose the source before the installation.
+tls:
+  # "generated": a CA and a certificate for 10 years, created at the installation.
+  # "secret": the Secret `secretName` with ca.crt, tls.crt and tls.key.
+  # "cert-manager": a Certificate of `issuerRef`, which must provide ca.crt.
+  # "none": plaintext.
+  source: generated
+  secretName: ""
+  issuerRef: {}
+  # Additional DNS names, for "generated" and "cert-manager".
+  extraNames: []
+
+auth:
+  # Enables authentication in a new cluster.
+  enabled: true
+  # A Secret with the key `token`: mct_1_ and 64 random hexadecimal digits. Default: created at the installation.
+  rootTokenSecret: ""
+  # Roles and users that are created or extended at each installation and upgrade. Deleting an entry revokes nothing.
+  roles: []
+  #  - name: app
+  #    permissions:
+  #      - {access: readwrite, prefix: app/}
+  users: []
+  #  - name: alice
+  #    roles: [app]
+  #    # A Secret with the key `password`.
+  #    passwordSecret: alice
+
+# Resources for the Prometheus Operator. Port 3381 always serves /metrics without credentials.
+monitoring:
+  podMonitor: false
+  alerts: false
+  labels: {}
+
+backup:
+  # backup.url, such as s3://bucket/prefix. A directory needs `extraVolumes`. Default: no backups.
+  url: ""
+  # A Secret with the key `key`, for backup.key_file.
+  keySecret: ""
+  # A Secret with AWS_ACCESS_KEY_ID and the other AWS_* variables.
+  credentialsSecret: ""
+
+serviceAccountAnnotations: {}
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []

@@ -1,0 +1,248 @@
+"""A kubelet and a DNS service for one bridge. Each pod has its own network, mount and process namespaces, and a read-only root.
+
+The host's /usr replaces the image. Containers restart after 0.5 s instead of 10 s or more, and probes run every 0.2 to 0.5 s.
+Liveness probes, resource limits and network policies are not enforced.
+"""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import itertools
+import os
+import re
+import shlex
+import shutil
+import signal
+import subprocess
+import threading
+import time
+from pathlib import Path
+from typing import Callable
+
+from control import API_HOST, API_PORT, NAME, NAMESPACE, Control, Object, run
+
+ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
+# A user namespace maps only root.
+HAS_USERS = Path("/proc/self/uid_map").read_text().split()[2] != "1"
+
+
+def expand(text: str, env: dict[str, str]) -> str:
+    """Replaces $(NAME) and $$ as Kubernetes does."""
+    return re.sub(r"\$\$|\$\((\w+)\)", lambda found: env.get(found[1], found[0]) if found[1] else "$", text)
+
+
+class Pod:
+    """A pod with one container."""
+
+    def __init__(self, kubelet: Kubelet, manifest: Object, number: int) -> None:
+        self.kubelet, self.control, self.manifest = kubelet, kubelet.control, manifest
+        self.name: str = manifest["metadata"]["name"]
+        self.uid: str = manifest["metadata"]["uid"]
+        self.spec: Object = manifest["spec"]
+        self.container: Object = self.spec["containers"][0]
+        self.link, self.ip = f"pod{number}", f"10.0.{1 + number // 250}.{1 + number % 250}"
+        self.root = kubelet.work / "pods" / self.link
+        self.log = kubelet.work / f"{self.name}.log"
+        self.user: int = self.spec.get("securityContext", {}).get("runAsUser", 0) if HAS_USERS else 0
+        self.data: Path | None = None
+        self.env: dict[str, str] = {}
+        self.process: subprocess.Popen[bytes] | None = None
+        self.is_ready = False
+        # The node has lost contact with the control plane. The container keeps running, but is not restarted.
+        self.is_orphan = False
+        self.terminating = threading.Event()
+        self.thread = threading.Thread(target=kubelet.guarded, args=[self.live], daemon=True)
+
+    def live(self) -> None:
+        self.create_network()
+        self.env = self.environment()
+        mounts = self.create_root()
+        self.control.report(self.manifest, self.ip, "Running", False)
+        while not self.terminating.is_set() and not self.is_orphan:
+            if self.run_container(mounts) == 0 and self.spec.get("restartPolicy") == "OnFailure":
+                self.control.report(self.manifest, self.ip, "Succeeded", False)
+                break
+            self.terminating.wait(0.5)
+        run("ip", "link", "delete", self.link)
+        run("ip", "netns", "delete", self.link)
+        if self.terminating.is_set():
+            self.control.release(self.manifest)
+
+    def create_network(self) -> None:
+        link = self.link
+        run("ip", "-batch", "-", text=f"netns add {link}\nlink add {link} type veth peer eth0 netns {link}\nlink set {link} master pods up\n")
+        run("ip", "-n", link, "-batch", "-", text=f"link set lo up\nlink set eth0 up\naddress add {self.ip}/16 dev eth0\n")
+
+    def environment(self) -> dict[str, str]:
+        env = {"PATH": "/opt/bin:/usr/bin:/usr/sbin", "HOSTNAME": self.name}
+        env |= {"KUBERNETES_SERVICE_HOST": API_HOST, "KUBERNETES_SERVICE_PORT": str(API_PORT), "METCD_CLIENT_PORT": "tcp://10.96.0.2:3379"}
+        for variable in self.container.get("env", []):
+            source = variable.get("valueFrom", {})
+            if "fieldRef" in source:
+                value = self.manifest["metadata"][source["fieldRef"]["fieldPath"].removeprefix("metadata.")]
+            elif "secretKeyRef" in source:
+                value = self.files("secrets", source["secretKeyRef"]["name"])[source["secretKeyRef"]["key"]].decode()
+            else:
+                value = expand(variable.get("value", ""), env)
+            env[variable["name"]] = value
+        return env | self.kubelet.env
+
+    def files(self, kind: str, name: str) -> dict[str, bytes]:
+        decode = base64.b64decode if kind == "secrets" else str.encode
+        return {key: decode(value) for key, value in self.control.get(kind, name)["data"].items()}
+
+    def create_root(self) -> list[tuple[Path, str]]:
+        """Writes the files of the pod. Returns the sources and targets of its bind mounts."""
+        files = {"/etc/nsswitch.conf": b"hosts: files\n", "/etc/host.conf": b"multi on\n"}
+        mounts = [(Path("/usr"), "/usr"), (Path("/dev"), "/dev"), (self.kubelet.work / "dns", "/dns"), (self.kubelet.work / "bin", "/opt/bin")]
+        volumes = {volume["name"]: volume for volume in self.spec.get("volumes", [])}
+        for mount in self.container.get("volumeMounts", []):
+            volume, content = volumes[mount["name"]], {}
+            if "persistentVolumeClaim" in volume:
+                self.data = self.kubelet.work / "volumes" / self.control.volume(volume["persistentVolumeClaim"]["claimName"])
+                self.data.mkdir(parents=True, exist_ok=True)
+                os.chown(self.data, self.user, self.user)
+                mounts.append((self.data, mount["mountPath"]))
+            elif "configMap" in volume:
+                content = self.files("configmaps", volume["configMap"]["name"])
+            elif "secret" in volume:
+                content = self.files("secrets", volume["secret"]["secretName"])
+            files |= {f"{mount['mountPath']}/{key}": value for key, value in content.items()}
+        if "serviceAccountName" in self.spec:
+            files |= {f"{ACCOUNT}/{key}": value for key, value in self.control.credentials(self.spec["serviceAccountName"]).items()}
+        for path, value in files.items():
+            (self.root / path[1:]).parent.mkdir(parents=True, exist_ok=True)
+            (self.root / path[1:]).write_bytes(value)
+        for target in ["/proc", *(target for _, target in mounts)]:
+            (self.root / target[1:]).mkdir(parents=True)
+        for link in ["bin", "sbin", "lib", "lib64"]:
+            (self.root / link).symlink_to(f"usr/{link}")
+        (self.root / "etc/hosts").symlink_to("/dns/hosts")
+        self.log.touch()
+        os.chown(self.log, self.user, self.user)
+        return mounts
+
+    def chroot(self, command: list[str]) -> list[str]:
+        return ["chroot", *([f"--userspec={self.user}:{self.user}"] if self.user else []), str(self.root), *command]
+
+    def run_container(self, mounts: list[tuple[Path, str]]) -> int:
+        root = str(self.root)
+        steps = [["mount", "--bind", "-o", "ro", root, root], ["mount", "-t", "proc", "proc", f"{root}/proc"]]
+        steps += [["mount", "--rbind", str(source), root + target] for source, target in mounts]
+        words = self.container["command"] + self.container.get("args", [])
+        steps += [["exec", *self.chroot([expand(word, self.env) for word in words])]]
+        isolate = ["nsenter", f"--net=/run/netns/{self.link}", "unshare", "--mount", "--pid", "--fork", "--kill-child"]
+        with self.log.open("ab", buffering=0) as log:
+            log.write(f"---- container of {self.link} at {self.ip}\n".encode())
+            command = [*isolate, "sh", "-ec", "\n".join(map(shlex.join, steps))]
+            process = self.process = subprocess.Popen(command, env=self.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        has_started = False
+        while process.poll() is None and not self.terminating.wait(0.5 if self.is_ready else 0.2):
+            has_started = has_started or self.probe("startupProbe")
+            self.set_ready(has_started and self.probe("readinessProbe"))
+        self.set_ready(False)
+        if process.poll() is None:
+            self.stop(process)
+        return process.wait()
+
+    def stop(self, process: subprocess.Popen[bytes]) -> None:
+        deadline = time.monotonic() + self.spec["terminationGracePeriodSeconds"]
+        if hook := self.container.get("lifecycle", {}).get("preStop"):
+            self.execute(hook["exec"]["command"])
+        self.signal(signal.SIGTERM)
+        # A container that needs SIGKILL is a defect of the chart.
+        process.wait(deadline - time.monotonic())
+
+    def probe(self, kind: str) -> bool:
+        if kind not in self.container:
+            return True
+        get = self.container[kind]["httpGet"]
+        port = next(port["containerPort"] for port in self.container["ports"] if port["name"] == get["port"])
+        connection = http.client.HTTPConnection(self.ip, port, timeout=self.container[kind].get("timeoutSeconds", 1))
+        try:
+            connection.request("GET", get["path"])
+            return connection.getresponse().status == 200
+        except (OSError, http.client.HTTPException):
+            return False
+        finally:
+            connection.close()
+
+    def set_ready(self, is_ready: bool) -> None:
+        if is_ready != self.is_ready:
+            self.is_ready = is_ready
+            self.control.report(self.manifest, self.ip, "Running", is_ready)
+
+    def pid(self) -> int | None:
+        """Returns the first process of the container."""
+        if not self.process or self.process.poll() is not None:
+            return None
+        found = subprocess.run(["pgrep", "-P", str(self.process.pid)], capture_output=True).stdout.split()
+        return int(found[0]) if found else None
+
+    def signal(self, number: int) -> None:
+        try:
+            if pid := self.pid():
+                os.kill(pid, number)
+        except ProcessLookupError:
+            pass
+
+    def execute(self, command: list[str]) -> subprocess.CompletedProcess[str]:
+        enter = ["nsenter", "--target", str(self.pid()), "--net", "--mount", "--pid"]
+        return subprocess.run([*enter, *self.chroot(command)], env=self.env, stdin=subprocess.DEVNULL, capture_output=True, text=True)
+
+    def connect(self, is_connected: bool) -> None:
+        subprocess.run(["ip", "link", "set", self.link, "up" if is_connected else "down"], capture_output=True)
+
+
+class Kubelet:
+    """Runs the pods of the control plane. `env` overrides their environment."""
+
+    def __init__(self, work: Path, control: Control, programs: list[Path], env: dict[str, str]) -> None:
+        self.work, self.control, self.env = work, control, env
+        self.pods: dict[str, Pod] = {}
+        self.failure: BaseException | None = None
+        self.numbers = itertools.count()
+        self.hosts = ""
+        for directory in ["dns", "bin"]:
+            (work / directory).mkdir()
+        for program in programs:
+            shutil.copy(program, work / "bin")
+        threading.Thread(target=self.guarded, args=[self.synchronize], daemon=True).start()
+
+    def guarded(self, task: Callable[[], None]) -> None:
+        try:
+            task()
+        except Exception as error:
+            self.failure = self.failure or error
+            raise
+
+    def members(self) -> list[Pod]:
+        """Returns the pods of the StatefulSet that the control plane knows."""
+        return sorted((pod for pod in self.pods.values() if "hostname" in pod.spec and not pod.is_orphan), key=lambda pod: pod.name)
+
+    def synchronize(self) -> None:
+        while True:
+            pods = {}
+            for manifest in self.control.pods():
+                uid = manifest["metadata"]["uid"]
+                pod = pods[uid] = self.pods.get(uid) or Pod(self, manifest, next(self.numbers))
+                if uid not in self.pods:
+                    pod.thread.start()
+                if "deletionTimestamp" in manifest["metadata"] and not pod.is_orphan:
+                    pod.terminating.set()
+                    if not pod.thread.is_alive():
+                        self.control.release(manifest)
+            self.pods = pods
+            self.publish_names()
+            time.sleep(0.1)
+
+    def publish_names(self) -> None:
+        lines = ["127.0.0.1 localhost"]
+        for pod in self.members():
+            names = [f"{pod.spec['hostname']}.{pod.spec['subdomain']}", *([f"{NAME}-client"] if pod.is_ready else [])]
+            lines += [f"{pod.ip} {name} {name}.{NAMESPACE}.svc" for name in names]
+        if (hosts := "\n".join(lines) + "\n") != self.hosts:
+            self.hosts = hosts
+            (self.work / "dns/next").write_text(hosts)
+            (self.work / "dns/next").replace(self.work / "dns/hosts")

@@ -203,6 +203,14 @@ class Cluster:
         self.wait(f"the exit of {pod.name}", lambda: pod.signal(signal.SIGKILL) or not pod.thread.is_alive())
         self.control.release(pod.manifest)
 
+    # ---- acts that only --first selects
+
+    def member_removed(self) -> None:
+        pod, other = self.random.sample(self.kubelet.members(), 2)
+        process, status = pod.process, self.wait("the ID", lambda: self.client.call(pod, "maintenance/status", {}))
+        self.execute(other, f"metcd --local --timeout 60s member remove {status['header']['member_id']}")
+        self.wait("a new container", lambda: pod.process is not process)
+
     def scale_to_0_and_back(self) -> None:
         self.control.scale(0)
         self.wait("the deletion of all pods", lambda: not self.kubelet.members())

@@ -10,13 +10,16 @@ fn healing(members: u64) -> Setup {
     Setup::of(members).set("cluster.replace_lost_members=true")
 }
 
-/// Waits until all members have published their data directories and names.
+/// Waits until all members have published their names, and writes a key.
 async fn start(setup: Setup) -> Cluster {
     let cluster = Cluster::start(setup).await;
-    eventually("all client URLs", SOON, async || {
+    eventually("all names", SOON, async || {
         let list = cluster.get_json(1, "/members").await?;
         let members = list["members"].as_array()?;
-        members.iter().all(|member| member["name"] != "").then_some(())
+        members
+            .iter()
+            .all(|member| member["client_url"] != "" && member["name"] != "")
+            .then_some(())
     })
     .await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());

@@ -29,6 +29,7 @@ fn help_has_examples_and_goes_to_stdout() {
     for args in [
         &["--help"][..],
         &["serve", "--help"],
+        &["witness", "--help"],
         &["config", "check", "--help"],
         &["config", "show", "--help"],
         &["completions", "--help"],

@@ -221,7 +221,7 @@ impl Node {
         match self.shared.serving() {
             Ok(()) => {}
             // Commands are accepted during log replay or snapshot installation. They are applied afterwards, in log order.
-            Err(Unavailable::NotReady(_)) if self.shared.applied_index() > 0 => {}
+            Err(Unavailable::NotReady(_)) if self.shared.applied_index() > 0 && !self.shared.is_witness => {}
             Err(cause) => return Err(cause.into()),
         }
         if let Some(reason) = self.shared.reader.disagreement() {
@@ -340,11 +340,14 @@ impl Node {
         if self.shared.life.is_draining() {
             return Some("about to shut down (server.drain)".into());
         }
-        if let Err(reason) = self.shared.serving() {
+        if let Err(reason) = self.shared.has_state() {
             return Some(reason.to_string());
         }
         if self.shared.leader().is_none() {
             return Some("no leader is known".into());
+        }
+        if self.shared.is_witness && (!view.is_led || view.role == Role::Leader) {
+            return Some("this witness has no contact with a leader that stores data".into());
         }
         if applied_index + CAUGHT_UP_ENTRIES < view.commit_index {
             return Some(format!("applied {applied_index} of {} committed entries", view.commit_index));

@@ -87,6 +87,9 @@ impl Api {
             let reason = status.not_ready_reason.as_deref().unwrap_or("not caught up with the leader yet");
             return Err(RequestError::Unavailable(Unavailable::NotReady(reason.to_owned())));
         }
+        if self.0.config.node.witness {
+            return Ok(());
+        }
         let caught_up = self.0.access.catch_up(Instant::now() + READY_WITHIN).await;
         caught_up.map_err(|_| {
             RequestError::Unavailable(Unavailable::NotReady(
@@ -111,11 +114,17 @@ impl Api {
         if !life.is_running() {
             return Err(RequestError::Unavailable(Unavailable::NotReady("shutting down".to_owned())));
         }
+        if node.shared().is_witness {
+            return Ok(());
+        }
         node.ensure_serving().map_err(|error| FailedRequest::from(error).rejection)
     }
 
-    /// Checks that this member serves linearizable reads. Requires no credentials.
+    /// Checks that this member serves linearizable reads. Requires no credentials. A witness needs only a leader.
     pub async fn healthy(&self, deadline: Instant) -> Result<(), FailedRequest> {
+        if self.0.config.node.witness {
+            return Ok(self.ready(&self.status(&Caller::Local)?.node).await?);
+        }
         self.0.access.catch_up(deadline).await?;
         // Reads fail until the users are loaded, and during a cluster conflict.
         self.0.access.look(&Caller::Local, Request::Leases).map(drop)

@@ -6,7 +6,7 @@ use super::client::{CLIENT_OPTIONS, ClientCommand};
 
 /// Headings with their commands. Commands that are not listed here appear under [`OTHER`].
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Server commands", &["serve", "etcd", "config"]),
+    ("Server commands", &["serve", "witness", "etcd", "config"]),
     (
         "Key commands",
         &["put", "get", "del", "ls", "watch", "txn", "log", "diff", "restore"],

@@ -53,6 +53,9 @@ Exit codes: 0 success, 1 failure, 2 usage error, 3 not found or condition not me
 enum Command {
     /// Run a member.
     Serve(Box<serve::ServeArgs>),
+    /// Run a witness: a voter that stores no keys, for a cluster on two machines.
+    #[command(after_help = serve::WITNESS_EXAMPLES)]
+    Witness(Box<serve::ConfigArgs>),
     /// Run a member with etcd's flags, variables and configuration file. A link named `etcd` does the same.
     #[command(after_help = "Example:\n  metcd etcd --name node1 --data-dir /var/lib/etcd")]
     Etcd {
@@ -170,7 +173,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
     let command = command();
     let parsed = usage::read(&command, &args).and_then(|matches| Cli::from_arg_matches(&matches));
-    let served = matches!(&parsed, Ok(cli) if matches!(cli.command, Command::Serve(_)));
+    let served = matches!(&parsed, Ok(cli) if matches!(cli.command, Command::Serve(_) | Command::Witness(_)));
     let result = match parsed {
         Ok(mut cli) => {
             if let Command::Client(client::ClientCommand::Put(put)) = &mut cli.command {
@@ -202,6 +205,7 @@ fn run(cli: &Cli) -> Result<(), CliError> {
     }
     match &cli.command {
         Command::Serve(args) => serve::run(args),
+        Command::Witness(args) => serve::run_witness(args),
         Command::Etcd { flags } => etcd::run(flags),
         Command::Config(command) => config::run(command),
         Command::Cert(command) => cert::run(&cli.client, command),

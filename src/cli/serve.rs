@@ -35,6 +35,18 @@ Examples:
 
 Precedence, lowest first: built-in defaults, --config, METCD__SECTION__KEY in the environment, flags.";
 
+pub(super) const WITNESS_EXAMPLES: &str = "\
+Examples:
+  # The third of three initial members. Members 1 and 2 run `metcd serve` with the same list
+  metcd witness --id 3 --listen-client 10.0.0.3:3379 --listen-peer 10.0.0.3:3380 \\
+      --member 1=http://10.0.0.1:3380 \\
+      --member 2=http://10.0.0.2:3380 \\
+      --member 3=http://10.0.0.3:3380
+  # A witness for two running members
+  metcd witness --listen-client 10.0.0.3:3379 --listen-peer 10.0.0.3:3380 --join http://10.0.0.1:3379
+
+Run the witness on a third machine. The command equals `metcd serve --set node.witness=true`.";
+
 /// Flags of `metcd serve`.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -109,10 +121,14 @@ impl ConfigArgs {
     /// # Errors
     /// A usage error if only flags are malformed, otherwise a failure.
     pub fn load(&self) -> Result<Loaded, CliError> {
+        self.load_with(None)
+    }
+
+    fn load_with(&self, extra: Option<Flag>) -> Result<Loaded, CliError> {
         let sources = Sources {
             file: self.config.clone(),
             env: std::env::vars_os().collect(),
-            flags: self.flags()?,
+            flags: self.flags()?.into_iter().chain(extra).collect(),
         };
         config::load(&sources).map_err(|error| {
             let text = error.to_string();
@@ -173,6 +189,13 @@ pub fn run(args: &ServeArgs) -> Result<(), CliError> {
     run_with(args.config.load().map_err(|error| CliError::Usage(error.to_string()))?, &[])
 }
 
+/// Like [`run`], for a witness.
+pub fn run_witness(args: &ConfigArgs) -> Result<(), CliError> {
+    let witness = flag("metcd witness", "node.witness", FlagValue::Text("true".to_owned()));
+    let loaded = args.load_with(Some(witness));
+    run_with(loaded.map_err(|error| CliError::Usage(error.to_string()))?, &[])
+}
+
 /// Like [`run`], with a loaded configuration. `notes` are logged at startup.
 pub(super) fn run_with(Loaded { config, mut warnings, .. }: Loaded, notes: &[String]) -> Result<(), CliError> {
     let name = config.name().unwrap_or_else(|| "joining".to_owned());
@@ -207,7 +230,12 @@ fn warn(warnings: &[String], has_log_file: bool) {
 }
 
 fn run_to_the_end(config: Config, log: LogHandle) -> Result<(), CliError> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if config.node.witness {
+        // Each thread has its own heap.
+        builder.worker_threads(1);
+    }
+    let runtime = builder
         .enable_all()
         .thread_name("metcd-worker")
         .build()

@@ -83,6 +83,7 @@ fn initial_member() -> Option<Consensus> {
         max_inflight: 8,
         max_message_bytes: 1 << 20,
         seed: 1,
+        witness: false,
         linger_ticks: 100,
         max_unapplied_bytes: 64 << 20,
     };

@@ -1,5 +1,7 @@
 //! Inputs and effects of the consensus layer, as plain data.
 
+use std::collections::BTreeSet;
+
 use raft::Error;
 use raft::eraftpb::{Entry, HardState, Message, Snapshot};
 
@@ -29,6 +31,8 @@ pub struct Options {
     pub max_unapplied_bytes: usize,
     /// Seed of the election timeouts.
     pub seed: u64,
+    /// This member is a witness.
+    pub witness: bool,
 }
 
 /// The log at startup: the WAL's recovery result, the terms of all entries, and the unapplied tail.
@@ -107,6 +111,8 @@ pub enum Input {
     RemovalNotice,
     /// Sends the commit index to followers that lack it. The replica steps this after [`Effects::commit_unannounced`].
     Announce,
+    /// Sends the current state to the witnesses on standby.
+    RefreshWitnesses,
     /// Starts an election immediately. A sole voter does this at startup.
     Campaign,
 }
@@ -150,6 +156,8 @@ pub struct Effects {
     pub commit_unannounced: bool,
     /// A follower needs a snapshot. The caller provides it with [`Input::SnapshotOffered`].
     pub snapshot_wanted: bool,
+    /// Witnesses that need a snapshot. The caller sends it with [`begin_witness_snapshot`](super::Consensus::begin_witness_snapshot).
+    pub witness_snapshots: BTreeSet<u64>,
     /// Sequence numbers of local proposals whose deadline has passed.
     pub expired: Vec<u64>,
 }

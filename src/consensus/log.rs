@@ -36,6 +36,9 @@ pub struct LogCache {
     fetched: RefCell<BTreeMap<u64, Vec<Entry>>>,
     snapshot: RefCell<Option<Snapshot>>,
     snapshot_wanted: Cell<bool>,
+    /// Peers that have responded as witnesses. They never get the offered snapshot.
+    witnesses: BTreeSet<u64>,
+    witness_requests: RefCell<BTreeSet<u64>>,
 }
 
 impl LogCache {
@@ -52,6 +55,8 @@ impl LogCache {
             fetched: RefCell::default(),
             snapshot: RefCell::default(),
             snapshot_wanted: Cell::new(false),
+            witnesses: BTreeSet::new(),
+            witness_requests: RefCell::default(),
         };
         // Runs that begin in the tail are added with its entries. Adding them twice would break the order that binary search needs.
         let tail_begins = tail
@@ -160,6 +165,27 @@ impl LogCache {
         self.snapshot_wanted.take()
     }
 
+    pub(super) fn note_witness(&mut self, id: u64) {
+        self.witnesses.insert(id);
+    }
+
+    pub(super) fn is_witness(&self, id: u64) -> bool {
+        self.witnesses.contains(&id)
+    }
+
+    pub(super) fn witnesses(&self) -> impl Iterator<Item = u64> {
+        self.witnesses.iter().copied()
+    }
+
+    pub(super) fn request_witness_snapshot(&self, id: u64) {
+        self.witness_requests.borrow_mut().insert(id);
+    }
+
+    /// Takes the witnesses for which a snapshot was requested since the last call.
+    pub(super) fn take_witness_requests(&mut self) -> BTreeSet<u64> {
+        self.witness_requests.take()
+    }
+
     /// Offers (or withdraws) a snapshot: metadata only, the data is streamed.
     pub fn offer_snapshot(&mut self, snapshot: Option<Snapshot>) {
         *self.snapshot.borrow_mut() = snapshot;
@@ -255,6 +281,10 @@ impl Storage for LogCache {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
+        if self.is_witness(to) {
+            self.request_witness_snapshot(to);
+            return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
+        }
         // The receiver silently discards a snapshot whose configuration does not contain it, so the snapshot must have been created after
         // the receiver was added.
         let suits = |snapshot: &Snapshot| {

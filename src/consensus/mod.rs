@@ -23,10 +23,12 @@ mod reads;
 mod ready;
 mod status;
 pub mod validate;
+mod witness;
 
 pub use io::{ConfChangeError, Effects, Input, LogImage, Options, Persist, StartError};
 pub use log_size::LogSize;
 pub use status::{CAUGHT_UP_ENTRIES, PeerProgress, Role, View};
+pub use witness::WITNESS_MARK;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -45,6 +47,8 @@ use validate::Implausible;
 const MAX_ENTRY_BYTES: usize = 1 << 20;
 /// Size of the log cache. Older entries are read from the WAL.
 const MAX_CACHED_BYTES: usize = 16 << 20;
+/// Size of the log cache of a witness.
+const MAX_WITNESS_CACHED_BYTES: usize = 256 << 10;
 /// Size of uncommitted entries above which Raft drops proposals.
 const MAX_UNCOMMITTED_BYTES: u64 = 128 << 20;
 /// Maximum size of the committed entries in one Ready.
@@ -108,6 +112,7 @@ pub struct Consensus {
     announcements: announce::Announcements,
     leaving: leaving::Leaving,
     suspicion: Option<leader_crash::Suspicion>,
+    standby: witness::Standby,
     /// (sender, reason) of the rejections that were logged as warnings.
     refused: BTreeSet<(u64, Implausible)>,
     /// See [`has_lost_log`](Self::has_lost_log).
@@ -186,6 +191,7 @@ impl Consensus {
             announcements: announce::Announcements::default(),
             leaving: leaving::Leaving::default(),
             suspicion: None,
+            standby: witness::Standby::default(),
             refused: BTreeSet::new(),
             has_lost_log: false,
             log_size: image.size,
@@ -218,6 +224,8 @@ impl Consensus {
                 self.node.on_entries_fetched(fetch_request.context);
             }
             Input::SnapshotOffered(snapshot) => self.node.mut_store().offer_snapshot(snapshot),
+            // The witness has acknowledged the snapshot and started standby before this report.
+            Input::SnapshotSent { to, .. } if self.is_peer_on_standby(to) => {}
             Input::SnapshotSent { to, ok } => {
                 let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
                 self.node.report_snapshot(to, status);
@@ -226,6 +234,7 @@ impl Consensus {
             Input::ConnectionRefused(peer) => self.note_refused_connection(peer),
             Input::Compacted(to) => self.node.mut_store().compact(to),
             Input::RemovalNotice => self.handle_removal_notice(),
+            Input::RefreshWitnesses => self.refresh_witnesses(),
             Input::Announce => self.announce_to_all(),
             Input::TransferLeader(to) => self.node.transfer_leader(to),
             Input::Campaign => {
@@ -257,7 +266,7 @@ impl Consensus {
     /// (rule 21). Returns the index and term of the entry. The change takes effect only if an entry with that index and term is applied.
     pub fn propose_conf_change(&mut self, change: &ConfChangeV2) -> Result<(u64, u64), ConfChangeError> {
         let raft = &self.node.raft;
-        if raft.state != StateRole::Leader || raft.lead_transferee.is_some() {
+        if raft.state != StateRole::Leader || raft.lead_transferee.is_some() || self.options.witness {
             return Err(ConfChangeError::NotLeader);
         }
         let leaving = change.changes.is_empty();
@@ -315,15 +324,22 @@ impl Consensus {
     /// Returns the effects of all inputs since the last call.
     pub fn drain(&mut self) -> Effects {
         self.run_leader_clock();
+        self.transfer_from_witness();
         self.propose_queued();
         self.begin_read_round();
         self.handle_readies();
         self.announce_to_waiting();
         self.handle_readies();
         self.draw_election_timeout();
+        self.mark_responses();
         let store = self.node.mut_store();
         self.effects.fetch = store.take_fetch_requests();
         self.effects.snapshot_wanted |= store.take_snapshot_request();
+        self.effects.witness_snapshots = store.take_witness_requests();
+        if self.options.witness && !mutant!(WitnessSendsSnapshot) {
+            // The state of a witness would erase the keys of the receiver.
+            self.effects.snapshot_wanted = false;
+        }
         std::mem::take(&mut self.effects)
     }
 
@@ -363,8 +379,14 @@ impl Consensus {
         }
         self.announce_to_all();
         self.replicate_to_departing();
+        self.tick_witnesses();
         let settled = self.applied_index.min(self.node.raft.raft_log.persisted);
-        self.node.mut_store().trim(settled, MAX_CACHED_BYTES);
+        let max_bytes = if self.options.witness {
+            MAX_WITNESS_CACHED_BYTES
+        } else {
+            MAX_CACHED_BYTES
+        };
+        self.node.mut_store().trim(settled, max_bytes);
     }
 
     /// Whether a snapshot has replaced the log and is not yet durable and applied. Starting an election in this state panics in raft-rs
@@ -386,7 +408,7 @@ impl Consensus {
         if self.has_lost_log {
             return;
         }
-        if let Err(reason) = validate::check(&self.node, &message) {
+        if let Err(reason) = validate::check(&self.node, &message).and_then(|()| validate::check_role(&message, self.options.witness)) {
             self.has_lost_log |= reason == validate::LOST_LOG;
             let kind = message.get_msg_type();
             // Warn once per sender and reason, because some rejections recur with every heartbeat.
@@ -403,6 +425,7 @@ impl Consensus {
             self.answered.insert(message.from, self.tick);
         }
         self.note_departing(&message);
+        self.note_witness(&message);
         if message.get_msg_type() == MessageType::MsgTimeoutNow && self.is_installing() {
             return;
         }
@@ -412,6 +435,10 @@ impl Consensus {
             return;
         }
         if message.get_msg_type() == MessageType::MsgPropose {
+            if self.is_leading_witness() {
+                // The proposer retries in the next term.
+                return;
+            }
             self.stamp_entries(&mut message);
         }
         let (kind, from) = (message.get_msg_type(), message.from);
@@ -420,6 +447,7 @@ impl Consensus {
             Ok(()) => {}
             Err(error) => tracing::debug!(%error, ?kind, "failed to step a Raft message"),
         }
+        self.follow_witness(from, kind);
     }
 
     fn handle_persisted(&mut self, number: u64) {
@@ -502,7 +530,7 @@ impl Consensus {
     }
 
     fn propose_queued(&mut self) {
-        if self.is_leader() && self.is_apply_behind() {
+        if self.is_leader() && (self.is_apply_behind() || self.options.witness) {
             return;
         }
         if !self.proposals.has_queued() || self.node.raft.leader_id == raft::INVALID_ID || self.node.raft.lead_transferee.is_some() {

@@ -135,6 +135,7 @@ mod tests {
             linger_ticks: 100,
             max_unapplied_bytes: 1 << 20,
             seed: 7,
+            witness: false,
         };
         let hard_state = HardState {
             term: 1,

@@ -4,6 +4,7 @@ use raft::eraftpb::Entry;
 use raft::{ProgressState, StateRole};
 
 use super::Consensus;
+use super::witness::is_on_standby;
 use crate::wal::LogStart;
 
 /// A member this close to the commit index counts as caught up.
@@ -37,6 +38,9 @@ pub struct PeerProgress {
     /// The member can initiate requests to the leader, which a response does not prove. Used only on the leader.
     #[serde(skip)]
     pub reaches_leader: bool,
+    /// The member has responded as a witness. Used only on the leader.
+    #[serde(skip)]
+    pub witness: bool,
 }
 
 /// The consensus state at one point in time.
@@ -146,7 +150,8 @@ impl Consensus {
                     } else {
                         self.is_recent(self.answered.get(&id))
                     },
-                snapshot: progress.state == ProgressState::Snapshot,
+                snapshot: progress.state == ProgressState::Snapshot && !is_on_standby(progress),
+                witness: self.is_witness(id),
                 reaches_leader: id == raft.id || self.is_recent(self.heard.get(&id)),
             })
             .collect();
@@ -166,7 +171,7 @@ impl Consensus {
         self.unsynced_vote_ready.is_none()
     }
 
-    fn is_recent(&self, tick: Option<&u64>) -> bool {
+    pub(super) fn is_recent(&self, tick: Option<&u64>) -> bool {
         tick.is_some_and(|tick| self.tick - tick <= self.options.election_ticks as u64)
     }
 

@@ -3,6 +3,7 @@
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, Storage, StorageError};
 
+use super::WITNESS_MARK;
 use super::log::LogCache;
 
 /// The reason for rejecting a message, for logging.
@@ -48,6 +49,14 @@ pub fn check(node: &RawNode<LogCache>, message: &Message) -> Result<(), Implausi
         | MessageType::MsgRequestPreVoteResponse
         | MessageType::MsgHeartbeatResponse => Ok(()),
     }
+}
+
+/// Rejects a snapshot without keys unless this member is a witness.
+pub fn check_role(message: &Message, is_witness: bool) -> Result<(), Implausible> {
+    if message.get_msg_type() == MessageType::MsgSnapshot && message.priority == WITNESS_MARK && !is_witness {
+        return Err(Implausible("a snapshot for a witness"));
+    }
+    Ok(())
 }
 
 fn check_term(message: &Message) -> Result<(), Implausible> {

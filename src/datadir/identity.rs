@@ -17,6 +17,8 @@ pub const FORMAT: u32 = crate::state::command::FEATURE_LEVEL;
 
 /// The format of a new directory.
 pub(super) const FIRST_FORMAT: u32 = 1;
+/// The format of a new directory of a witness.
+pub(super) const WITNESS_FORMAT: u32 = crate::state::level::THIRD;
 
 pub(super) const IDENTITY_NAME: &str = "identity.toml";
 pub(super) const BOOT_NAME: &str = "boot";
@@ -46,6 +48,9 @@ pub struct Identity {
     /// Whether the log was created. If so, a missing log means that acknowledged entries are lost.
     #[serde(default)]
     pub has_log: bool,
+    /// Whether the member is a witness.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
 }
 
 impl Identity {

@@ -17,7 +17,7 @@
 //!
 //! *Invariants*
 //! - At most one process opens a directory.
-//! - A directory is never opened for another cluster, member or engine.
+//! - A directory is never opened for another cluster, member, role or engine.
 //! - The incarnation is constant, and the [boot ID](DataDir::boot) increases durably before any message is sent. The pair is unique, even
 //!   among copies of the directory (`boot.rs`).
 //! - A directory [is new](DataDir::is_new) until [`set_cluster`](DataDir::set_cluster), so an initial member checks its peers again after a
@@ -471,6 +471,9 @@ fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDi
     if let (Some(theirs), Some(ours), true) = (identity.node_id, config.node.id, config.id_is_given) {
         agree(path, "node id", theirs.to_string(), ours.to_string(), other_directory)?;
     }
+    let role = |is_witness| if is_witness { "witness" } else { "data member" }.to_owned();
+    let role_stays = "start a witness with `metcd witness` and a data member with `metcd serve`; to change the role, replace the member";
+    agree(path, "the role", role(identity.witness), role(config.node.witness), role_stays)?;
     let engine_stays =
         "configure the original engine; to change the engine, add a new member with an empty directory and remove this member";
     agree(
@@ -513,7 +516,12 @@ fn release_reserve_if_full(path: &Path) -> io::Result<()> {
 /// Builds the identity of a new directory from the configuration. Keeps the incarnation of an earlier attempt.
 fn begin(path: &Path, config: &Config, unfinished: Option<Identity>) -> Result<Identity, DataDirError> {
     let identity = Identity {
-        format: identity::FIRST_FORMAT,
+        // An older release would start a witness as a member without keys.
+        format: if config.node.witness {
+            identity::WITNESS_FORMAT
+        } else {
+            identity::FIRST_FORMAT
+        },
         cluster_name: match config.cluster.join.is_empty() {
             true => config.cluster.name.clone(),
             false => String::new(),
@@ -524,6 +532,7 @@ fn begin(path: &Path, config: &Config, unfinished: Option<Identity>) -> Result<I
         wal_engine: config.wal.engine.name().to_owned(),
         store_backend: config.store.backend.name().to_owned(),
         has_log: false,
+        witness: config.node.witness,
     };
     if unfinished.as_ref() != Some(&identity) {
         identity.write(path)?;

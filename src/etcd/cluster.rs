@@ -90,14 +90,15 @@ impl Front {
     }
 }
 
-/// A member that has never started has no name and no client URL, so endpoint discovery skips it.
+/// A member that has never started has no name and no client URL, so endpoint discovery skips it. A witness is also listed
+/// without a client URL.
 fn listed(member: api::Member) -> Member {
     let urls = |url: String| Some(url).filter(|url| !url.is_empty()).into_iter().collect();
     Member {
         id: member.id,
         name: member.name,
         peer_ur_ls: urls(member.peer_url),
-        client_ur_ls: urls(member.client_url),
+        client_ur_ls: if member.witness { Vec::new() } else { urls(member.client_url) },
         is_learner: !member.votes,
     }
 }

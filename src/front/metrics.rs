@@ -243,7 +243,14 @@ fn encode_peers(status: &Status, encoder: &mut DescriptorEncoder<'_>) -> Result<
         (
             "peer_lag_entries",
             "Number of log entries missing on a peer (leader only)",
-            &|peer| status.last_index.saturating_sub(peer.match_index),
+            // A witness on standby needs no entries.
+            &|peer| {
+                if peer.witness {
+                    0
+                } else {
+                    status.last_index.saturating_sub(peer.match_index)
+                }
+            },
         ),
         (
             "peer_active",

@@ -15,6 +15,7 @@ mod monitoring;
 mod slow;
 mod starting;
 mod trace;
+mod witness;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -135,6 +136,13 @@ where
 
 /// Serves a gRPC call. The HTTP status is always 200, because gRPC has a separate status.
 async fn serve_grpc(front: &Frontend, request: Request<Body>) -> Response {
+    if front.config.node.witness {
+        let (parts, body) = request.into_parts();
+        return match etcd::is_health_check(&parts) {
+            true => etcd::check_health(&parts.headers, body, front.config.limits.request_timeout).await,
+            false => etcd::unavailable(),
+        };
+    }
     let is_auth_enabled = front.api.is_auth_enabled();
     front.connections.set_authentication(is_auth_enabled);
     let is_auth_request = is_auth_request(request.uri().path());
@@ -263,6 +271,9 @@ async fn dispatch(
     stages: &Stages,
     arrived: Instant,
 ) -> Reply {
+    if front.config.node.witness {
+        witness::check(target.route)?;
+    }
     if parts.method == Method::OPTIONS && target.route != Route::Unknown {
         let mut response = respond::empty(StatusCode::NO_CONTENT);
         response

@@ -48,6 +48,7 @@ pub(super) fn status(call: &mut HttpCall<'_>) -> Reply {
         "version": VERSION,
         "cluster_id": cluster_id(status.cluster_id),
         "role": role(node.role),
+        "witness": call.app.config.node.witness,
         "term": node.term,
         "leader": node.leader,
         "commit_index": node.commit_index,

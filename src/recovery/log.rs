@@ -196,6 +196,7 @@ mod tests {
             max_inflight: 64,
             max_message_bytes: 1 << 20,
             seed: 7,
+            witness: false,
             linger_ticks: 100,
             max_unapplied_bytes: 64 << 20,
         };

@@ -16,7 +16,7 @@ use super::replay::replay;
 use super::{RecoveryError, log};
 use crate::config::Config;
 use crate::consensus::LogImage;
-use crate::datadir::DataDir;
+use crate::datadir::{DataDir, WAY_OUT};
 use crate::disk::create_dir_durably;
 use crate::snapshot::{self, SnapshotError, files};
 use crate::state::auth::AccountChange;
@@ -90,6 +90,13 @@ pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<
             bootstrap_cluster(config, data_dir, cluster_id, &mut state)?;
         }
     }
+    if config.node.witness {
+        state.make_witness()?;
+    } else if state.reader().is_witness() {
+        return Err(RecoveryError::Refused(format!(
+            "the snapshot belongs to a witness and contains no keys: {WAY_OUT}"
+        )));
+    }
     if let Some(id) = data_dir.identity().node_id {
         state.set_member(id);
     }
@@ -152,6 +159,11 @@ fn read_log(wal: &mut dyn Wal, state: &mut State, snapshot_index: Option<u64>) -
 /// Opens the durable state and the log of a stopped member. The only modifications are those of a start: completing a snapshot installation
 /// and rebuilding an unclean sled store. The store is closed on return, so only a memory store can be written.
 pub(super) fn open_offline(config: &Config, data_dir: &DataDir) -> Result<(State, Box<dyn Wal>, Recovered), RecoveryError> {
+    if data_dir.identity().witness {
+        return Err(RecoveryError::Refused(
+            "this data directory belongs to a witness and contains no keys: use the directory of a member that stores data".into(),
+        ));
+    }
     check_formats(config, data_dir)?;
     let snapshot_dir = data_dir.snapshot_dir();
     let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;

@@ -12,6 +12,7 @@ use crate::consensus::{Input, Role, View};
 use crate::datadir;
 use crate::state::auth::command::{AuthChange, AuthCommand};
 use crate::state::command::{Body, Command, Compact, Evict, HashReport, MemberUpdate, MembershipChange};
+use crate::state::level;
 
 /// Interval between checks of history, idempotency records, state hashes and the local member record.
 const SLOW_INTERVAL_MS: u64 = 1_000;
@@ -71,7 +72,8 @@ impl<F> Replica<F> {
     /// Runs the maintenance tasks that are due. Called on every tick.
     pub(super) fn run_duties(&mut self) {
         let view = self.core.view();
-        let leads = view.role == Role::Leader && view.applied_current_term;
+        let leads = view.role == Role::Leader && view.applied_current_term && !self.core.is_leading_witness();
+        self.check_witness_leadership(&view);
         self.run_lease_clock(leads, &view);
         let is_slow = self.now_ms >= self.duties.checked_ms + SLOW_INTERVAL_MS;
         if is_slow {
@@ -91,6 +93,7 @@ impl<F> Replica<F> {
             self.duties.heartbeat = 0;
             self.reconcile_members(&view);
             self.check_own_reach(&view);
+            self.refresh_witnesses(&view);
         }
         if is_slow {
             self.compact_history();
@@ -198,6 +201,7 @@ impl<F> Replica<F> {
             incarnation: (record.incarnation == 0).then_some(incarnation),
             feature_level: (record.feature_level != feature_level).then_some(feature_level),
             wanted_role: None,
+            witness: !record.witness && self.core.is_witness(self.options.id) && self.reader.feature_level() >= level::THIRD,
         };
         let has_changes = update.name.is_some() || update.client_url.is_some() || update.peer_url.is_some();
         if !has_changes && self.options.advertised.note(&self.options.own) {
@@ -205,7 +209,7 @@ impl<F> Replica<F> {
         }
         // Advertise every boot, even without changes. This detects a later start from an older copy of the data directory.
         let is_told = known_boot == Some(self.options.boot);
-        if !is_told || has_changes || update.incarnation.is_some() || update.feature_level.is_some() {
+        if !is_told || has_changes || update.incarnation.is_some() || update.feature_level.is_some() || update.witness {
             self.propose_duty(Body::MemberUpdate(update));
         }
     }

@@ -272,6 +272,7 @@ fn record_of(member: &NewMember, id: u64, replaces: u64) -> MemberRecord {
         wanted_role: wanted_role as i32,
         replaces,
         feature_level: 0,
+        witness: false,
     }
 }
 
@@ -414,7 +415,7 @@ impl<F> Replica<F> {
         let Some(successor) = successor else {
             return Err(conflict(
                 ConflictCode::UnsafeChange,
-                "no other voter is reachable to take over leadership".into(),
+                "no other voter that stores data is reachable to take over leadership".into(),
             ));
         };
         Ok(RemovalStep::Transferring(self.begin_transfer(successor)?))

@@ -25,6 +25,7 @@ mod request;
 mod snapshots;
 mod steady;
 mod transfer;
+mod witness;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -202,6 +203,7 @@ pub struct Replica<F> {
     duties: duties::Duties,
     calls: BTreeMap<u64, calls::LeaderCall>,
     tasks: membership::Tasks,
+    witnesses: witness::Witnesses,
     jobs: Vec<Job<F>>,
 }
 
@@ -230,6 +232,7 @@ impl<F> Replica<F> {
             duties: duties::Duties::default(),
             calls: BTreeMap::new(),
             tasks: membership::Tasks::default(),
+            witnesses: witness::Witnesses::default(),
             jobs: Vec::new(),
             reader,
             options,
@@ -332,6 +335,7 @@ impl<F> Replica<F> {
             reads,
             fetch,
             snapshot_wanted,
+            witness_snapshots,
             expired,
             commit_unannounced,
         } = self.core.drain();
@@ -354,6 +358,9 @@ impl<F> Replica<F> {
             .extend(fetch.into_iter().map(|fetch_request| Job::Log(LogJob::Fetch(fetch_request))));
         if snapshot_wanted {
             self.request_view();
+        }
+        for to in witness_snapshots {
+            self.send_witness_snapshot(to);
         }
         if !expired.is_empty() {
             self.jobs.push(Job::Expire(expired));
@@ -444,8 +451,9 @@ impl<F> Replica<F> {
         }
     }
 
+    /// Whether this member executes leader requests. An elected witness leaves them to its successor.
     fn leads(&self) -> bool {
-        self.core.leadership().1 == self.options.id
+        self.core.leadership().1 == self.options.id && !self.core.is_leading_witness()
     }
 
     /// Stops a member that was removed or lost its log. It must not campaign, vote or serve again.

@@ -63,7 +63,7 @@ impl Reconciler {
         let replacing = members
             .iter()
             .find(|member| view.voters.contains(&member.id) && is_configured(view, member.replaces));
-        replacing.map(|member| complete(own_id, view, peers, member))
+        replacing.and_then(|member| complete(own_id, view, peers, member))
     }
 }
 
@@ -71,22 +71,25 @@ fn is_configured(view: &View, id: u64) -> bool {
     view.voters.contains(&id) || view.learners.contains(&id)
 }
 
-/// Removes a member whose replacement is already a voter.
-fn complete(own_id: u64, view: &View, peers: &[PeerProgress], member: &MemberRecord) -> Step {
+/// Removes a member whose replacement is already a voter. A witness never replaces the last member with data.
+fn complete(own_id: u64, view: &View, peers: &[PeerProgress], member: &MemberRecord) -> Option<Step> {
     if member.replaces == own_id {
-        return Step::TransferLeader(best_successor(own_id, view, peers).unwrap_or(member.id));
+        let is_witness = peers.iter().any(|peer| peer.id == member.id && peer.witness);
+        let successor = best_successor(own_id, view, peers).or((!is_witness).then_some(member.id));
+        return successor.map(Step::TransferLeader);
     }
-    Step::Change(MembershipChange {
+    Some(Step::Change(MembershipChange {
         remove: vec![member.replaces],
         ..Default::default()
-    })
+    }))
 }
 
-/// Selects the most up-to-date reachable voter that satisfies `is_sound`, for example a voter that has not diverged.
+/// Selects the most up-to-date reachable voter that satisfies `is_sound`, for example a voter that has not diverged. Never selects a
+/// witness.
 pub fn sound_successor(own_id: u64, view: &View, peers: &[PeerProgress], is_sound: impl Fn(u64) -> bool) -> Option<u64> {
     let voters = peers
         .iter()
-        .filter(|peer| peer.active && view.voters.contains(&peer.id) && peer.id != own_id);
+        .filter(|peer| peer.active && !peer.witness && view.voters.contains(&peer.id) && peer.id != own_id);
     voters
         .filter(|peer| is_sound(peer.id))
         .max_by_key(|peer| peer.match_index)
@@ -205,6 +208,7 @@ mod tests {
             active,
             snapshot: false,
             reaches_leader: true,
+            witness: false,
         };
         let peers = [
             peer(2, 9, true),
@@ -226,6 +230,7 @@ mod tests {
             active: true,
             snapshot: false,
             reaches_leader: true,
+            witness: false,
         };
         let peers = [peer(1, 9), peer(2, 9), peer(3, 8), peer(4, 7), peer(5, 9)];
         let to = |voters: &[u64], by: &[u64]| successor_when_unreachable(1, &leading(voters), &peers, by);
@@ -259,6 +264,7 @@ mod tests {
             active: true,
             snapshot: false,
             reaches_leader: true,
+            witness: false,
         }]
     }
 
@@ -333,6 +339,7 @@ mod tests {
             active: true,
             snapshot: false,
             reaches_leader: true,
+            witness: false,
         }));
         let mut reconciler = Reconciler::default();
         let done = (0..CHECKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &peers, &members));
@@ -348,6 +355,7 @@ mod tests {
             active,
             snapshot,
             reaches_leader: true,
+            witness: false,
         };
         assert_eq!(check_fitness(&view, &[peer(0, true, false)], 2), Err(Unfit::Behind));
         assert_eq!(check_fitness(&view, &[peer(5, false, false)], 2), Err(Unfit::Silent));

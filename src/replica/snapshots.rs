@@ -90,7 +90,9 @@ impl<F> Replica<F> {
     }
 
     pub(super) fn handle_sent_snapshot(&mut self, to: u64, ok: bool) {
-        if let Some(offer) = &mut self.snapshots.offer {
+        if !self.witnesses.end_transfer(to)
+            && let Some(offer) = &mut self.snapshots.offer
+        {
             offer.streams = offer.streams.saturating_sub(1);
             offer.since_tick = self.ticks;
         }
@@ -358,6 +360,7 @@ mod tests {
             linger_ticks: 100,
             max_unapplied_bytes: 1 << 20,
             seed: 1,
+            witness: false,
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let core = Consensus::start(options, image, applied, 0, &logger).unwrap();

@@ -30,6 +30,10 @@ impl<F> Replica<F> {
         if !view.voters.contains(&to) {
             return Err(LeaderError::MemberNotFound { id: to });
         }
+        if self.is_witness(to) {
+            let detail = format!("member {to} is a witness and cannot lead: choose a member that stores data");
+            return Err(conflict(ConflictCode::UnsafeChange, detail));
+        }
         Ok(Transfer {
             to,
             since_ms: self.now_ms,

@@ -55,3 +55,10 @@ pub enum ProposeError {
     #[error("{0}")]
     Quota(String),
 }
+
+impl Unavailable {
+    /// Returns the error for a data request to a witness.
+    pub fn of_witness() -> Unavailable {
+        Unavailable::NotReady("this member is a witness and serves no data: use another member".into())
+    }
+}

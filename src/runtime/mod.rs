@@ -322,6 +322,8 @@ impl Runtime {
                     is_relayed,
                 });
             }
+            // The state of a witness must never become a backup.
+            Event::Backup(_) if self.shared.is_witness => {}
             Event::Backup(reply) => self.to_apply(ApplyWork::Backup(reply)),
             Event::Replica(event) => {
                 if let replica::Event::SnapshotSent { to, ok } = event

@@ -37,6 +37,8 @@ pub struct NodeShared {
     pub id: u64,
     /// Boot ID of this member.
     pub boot: u64,
+    /// This member is a witness.
+    pub is_witness: bool,
     pub(crate) tick: Duration,
     /// Read access to the state machine.
     pub reader: StateReader,
@@ -158,6 +160,7 @@ impl NodeShared {
         NodeShared {
             id: parts.id,
             boot: parts.boot,
+            is_witness: parts.reader.is_witness(),
             tick: parts.tick,
             reader: parts.reader,
             store: parts.store,
@@ -359,6 +362,14 @@ impl NodeShared {
 
     /// Fails if requests must not be served from the local state.
     pub(crate) fn serving(&self) -> Result<(), Unavailable> {
+        if self.is_witness {
+            return Err(Unavailable::of_witness());
+        }
+        self.has_state()
+    }
+
+    /// Fails if the local state is missing, incomplete or wrong.
+    pub(crate) fn has_state(&self) -> Result<(), Unavailable> {
         if self.life.is_over() {
             return Err(Unavailable::ShuttingDown);
         }
@@ -384,6 +395,9 @@ impl NodeShared {
 
     /// Waits until a local read is linearizable: joins the next ReadIndex round and waits for its index to be applied (rule 16).
     pub async fn read_barrier(&self, deadline: Instant) -> Result<(), Unavailable> {
+        if self.is_witness {
+            return Err(Unavailable::of_witness());
+        }
         match tokio::time::timeout_at(deadline, self.barrier()).await {
             Ok(done) => done,
             Err(_) => match self.serving() {

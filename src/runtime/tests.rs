@@ -222,6 +222,7 @@ fn start_among(initial_members: &[u64], hang_timeout: Duration) -> Member {
         linger_ticks: 100,
         max_unapplied_bytes: 1 << 20,
         seed: 1,
+        witness: false,
     };
     let core = Consensus::start(options, image, applied, 0, &slog::Logger::root(slog::Discard, slog::o!())).expect("starts");
     #[expect(clippy::disallowed_methods, reason = "as in the server, each producer is bounded")]

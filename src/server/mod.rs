@@ -18,6 +18,7 @@ mod peers;
 mod readiness;
 pub mod reload;
 mod stop;
+mod witness;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -122,8 +123,10 @@ fn bind_hint(error: &std::io::Error) -> &'static str {
 
 /// Runs a member until `stop` resolves or the member fails.
 pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
+    let config = witness::adapt(config);
     let drain = config.server.drain;
     let mut data_dir = DataDir::open(&config)?;
+    witness::check_first_start(&config, &data_dir)?;
     recovery::check_formats(&config, &data_dir)?;
     let clients = Clients::listen(&config, data_dir.node_id()).await?;
     let mut stop = pin!(stop);
@@ -224,7 +227,7 @@ async fn start(
     let peer_stats = Arc::new(ServeStats::of_peers(&security));
     let protocol = start_protocol(&config, data_dir, &identity, &name, found, unknown_peers_tx, security)?;
     let (shared, transport) = (protocol.shared, protocol.transport);
-    if is_restart {
+    if is_restart && !config.node.witness {
         shared.clone().catch_up_after_restart(election_timeout(&config));
     }
     let node = Node::new(shared.clone(), transport.clone());
@@ -289,6 +292,13 @@ async fn start(
 
 /// Sets up the local administrator token and the initial root token.
 fn administration(config: &Config, data_dir: &std::path::Path, first_token: Option<[u8; 32]>, node: &Node) -> Administration {
+    if config.node.witness {
+        // A witness has no users.
+        return Administration {
+            local_token: None,
+            awaits_auth: None,
+        };
+    }
     let local_token = first_admin::write_local_token(data_dir)
         .inspect_err(|error| tracing::warn!(%error, "cannot write admin-token into the data directory: `metcd --local` does not work"))
         .ok();
@@ -464,6 +474,7 @@ fn protocol_options(config: &Config, identity: &Identity) -> consensus::Options 
         max_unapplied_bytes: MAX_UNAPPLIED_BYTES,
         linger_ticks: (LINGER.as_millis() / config.raft.tick.as_millis().max(1)) as u64,
         seed: identity.incarnation ^ identity.boot,
+        witness: config.node.witness,
     }
 }
 

@@ -119,7 +119,7 @@ impl Core {
     /// Advances the applied position. Returns the hash report if one is due.
     pub(super) fn pass(&mut self, entry: &Entry) -> Option<Due> {
         (self.meta.applied_index, self.meta.applied_term) = (entry.index, entry.term);
-        entry.index.is_multiple_of(HASH_REPORT_INTERVAL).then(|| Due {
+        (entry.index.is_multiple_of(HASH_REPORT_INTERVAL) && !self.meta.witness).then(|| Due {
             index: entry.index,
             hash: self.meta.fingerprint(),
         })

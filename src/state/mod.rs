@@ -113,8 +113,18 @@ impl State {
     }
 
     /// Reloads the state after a snapshot was installed. Existing readers, watchers and waiters see the new state. A watcher whose position
-    /// is no longer in the history gets `Compacted`.
+    /// is no longer in the history gets `Compacted`. A witness discards the keys of a complete snapshot.
     pub fn reload(&mut self) -> Result<(), StateError> {
+        let is_witness = self.core.meta.witness;
+        self.load_again()?;
+        match (is_witness, self.core.meta.witness) {
+            (true, false) => self.make_witness(),
+            (false, true) => Err(StateError::Corrupt("the snapshot belongs to a witness and contains no keys".into())),
+            (true, true) | (false, false) => Ok(()),
+        }
+    }
+
+    fn load_again(&mut self) -> Result<(), StateError> {
         self.core = Core {
             own_id: self.core.own_id,
             ..Core::load(&*self.store, self.core.own_level)?
@@ -299,7 +309,7 @@ impl State {
             _ if raft_change.leave_joint() && conf.is_joint() => Ok(()),
             _ if raft_change.leave_joint() => reject(ConflictCode::UnsafeChange, "there is no joint configuration to leave"),
             None => reject(ConflictCode::UnsafeChange, "the configuration change contains no membership data"),
-            Some(change) => self.core.members.check(conf, &raft_change, change),
+            Some(change) => self.core.members.check(&self.core.meta, &raft_change, change),
         };
         Ok(Conf {
             raft_change,

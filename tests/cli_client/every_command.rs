@@ -507,6 +507,9 @@ const CASES: &[Case] = &[
     ("serve", serve, |stage| {
         stage.fails(2, &["serve", "--set", "raft.tik=1s"], "raft.tick");
     }),
+    ("witness", witness, |stage| {
+        stage.fails(2, &["witness", "--data-dir", &stage.path("lone-witness")], "needs two members");
+    }),
     (
         "wal dump",
         |stage| assert!(succeeds(&["wal", "dump", &stage.path("alone")]).starts_with("engine")),
@@ -622,6 +625,27 @@ fn serve(stage: &mut Stage) {
     let pid = server.0.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     assert_eq!(server.end().code(), Some(0));
+}
+
+/// Starts a witness whose peers never start.
+fn witness(stage: &mut Stage) {
+    let [client, peer] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
+    let mut server = metcd();
+    server.args(["witness", "--id", "3", "--data-dir", &stage.path("witness")]);
+    server.args(["--listen-client", &client, "--listen-peer", &peer]);
+    for (id, address) in [
+        (1, format!("127.0.0.1:{}", free_port())),
+        (2, format!("127.0.0.1:{}", free_port())),
+        (3, peer),
+    ] {
+        server.args(["--member", &format!("{id}=http://{address}")]);
+    }
+    let _server = Running(server.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    let url = format!("http://{client}");
+    until("the status names the witness", || {
+        let done = run(metcd().args(["--endpoints", &url, "--timeout", "1s", "status", "-o", "json"]), b"");
+        done.text().contains("\"witness\":true")
+    });
 }
 
 /// Runs an offline command and asserts success.

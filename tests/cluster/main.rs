@@ -52,3 +52,4 @@ mod trouble;
 mod upgrade;
 mod users;
 mod wall_clocks;
+mod witness;

@@ -67,6 +67,7 @@ pub fn options(id: u64, boot: u64) -> Options {
         linger_ticks: LINGER_TICKS,
         max_unapplied_bytes: MAX_UNAPPLIED_BYTES,
         seed: id,
+        witness: false,
     }
 }
 

@@ -42,6 +42,9 @@ impl World {
             let to = self.rng.range(1, self.machines.len() as u64 + 1);
             return self.ask_for(LeaderRequest::Transfer { to });
         }
+        if self.plan.replaces_lost {
+            return self.start_successor();
+        }
         let has_lost = self.machines.iter().any(is_lost);
         if self.plan.membership || has_lost {
             self.change_members();
@@ -69,8 +72,21 @@ impl World {
         }
     }
 
+    /// Whether a new member is a witness. Two witnesses can form a quorum, so they coexist only if they retain all entries.
+    fn needs_witness(&self, replaces: Option<u64>) -> bool {
+        let replaces_witness = replaces.is_some_and(|id| self.machines[id as usize - 1].is_witness);
+        (self.plan.has_witness && !self.has_witness()) || (replaces_witness && self.plan.witness_keeps_all)
+    }
+
+    /// Whether a witness is running or can return.
+    pub fn has_witness(&self) -> bool {
+        self.machines.iter().any(|machine| machine.is_witness && !machine.is_gone)
+    }
+
     fn add_member(&mut self, replaces: Option<u64>) {
+        let is_witness = self.needs_witness(replaces);
         let slot = self.add_machine();
+        self.machines[slot].is_witness = is_witness;
         let id = slot as u64 + 1;
         let registers_itself = self.rng.chance(500);
         let add = NewMember {
@@ -90,9 +106,12 @@ impl World {
         self.schedule(at, Event::Start { slot });
     }
 
-    /// Sends the request to a random running member.
-    fn ask_for(&mut self, request: LeaderRequest) {
-        let runs = |slot: &usize| self.machines[*slot].process.is_some() && !self.machines[*slot].is_paused;
+    /// Sends the request to a random running member that is not a witness.
+    pub fn ask_for(&mut self, request: LeaderRequest) {
+        let runs = |slot: &usize| {
+            let machine = &self.machines[*slot];
+            machine.process.is_some() && !machine.is_paused && !machine.is_witness
+        };
         let running: Vec<usize> = (0..self.machines.len()).filter(runs).collect();
         let Some(&slot) = self.rng.pick(&running) else { return };
         self.trace(|| format!("ADMIN request to n{}: {request:?}", slot + 1));

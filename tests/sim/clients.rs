@@ -119,7 +119,7 @@ impl World {
 
     pub fn pick_live(&mut self) -> Option<usize> {
         let live: Vec<usize> = (0..self.machines.len())
-            .filter(|&slot| self.machines[slot].process.is_some())
+            .filter(|&slot| self.machines[slot].process.is_some() && !self.machines[slot].is_witness)
             .collect();
         self.rng.pick(&live).copied()
     }
@@ -194,7 +194,7 @@ impl World {
     /// Reads every key from every member at the end of a run.
     pub fn read_all_keys(&mut self) {
         for slot in 0..self.machines.len() {
-            if self.machines[slot].process.is_none() {
+            if self.machines[slot].process.is_none() || self.machines[slot].is_witness {
                 continue;
             }
             for n in 0..=self.plan.keys {

@@ -5,7 +5,7 @@ use std::io;
 use metcd::wal::memory::FaultAt;
 use raft::eraftpb::{Entry, EntryType};
 
-use crate::machine::{FASTEST_CLOCK, SLOWEST_CLOCK, Trap};
+use crate::machine::{FASTEST_CLOCK, Machine, SLOWEST_CLOCK, Trap};
 use crate::plan::{FaultKind, MS, Micros, SECOND};
 use crate::world::{Event, World};
 
@@ -142,7 +142,7 @@ impl World {
         }
     }
 
-    fn cut_where(&mut self, is_cut: impl Fn(usize, usize) -> bool) {
+    pub fn cut_where(&mut self, is_cut: impl Fn(usize, usize) -> bool) {
         let count = self.machines.len();
         for (from, to) in (0..count).flat_map(|from| (0..count).map(move |to| (from, to))) {
             if from != to && is_cut(from, to) {
@@ -260,7 +260,28 @@ impl World {
         }
         let is_lost = |id: &&u64| **id == slot as u64 + 1 || self.machines[**id as usize - 1].is_gone;
         let lost = conf.voters.iter().filter(is_lost).count();
-        2 * lost < conf.voters.len()
+        2 * lost < conf.voters.len() && self.survives_with_witness(slot, &conf.voters)
+    }
+
+    /// Whether the remaining data members can get all committed entries, which can exist only on this disk and on a witness.
+    fn survives_with_witness(&self, slot: usize, voters: &[u64]) -> bool {
+        if !self.has_witness() || self.machines[slot].is_witness {
+            return true;
+        }
+        let others = voters.iter().map(|id| &self.machines[*id as usize - 1]);
+        let mut others = others
+            .filter(|machine| machine.member != slot as u64 + 1 && !machine.is_witness && !machine.is_gone)
+            .peekable();
+        // After a membership change, a data member can lack entries from before the log of the witness.
+        let is_unchanged = self.machines.len() as u64 == self.plan.initial_members && self.oracle.removals.is_empty();
+        let committed = self.oracle.raft.committed_index();
+        let is_current = |machine: &Machine| {
+            machine
+                .process
+                .as_ref()
+                .is_some_and(|process| process.reader.applied_index() >= committed)
+        };
+        self.plan.witness_keeps_all && others.peek().is_some() && (is_unchanged || others.all(is_current))
     }
 
     fn flip_bit(&mut self, slot: usize) -> bool {

@@ -18,6 +18,12 @@ pub const SLOWEST_CLOCK: u64 = 850;
 pub struct Machine {
     pub member: u64,
     pub incarnation: u64,
+    pub name: String,
+    pub is_witness: bool,
+    /// Slot of the member that this machine is replacing automatically.
+    pub succeeds: Option<usize>,
+    /// The process was running when the cluster accepted its successor.
+    pub was_alive_when_succeeded: bool,
     pub boot: u64,
     pub disk: Disk,
     /// Complete snapshot files by index.
@@ -41,9 +47,9 @@ pub struct Machine {
 
 impl Machine {
     /// Returns the feature level of the installed release. Initial members start at level 1 and are upgraded at a later boot, some of
-    /// them by way of level 2. Joining members run the newest release.
+    /// them by way of level 2. Joining members and witnesses run the newest release.
     pub fn level(&self, initial_members: u64) -> u32 {
-        let is_initial = self.member <= initial_members;
+        let is_initial = self.member <= initial_members && !self.is_witness;
         if is_initial && self.boot <= 1 + self.member % 3 {
             1
         } else if is_initial && self.boot <= 3 {

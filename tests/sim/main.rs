@@ -19,6 +19,7 @@ mod report;
 mod rng;
 mod run;
 mod stats;
+mod successors;
 mod trace;
 mod users;
 mod watching;
@@ -38,7 +39,7 @@ const CI_SEEDS: u64 = 200;
 
 #[test]
 fn the_same_seed_has_the_same_history() {
-    for seed in [3, 17] {
+    for seed in [3, 10] {
         let first = run(Settings::new(seed));
         let second = run(Settings::new(seed));
         assert_eq!(first.trace_hash, second.trace_hash, "seed {seed}");
@@ -74,6 +75,10 @@ fn invariants_hold_under_all_faults() {
         ("clusters upgraded", stats.upgraded),
         ("writes without permission", stats.denied),
         ("delays for authentication changes", stats.auth_delays),
+        ("snapshots for witnesses", stats.witness_snapshots),
+        ("entries from witnesses", stats.witness_appends),
+        ("lost members replaced", stats.replaced - stats.replaced_alive),
+        ("running members replaced", stats.replaced_alive),
         ("retries on another member", stats.retries_elsewhere),
         ("retries in a later term", stats.retries_in_later_terms),
     ];

@@ -117,6 +117,10 @@ impl Settings {
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub initial_members: u64,
+    /// The last initial member is a witness.
+    pub has_witness: bool,
+    /// The witness retains all entries, so the cluster tolerates the loss of any disk. Otherwise it retains `keep_entries`.
+    pub witness_keeps_all: bool,
     pub clients: usize,
     /// Duration of the safety phase, with faults and client load.
     pub safety_for: Micros,
@@ -146,6 +150,8 @@ pub struct Plan {
     pub faults: Vec<FaultKind>,
     /// Members are added, removed and replaced.
     pub membership: bool,
+    /// Successors replace members automatically, and the administrator changes no members.
+    pub replaces_lost: bool,
     pub keys: u64,
     pub retain_revisions: u64,
     pub idempotency_retain_ms: u64,
@@ -185,8 +191,19 @@ impl Plan {
             // With two voters, every vote is needed.
             initial_members = 2;
         }
+        // These choices draw no random number, so the other seeds keep their histories.
+        let class = settings.seed % 16;
+        let has_witness = matches!(class, 2 | 5 | 10 | 11);
+        let replaces_lost = matches!(class, 10 | 14 | 15);
         Plan {
-            initial_members,
+            initial_members: if has_witness || replaces_lost {
+                initial_members.max(3)
+            } else {
+                initial_members
+            },
+            has_witness,
+            replaces_lost,
+            witness_keeps_all: matches!(class, 2 | 10),
             clients: rng.range(2, 7) as usize,
             safety_for: rng.range(40, 120) * SECOND,
             liveness_for: 90 * SECOND,

@@ -206,6 +206,14 @@ fn tell(stats: &Stats, seeds: u64, wall: f64) {
         "leases: {} granted, {} renewals, {} expired; watches: {} revisions delivered, {} revision jumps",
         stats.leases, stats.renewals, stats.expired, stats.watched, stats.leaps
     );
+    println!(
+        "witnesses: {} snapshots received, {} appends sent as leader",
+        stats.witness_snapshots, stats.witness_appends
+    );
+    println!(
+        "automatic replacements: {}, {} of running members",
+        stats.replaced, stats.replaced_alive
+    );
     println!("faults: {:?}", stats.faults);
 }
 

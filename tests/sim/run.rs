@@ -89,8 +89,14 @@ fn unfinished(world: &World) -> Option<String> {
     if view.role != Role::Leader || !view.applied_current_term {
         return Some(format!("n{} does not serve as a leader yet", process.id));
     }
+    if process.is_witness {
+        return Some(format!("the witness n{} is the leader", process.id));
+    }
     if view.joint || view.conf_pending {
         return Some("a membership change is in progress".into());
+    }
+    if let Some(id) = world.unreplaced() {
+        return Some(format!("the lost member n{id} is not replaced yet"));
     }
     let applied = process.reader.applied_index();
     for &id in view.voters.iter().chain(&view.learners) {
@@ -101,7 +107,7 @@ fn unfinished(world: &World) -> Option<String> {
         let Some(follower) = machine.process.as_ref() else {
             return Some(format!("n{id} is not running"));
         };
-        if follower.awaits_auth_change() {
+        if follower.awaits_auth_change() && !follower.is_witness {
             return Some(format!("n{id} waits for an authentication change"));
         }
         // Obsolete snapshots must be removed.
@@ -109,7 +115,12 @@ fn unfinished(world: &World) -> Option<String> {
             return Some(format!("n{id} keeps the snapshots {:?}", machine.snapshots.keys()));
         }
         // A small lag is normal, because the leader keeps proposing maintenance entries.
-        if follower.reader.applied_index() + 3 < applied {
+        // A witness on standby needs only the current members.
+        let is_current = match follower.is_witness {
+            true => follower.reader.applied().conf_state == process.reader.applied().conf_state,
+            false => follower.reader.applied_index() + 3 >= applied,
+        };
+        if !is_current {
             return Some(format!("n{id} has applied {} of {applied}", follower.reader.applied_index()));
         }
     }

@@ -39,6 +39,14 @@ pub struct Stats {
     pub denied: u64,
     /// Steps after which a member delayed requests because of an authentication change.
     pub auth_delays: u64,
+    /// Snapshots without keys that a leader sent to a witness.
+    pub witness_snapshots: u64,
+    /// Appends in which an elected witness sent commands to a peer.
+    pub witness_appends: u64,
+    /// Members that a successor replaced automatically.
+    pub replaced: u64,
+    /// Replaced members that were running when their successor was added.
+    pub replaced_alive: u64,
     pub faults: BTreeMap<FaultKind, u64>,
 }
 
@@ -71,6 +79,10 @@ impl Stats {
         self.upgraded += other.upgraded;
         self.denied += other.denied;
         self.auth_delays += other.auth_delays;
+        self.replaced += other.replaced;
+        self.replaced_alive += other.replaced_alive;
+        self.witness_snapshots += other.witness_snapshots;
+        self.witness_appends += other.witness_appends;
         for (&kind, count) in &other.replays {
             *self.replays.entry(kind).or_default() += count;
         }

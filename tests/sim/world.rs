@@ -5,6 +5,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
+use metcd::consensus::WITNESS_MARK;
 use metcd::replica::{self, LeaderError};
 use metcd::snapshot::{SnapshotError, SnapshotWriter};
 use metcd::state::{SnapshotView, StateError};
@@ -46,6 +47,7 @@ pub enum Event {
     Retry { client: usize },
     Watch { watch: usize },
     Admin,
+    Succession { slot: usize },
     Users,
     Fault,
     Cure(Cure),
@@ -144,8 +146,9 @@ impl World {
 
     fn found(&mut self) {
         let snapshot = bootstrap_snapshot(self.plan.initial_members);
-        for _ in 0..self.plan.initial_members {
+        for member in 1..=self.plan.initial_members {
             let slot = self.add_machine();
+            self.machines[slot].is_witness = self.plan.has_witness && member == self.plan.initial_members;
             self.machines[slot].snapshots.insert(1, snapshot.clone());
             let at = self.rng.range(0, 500 * MS);
             self.schedule(at, Event::Start { slot });
@@ -169,6 +172,7 @@ impl World {
         let slot = self.machines.len();
         self.machines.push(Machine {
             member: slot as u64 + 1,
+            name: format!("n{}", slot + 1),
             incarnation: self.rng.next() | 1,
             ..Machine::default()
         });
@@ -275,6 +279,7 @@ impl World {
             Event::Retry { client } => self.ask_again_now(client),
             Event::Watch { watch } => self.poll_watch(watch),
             Event::Admin => self.administer(),
+            Event::Succession { slot } => self.request_succession(slot),
             Event::Users => self.users_act(),
             Event::Fault => self.inject_fault(),
             Event::Cure(cure) => self.cure(cure),
@@ -464,6 +469,7 @@ impl World {
         if let Err(fault) = crate::oracle::raft::check_offer(&message, &view) {
             return self.violation(fault);
         }
+        self.stats.witness_snapshots += u64::from(message.priority == WITNESS_MARK);
         self.last_stream += 1;
         let stream = self.last_stream;
         self.streams.insert(

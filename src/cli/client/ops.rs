@@ -258,6 +258,7 @@ fn note(status: &Value) -> String {
         (None, None) if text("cluster_conflict").is_some() => "cluster mismatch".to_owned(),
         (None, Some(reason)) => format!("not ready: {reason}"),
         (None, None) if status.get("leader").is_none_or(Value::is_null) => "no leader".to_owned(),
+        (None, None) if status["witness"] == true => "witness".to_owned(),
         (None, None) => String::new(),
     }
 }

@@ -121,6 +121,9 @@ impl<'a> Batch<'a> {
         self.write.ops.reserve(payload.commands.len() * 2 + 4);
         for command in &payload.commands {
             (self.pulse)();
+            if self.core.meta.witness && !matches!(command.body, Some(Body::MemberUpdate(_))) {
+                continue;
+            }
             let proposal = ProposalId {
                 member,
                 boot,
@@ -186,6 +189,9 @@ impl<'a> Batch<'a> {
                 "entry {entry_index} contains a command that this build does not support"
             )));
         };
+        if self.core.meta.witness {
+            return self.execute(body, None);
+        }
         if let Err(rejection) = self.admit(command.caller.as_ref(), body) {
             return Ok(CommandResult {
                 revision: self.core.meta.revision,

@@ -532,6 +532,9 @@ pub struct MemberUpdate {
     /// New wanted role, see [`MemberRole`].
     #[prost(enumeration = "MemberRole", optional, tag = "7")]
     pub wanted_role: Option<i32>,
+    /// Records permanently that the member is a witness.
+    #[prost(bool, tag = "8")]
+    pub witness: bool,
 }
 
 /// A member's state hash at an applied index.
@@ -618,6 +621,10 @@ pub struct MemberRecord {
     #[prost(bool, tag = "9")]
     #[serde(default)]
     pub bound_by_url: bool,
+    /// The member stores no keys. A witness publishes this at feature level 3.
+    #[prost(bool, tag = "10")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
 }
 
 /// Evaluates conditions against the revision of the last change, which is `None` if the resource does not exist.

@@ -23,6 +23,11 @@ const USERS: u32 = SECOND;
 /// Users can have a bcrypt hash.
 const BCRYPT: u32 = THIRD;
 
+/// Returns the level that records whether a member is a witness.
+fn of_witness(witness: bool) -> u32 {
+    if witness { THIRD } else { FIRST }
+}
+
 /// One property of a command.
 enum Fact<'a> {
     /// Members propose the command internally. Must be the first fact of its command.
@@ -132,8 +137,10 @@ fn describe<'a, E>(body: &'a Body, report: &mut impl FnMut(Fact<'a>) -> Result<(
                 incarnation: _,
                 feature_level: _,
                 wanted_role: _,
+                witness,
             } = update;
             report(Fact::Internal)?;
+            report(Fact::Level(of_witness(*witness)))?;
             report(Fact::Level(of_role(update.wanted_role())))?;
             report(Fact::Level(peer_url.as_deref().map_or(FIRST, of_peer_url)))?;
             report(ROOT)
@@ -318,8 +325,9 @@ pub fn level_of_change(change: &MembershipChange) -> u32 {
             replaces: _,
             feature_level: _,
             bound_by_url: _,
+            witness,
         } = member;
-        of_role(member.wanted_role()).max(of_peer_url(peer_url))
+        of_role(member.wanted_role()).max(of_peer_url(peer_url)).max(of_witness(*witness))
     });
     levels.fold(FIRST, u32::max)
 }

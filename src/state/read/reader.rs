@@ -13,6 +13,7 @@ use crate::state::mvcc::kv::{self, AsOf};
 use crate::state::mvcc::row::{key_value, missing_row, share};
 pub use crate::state::shared::Pin;
 use crate::state::shared::StateShared;
+use crate::state::tables::divergence::Reports;
 pub use crate::state::tables::lease::LeaseInfo;
 use crate::state::watch::{WatchFilter, Watcher};
 
@@ -282,14 +283,20 @@ impl StateReader {
 
     /// Returns the reason for a quarantine if this member's state differs from the majority.
     pub fn divergence(&self, own_id: u64) -> Option<String> {
-        self.shared
-            .with(|published| published.reports.divergence(own_id, &published.conf_state.voters))
+        self.judge_reports(|reports, voters| reports.divergence(own_id, voters))
     }
 
     /// Returns the reason for rejecting all writes if the members' states differ and no majority agrees.
     pub fn disagreement(&self) -> Option<String> {
-        self.shared
-            .with(|published| published.reports.disagreement(&published.conf_state.voters))
+        self.judge_reports(Reports::disagreement)
+    }
+
+    /// Calls `judge` with the voters that report hashes, if any reports conflict.
+    fn judge_reports(&self, judge: impl FnOnce(&Reports, &[u64]) -> Option<String>) -> Option<String> {
+        self.shared.with(|published| {
+            let voters = || published.members.with_data(&published.conf_state.voters);
+            published.reports.has_conflict().then(|| judge(&published.reports, &voters()))?
+        })
     }
 
     /// Whether this report must still be proposed: it is not applied yet, and its index is still tracked.

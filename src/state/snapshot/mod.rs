@@ -5,3 +5,4 @@ pub(super) mod import;
 pub(super) mod new_cluster;
 pub(super) mod tally;
 pub(super) mod view;
+mod witness;

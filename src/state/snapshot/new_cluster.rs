@@ -34,6 +34,9 @@ impl State {
         if self.core.meta.applied_index == 0 {
             return Err(StateError::Corrupt("the state is not initialized".into()));
         }
+        if self.core.meta.witness {
+            return Err(StateError::Corrupt("the state belongs to a witness and contains no keys".into()));
+        }
         let mut write = WriteBatch::default();
         for table in [Table::Member, Table::Session] {
             empty(&*self.store, table, &mut write)?;

@@ -126,6 +126,11 @@ impl Reports {
         }
     }
 
+    /// Whether any reports conflict.
+    pub(in crate::state) fn has_conflict(&self) -> bool {
+        self.differing().next().is_some()
+    }
+
     /// Returns the indexes with conflicting reports. Called for every request, and almost always empty.
     fn differing(&self) -> impl Iterator<Item = (&u64, &BTreeMap<u64, Vec<u8>>)> {
         self.by_index.iter().filter(|(_, reports)| {

@@ -12,7 +12,7 @@ use imbl::{OrdMap, OrdSet};
 use prost::Message;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2};
 
-use super::meta::ConfRecord;
+use super::meta::{ConfRecord, MetaRecord};
 use crate::state::error::StateError;
 use crate::state::log::command::{MemberRecord, MemberRole, MemberUpdate, MembershipChange};
 use crate::state::log::level::decode_whole;
@@ -53,6 +53,20 @@ impl Members {
     pub(in crate::state) fn insert(&mut self, member: MemberRecord) {
         self.dirty.insert(member.id);
         self.present.insert(member.id, member);
+    }
+
+    /// Returns a copy that [`store`](Self::store) writes completely.
+    pub(in crate::state) fn unwritten(&self) -> Members {
+        Members {
+            dirty: self.present.keys().chain(&self.removed).copied().collect(),
+            ..self.clone()
+        }
+    }
+
+    /// Returns the voters that are not witnesses.
+    pub(in crate::state) fn with_data(&self, voters: &[u64]) -> Vec<u64> {
+        let has_data = |id: &u64| self.present.get(id).is_none_or(|member| !member.witness);
+        voters.iter().copied().filter(has_data).collect()
     }
 
     /// Removes members that are not in the Raft configuration and marks their replacements as complete. Returns the removed IDs.
@@ -118,6 +132,7 @@ impl Members {
         if let Some(wanted_role) = update.wanted_role {
             member.wanted_role = wanted_role;
         }
+        member.witness |= update.witness;
         if member != *known {
             self.insert(member);
         }
@@ -137,10 +152,11 @@ impl Members {
     /// Validates a membership change against the current configuration and the corresponding Raft change.
     pub(in crate::state) fn check(
         &self,
-        conf: &ConfRecord,
+        meta: &MetaRecord,
         raft_change: &ConfChangeV2,
         change: &MembershipChange,
     ) -> Result<(), CommandError> {
+        let conf = &meta.conf;
         if conf.is_joint() {
             return Err(conflict(
                 ConflictCode::ChangeInProgress,
@@ -149,6 +165,10 @@ impl Members {
         }
         for member in &change.add {
             self.check_add(member)?;
+            // The URLs on a witness can be outdated. An additional learner is harmless, but a missing member would change its quorum.
+            if !meta.witness {
+                self.check_peer_url(member.id, &member.peer_url)?;
+            }
         }
         for id in &change.promote {
             if !self.present.contains_key(id) {
@@ -190,7 +210,7 @@ impl Members {
         if self.present.contains_key(&member.id) {
             return Err(conflict(ConflictCode::MemberExists, format!("member {} exists already", member.id)));
         }
-        self.check_peer_url(member.id, &member.peer_url)
+        Ok(())
     }
 
     /// Adds pending changes to `batch` and returns whether there were any.

@@ -62,6 +62,9 @@ pub(in crate::state) struct MetaRecord {
     pub(in crate::state) feature_level: u32,
     #[prost(message, optional, tag = "16")]
     pub(in crate::state) since_2: Option<Since2>,
+    /// This is the state of a witness, which is never compared with other states.
+    #[prost(bool, tag = "17")]
+    pub(in crate::state) witness: bool,
 }
 
 /// The fields of [`MetaRecord`] that feature level 2 added.
@@ -99,6 +102,21 @@ impl MetaRecord {
             return Err(StateError::NewerState { level, own });
         }
         decode_whole(&record).ok_or_else(|| corrupted("cannot be decoded or has unknown fields"))
+    }
+
+    /// Returns the fields that a witness stores.
+    pub(in crate::state) fn for_witness(&self) -> MetaRecord {
+        let mut meta = MetaRecord {
+            applied_index: self.applied_index,
+            applied_term: self.applied_term,
+            conf: self.conf.clone(),
+            cluster_id: self.cluster_id,
+            cluster_time_ms: self.cluster_time_ms,
+            witness: true,
+            ..MetaRecord::initial()
+        };
+        meta.reach(self.feature_level);
+        meta
     }
 
     /// Sets the cluster's feature level.

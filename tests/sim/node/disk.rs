@@ -250,7 +250,10 @@ impl Process {
 
     fn report_applied(&mut self, world: &mut World) {
         let applied = self.applier.report();
-        world.oracle.state.note(self.id, applied.index, &self.reader);
+        match self.is_witness {
+            true => world.oracle.state.note_witness(self.id, applied.index, &self.reader),
+            false => world.oracle.state.note(self.id, applied.index, &self.reader),
+        }
         self.enqueue_later(world, Input::Replica(replica::Event::Applied(applied)));
     }
 
@@ -316,12 +319,16 @@ impl Process {
     fn note_conf(&mut self, world: &mut World, entry: &Entry) {
         world.trace(|| format!("n{} conf at {}: {:?}", self.id, entry.index, self.reader.applied().conf_state));
         world.stats.conf_changes += 1;
+        world.check_successions(self.id, &self.reader);
         world.pass_crash_point(self.slot);
         self.report_applied(world);
     }
 
     /// Reports all key changes to the oracles.
     pub fn audit(&mut self, world: &mut World) {
+        if self.is_witness {
+            return;
+        }
         if let Err(fault) = world.oracle.history.follow(&mut self.auditor, &self.reader) {
             world.violation(format!("n{}: {fault}", self.id));
         }

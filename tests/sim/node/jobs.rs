@@ -2,6 +2,7 @@
 
 use metcd::consensus::Persist;
 use metcd::replica::{self, ApplyJob, Job, LogJob, Observed, Verdict};
+use raft::eraftpb::MessageType;
 
 use super::{Failure, File, Input, Process};
 use crate::network::PacketBody;
@@ -170,6 +171,9 @@ impl Process {
             Job::Send(messages) => {
                 for message in messages {
                     world.oracle.raft.note_sent(self.id, &message);
+                    // The entries of the current term are empty. Other entries were missing on the receiver.
+                    let supplies = self.is_witness && message.entries.iter().any(|entry| !entry.data.is_empty());
+                    world.stats.witness_appends += u64::from(supplies && message.get_msg_type() == MessageType::MsgAppend);
                     let to = message.to;
                     self.send_packet(world, to, PacketBody::Raft(message));
                 }

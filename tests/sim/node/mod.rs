@@ -59,6 +59,7 @@ pub struct Process {
     pub boot: u64,
     /// See [`Machine::level`](crate::machine::Machine::level).
     pub level: u32,
+    pub is_witness: bool,
     pub replica: Replica<File>,
     applier: Applier,
     pub reader: StateReader,

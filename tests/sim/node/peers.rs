@@ -3,6 +3,7 @@
 use metcd::replica;
 use metcd::replica::admission::{Introduction, MEMBER_REMOVED, MemberTable, SenderIdentity};
 use metcd::snapshot::{self, SnapshotReader};
+use metcd::state::level;
 use raft::eraftpb::Message;
 
 use super::start::{CLUSTER_ID, peer_url};
@@ -43,7 +44,11 @@ impl Process {
             return;
         }
         match packet.body {
-            PacketBody::Raft(message) => {
+            PacketBody::Raft(mut message) => {
+                if self.level < level::THIRD {
+                    // An older release does not recognize a witness and sends it complete snapshots.
+                    message.priority = 0;
+                }
                 self.reached_at.insert(packet.from_member, world.now);
                 self.tell(world, replica::Event::Message(message));
             }

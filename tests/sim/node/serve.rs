@@ -29,6 +29,9 @@ const ADMIN: u64 = 1 << 61;
 impl Process {
     /// Passes the authentication state to the oracle if a request that arrives now would be served.
     pub(super) fn check_auth_state(&self, world: &mut World) {
+        if self.is_witness {
+            return;
+        }
         if self.awaits_auth_change() {
             world.stats.auth_delays += 1;
         } else if let Err(fault) = world.oracle.auth.check_serving(self.id, &self.reader, self.replica.consensus()) {
@@ -43,6 +46,9 @@ impl Process {
 
     /// Handles a client request.
     pub fn request(&mut self, world: &mut World, call: u64, request: Request) {
+        if self.is_witness {
+            return world.refuse(call);
+        }
         if let Request::Write(command, timeout) = request {
             return self.propose(world, call, &command, timeout);
         }

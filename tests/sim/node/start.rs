@@ -77,6 +77,9 @@ impl Process {
         let store = Arc::new(MemoryStore::new());
         let level = machine.level(plan.initial_members);
         let mut state = State::open_as(store.clone(), level).map_err(|error| disk(&error))?;
+        if machine.is_witness {
+            state.make_witness().map_err(|error| disk(&error))?;
+        }
         let newest = machine.snapshots.last_key_value().map(|(&index, file)| (index, file.clone()));
         if let Some((_, file)) = &newest {
             install(file, store.as_ref(), level).map_err(|error| disk(&error))?;
@@ -112,6 +115,7 @@ impl Process {
             linger_ticks: LINGER_TICKS,
             max_unapplied_bytes: 1 << 20,
             seed: seed ^ machine.incarnation ^ machine.boot,
+            witness: machine.is_witness,
         };
         let reader = state.reader();
         let logger = slog::Logger::root(slog::Discard, slog::o!());
@@ -127,14 +131,18 @@ impl Process {
             heartbeat_ticks: plan.heartbeat_ticks,
             election_ticks: ELECTION_TICKS,
             snapshot_entries: plan.snapshot_entries,
-            keep_entries: plan.keep_entries,
+            keep_entries: if machine.is_witness && plan.witness_keeps_all {
+                u64::MAX
+            } else {
+                plan.keep_entries
+            },
             offer_ticks: OFFER_TICKS,
             store_survives_crashes: false,
             retain_history_ms: 3_600_000,
             retain_revisions: plan.retain_revisions,
             retain_idempotency_ms: plan.idempotency_retain_ms,
             own: AdvertisedInfo {
-                name: format!("n{}", machine.member),
+                name: machine.name.clone(),
                 client_url: format!("http://machine-{}:3379", machine.member),
                 peer_url: Some(peer_url(machine.member)),
             },
@@ -148,6 +156,7 @@ impl Process {
             id: machine.member,
             boot: machine.boot,
             level,
+            is_witness: machine.is_witness,
             auth_barrier: replica.initial_auth_barrier(),
             replica,
             applier: Applier::new(state, machine.member, boot),

@@ -8,6 +8,8 @@ use metcd::state::StateReader;
 pub struct StateOracle {
     /// For each applied index, the first member that reached it and its state summary.
     seen: BTreeMap<u64, (u64, Summary)>,
+    /// For each applied index, the first member or witness that reached it and its voters.
+    voters: BTreeMap<u64, (u64, [Vec<u64>; 2])>,
     fault: Option<String>,
     pub compared: u64,
     /// Highest observed feature level.
@@ -35,7 +37,27 @@ impl StateOracle {
         self.fault.take()
     }
 
+    /// Checks that a witness stores no data and has the same voters as its peers.
+    pub fn note_witness(&mut self, node: u64, applied_index: u64, reader: &StateReader) {
+        if reader.logical_bytes() > 0 || reader.lease_count() > 0 || reader.idempotency_len() > 0 || reader.is_auth_enabled() {
+            self.fault = Some(format!("the witness n{node} stores data at applied index {applied_index}"));
+        }
+        self.note_voters(node, applied_index, reader);
+    }
+
+    fn note_voters(&mut self, node: u64, applied_index: u64, reader: &StateReader) {
+        let conf = reader.applied().conf_state;
+        let voters = [conf.voters, conf.voters_outgoing];
+        let (first_node, first) = self.voters.entry(applied_index).or_insert_with(|| (node, voters.clone()));
+        if *first != voters {
+            self.fault = Some(format!(
+                "the voters of n{node} and n{first_node} differ at applied index {applied_index}: {voters:?} and {first:?}"
+            ));
+        }
+    }
+
     pub fn note(&mut self, node: u64, applied_index: u64, reader: &StateReader) {
+        self.note_voters(node, applied_index, reader);
         let (revision, hash) = match reader.hash(None) {
             Ok(found) => found,
             Err(error) => return self.fault = Some(format!("n{node} cannot compute its hash: {error}")),

@@ -10,6 +10,7 @@ mod levels;
 mod members;
 mod revisions;
 mod transactions;
+mod witness;
 
 use std::sync::Arc;
 

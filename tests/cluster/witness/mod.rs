@@ -1,0 +1,162 @@
+//! Two data members and a witness. Members 1 and 2 store the data, and member 3 is the witness.
+
+mod costs;
+mod kills;
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::load::{Writers, check};
+use crate::program::{METCD, program};
+
+const WITNESS: u64 = 3;
+const AS_WITNESS: [&str; 2] = ["--set", "node.witness=true"];
+
+/// Starts the cluster and waits until the witness has published its role.
+async fn start_pair(setup: Setup) -> Cluster {
+    let mut cluster = Cluster::prepare(setup).await;
+    cluster.node(WITNESS).add_args(&AS_WITNESS);
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.all_ready().await;
+    wait_for_witness(&cluster).await;
+    cluster
+}
+
+async fn wait_for_witness(cluster: &Cluster) {
+    eventually("a voting witness in the member list", SOON, async || {
+        let member = cluster.get_json(1, "/members").await?["members"][2].clone();
+        (member["witness"] == true && member["role"] == "voter").then_some(())
+    })
+    .await;
+}
+
+async fn last_index(cluster: &Cluster, id: u64) -> u64 {
+    cluster.status(id).await["wal"]["last_index"].as_u64().unwrap()
+}
+
+/// Waits until the data members commit 20 writes that the witness does not receive.
+async fn wait_for_standby(cluster: &Cluster) {
+    eventually("the witness to be on standby", SOON, async || {
+        let before = last_index(cluster, WITNESS).await;
+        for _ in 0..20 {
+            cluster.put(1, "standby", "x").await.ok()?;
+        }
+        let is_behind = last_index(cluster, 1).await >= before + 20;
+        (is_behind && last_index(cluster, WITNESS).await == before).then_some(())
+    })
+    .await;
+}
+
+fn assert_error(response: &(u16, Value), status: u16, text: &str) {
+    let detail = response.1["detail"].as_str().unwrap_or_default();
+    assert!(response.0 == status && detail.contains(text), "{response:?}");
+}
+
+#[tokio::test]
+async fn writes_that_exist_only_on_the_witness_reach_the_returning_member() {
+    let mut cluster = start_pair(Setup::default()).await;
+    wait_for_standby(&cluster).await;
+    cluster.node(2).kill();
+    let writers = Writers::start(&[cluster.url(1)], 4, "w");
+    writers.progress(200).await;
+    cluster.node(1).kill();
+    let record = writers.stop().await;
+    // The entries must be on the disk of the witness.
+    cluster.node(WITNESS).kill();
+    cluster.node(WITNESS).start();
+    cluster.node(2).start();
+    cluster.ready(2).await;
+    check(&cluster, 2, "w", &record).await;
+    assert!(cluster.put(2, "after", "x").await.unwrap().is_success());
+    assert_eq!(cluster.leader_of(&[2, WITNESS]).await, 2);
+}
+
+#[tokio::test]
+async fn member_that_lags_behind_the_log_of_the_witness_waits_for_its_peer() {
+    let mut cluster = start_pair(Setup::default().set("raft.snapshot_entries=10").set("raft.tick=20ms")).await;
+    assert!(cluster.put(2, "key", "old").await.unwrap().is_success());
+    let known = last_index(&cluster, 2).await;
+    cluster.node(2).kill();
+    // The witness retains 64 MiB.
+    let value = "v".repeat(1 << 20);
+    eventually("the witness to compact its log", SOON, async || {
+        cluster.put(1, "large", &value).await.ok()?;
+        (cluster.status(WITNESS).await["wal"]["first_index"].as_u64()? > known + 10).then_some(())
+    })
+    .await;
+    assert!(cluster.put(1, "key", "new").await.unwrap().is_success());
+    cluster.node(1).kill();
+    cluster.node(2).start();
+    eventually("the error of the witness", SOON, async || {
+        let log = cluster.node(WITNESS).log_text();
+        log.contains("no reachable member has caught up").then_some(())
+    })
+    .await;
+    let (status, body) = cluster.get(2, "key?timeout=300ms").await;
+    assert!(matches!(status, 503 | 504), "{status} {body}");
+    assert_eq!(cluster.get(WITNESS, "readyz").await.0, 503);
+
+    cluster.node(1).start();
+    cluster.all_ready().await;
+    assert_eq!(cluster.get(2, "key").await, (200, "new".to_owned()));
+}
+
+#[tokio::test]
+async fn joining_witness_gets_no_keys_and_serves_no_data() {
+    let mut cluster = Cluster::start(Setup::of(2)).await;
+    assert!(cluster.put(1, "key", "confidential").await.unwrap().is_success());
+    let node = cluster.joiner(Some(WITNESS));
+    node.add_args(&AS_WITNESS);
+    node.start();
+    cluster.ready(WITNESS).await;
+    wait_for_witness(&cluster).await;
+
+    let status = cluster.status(WITNESS).await;
+    assert_eq!((&status["witness"], &status["store"]["bytes"]), (&json!(true), &json!(0)));
+    for path in ["health", "livez", "metrics", "version"] {
+        assert_eq!(cluster.get(WITNESS, path).await.0, 200, "{path}");
+    }
+    for (method, path) in [
+        (Method::GET, "/key?consistency=serializable"),
+        (Method::PUT, "/key"),
+        (Method::GET, "/v1/watch?prefix="),
+        (Method::GET, "/v1/snapshot"),
+        (Method::DELETE, "/members/1"),
+        (Method::POST, "/v3/kv/range"),
+    ] {
+        assert_error(&cluster.call(method, WITNESS, path, None).await, 503, "witness");
+    }
+    let listed = cluster.call(Method::POST, 1, "/v3/cluster/member/list", Some(json!({}))).await.1;
+    let has_url = |position: usize| listed["members"][position]["clientURLs"][0].is_string();
+    assert_eq!([0, 1, 2].map(has_url), [true, true, false], "{listed}");
+    let transfer = cluster.call(Method::POST, 1, "/leader", Some(json!({"id": WITNESS}))).await;
+    assert_error(&transfer, 409, "witness");
+    assert_eq!(cluster.call(Method::DELETE, 1, "/members/2", None).await.0 / 100, 2);
+    assert_error(&cluster.call(Method::DELETE, 1, "/members/1", None).await, 409, "stores data");
+
+    let node = cluster.node(WITNESS);
+    node.kill();
+    for file in std::fs::read_dir(node.data_dir.join("snapshots")).unwrap() {
+        let bytes = std::fs::read(file.unwrap().path()).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains("confidential"));
+    }
+    let mut recover = program(METCD);
+    recover.args(["recover", "--force-new-cluster", "--data-dir"]).arg(&node.data_dir);
+    let output = recover.output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("belongs to a witness"), "{error}");
+    node.drop_args("--set");
+    node.start();
+    assert_eq!(node.ended(SOON).await.code(), Some(2));
+    assert!(node.log_text().contains("belongs to the role witness"));
+}
+
+#[tokio::test]
+async fn witness_without_data_members_does_not_start() {
+    let mut cluster = Cluster::prepare(Setup::of(1).set(AS_WITNESS[1])).await;
+    let node = cluster.node(1);
+    node.start();
+    assert_eq!(node.ended(SOON).await.code(), Some(2));
+    assert!(node.log_text().contains("a witness needs two members"));
+}

@@ -39,6 +39,8 @@ pub struct Member {
     pub votes: bool,
     /// The member is a voter, or will be promoted when it has caught up.
     pub wanted_as_voter: bool,
+    /// The member stores no keys.
+    pub witness: bool,
     /// The member to remove when this member has caught up.
     pub replaces: Option<u64>,
 }
@@ -248,6 +250,7 @@ impl Api {
             wanted_as_voter: record.wanted_role == MemberRole::Voter as i32,
             replaces: Some(record.replaces).filter(|&id| id != 0),
             client_url: self.client_url(record.id, record.client_url),
+            witness: record.witness,
             id: record.id,
             name: record.name,
             peer_url: self.peer_url(record.peer_url),
@@ -311,6 +314,7 @@ mod tests {
             active: false,
             snapshot: false,
             reaches_leader: false,
+            witness: false,
         };
         assert_eq!(is_healthy(1, Some(1), 3, None, true), Some(true));
         assert_eq!(is_healthy(2, Some(1), 3, Some(&progress), true), Some(false));

@@ -64,13 +64,13 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
         members: members.collect(),
     });
     // In a list, `healthy` is `null` instead of absent if the leader was not queried.
-    for member in body["members"]
-        .as_array_mut()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_object_mut)
-    {
-        member.entry("healthy").or_insert(Value::Null);
+    let listed = body["members"].as_array_mut().into_iter().flatten();
+    for (fields, (member, _)) in listed.filter_map(Value::as_object_mut).zip(&found.members) {
+        fields.entry("healthy").or_insert(Value::Null);
+        // The released type `v1::Member` cannot get new fields.
+        if member.witness {
+            fields.insert("witness".to_owned(), Value::Bool(true));
+        }
     }
     Ok(respond::json(StatusCode::OK, &body))
 }
@@ -163,6 +163,7 @@ pub(super) async fn update(call: &mut HttpCall<'_>) -> Reply {
         incarnation: None,
         feature_level: None,
         wanted_role: None,
+        witness: false,
     };
     Ok(changed(StatusCode::OK, &call.app.api.update_member(&context, update).await?))
 }

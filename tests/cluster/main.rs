@@ -53,3 +53,4 @@ mod trouble;
 mod upgrade;
 mod users;
 mod wall_clocks;
+mod witness;

@@ -124,6 +124,9 @@ impl<'a> Batch<'a> {
                 break;
             }
             (self.pulse)();
+            if self.core.meta.witness && !matches!(command.body, Some(Body::MemberUpdate(_))) {
+                continue;
+            }
             let proposal = ProposalId {
                 member,
                 boot,
@@ -189,6 +192,9 @@ impl<'a> Batch<'a> {
                 "entry {entry_index} contains a command that this build does not support"
             )));
         };
+        if self.core.meta.witness {
+            return self.execute(body, None);
+        }
         if let Err(rejection) = self.admit(command.caller.as_ref(), body) {
             return Ok(CommandResult {
                 revision: self.core.meta.revision,

@@ -25,7 +25,7 @@ pub(super) fn survey_interval(member: &Member) -> Duration {
     (6 * member.config.max_lag).min(Duration::from_secs(60))
 }
 
-/// The next piece of work.
+/// The next action.
 enum Step {
     /// A full backup, for this reason.
     Full(&'static str),

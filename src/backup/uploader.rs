@@ -69,7 +69,7 @@ fn intact_end(destination: &Destination, catalog: &mut Catalog) -> Result<Option
 /// Uploads changes until the role ends. During a graceful shutdown, it uploads the remaining changes first.
 pub(super) fn run(member: &Member, progress: &Progress) {
     let backlog = &member.shared.backlog;
-    // Several objects fit into the backlog, so that it has room during an upload.
+    // Several objects fit into the backlog, so that it accepts entries during an upload.
     let max_bytes = member.destination.object_bytes().min(backlog.max_bytes() / 4);
     // The rest of the allowed lag is for the upload.
     let max_age = member.config.max_lag * 3 / 4;

@@ -347,9 +347,12 @@ struct Protocol {
     backup: Option<backup::Service>,
 }
 
-/// Returns the destination of the continuous backup, if one is configured.
+/// Returns the destination of the continuous backup, if one is configured. A witness has no keys and never uploads.
 fn backup_destination(config: &Config) -> Result<Option<backup::Destination>, ServerError> {
-    let (url, key_file) = (config.backup.url.as_ref(), config.backup.key_file.as_deref());
+    let (url, key_file) = (
+        config.backup.url.as_ref().filter(|_| !config.node.witness),
+        config.backup.key_file.as_deref(),
+    );
     let destination = url.map(|url| backup::Destination::new(url, key_file, config.backup.max_bandwidth));
     destination.transpose().map_err(|error| ServerError::Config(error.to_string()))
 }

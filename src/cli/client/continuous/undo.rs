@@ -22,7 +22,7 @@ use crate::state::reader::RangeQuery;
 
 const PAGE_KEYS: usize = 1000;
 const PAGE_BYTES: usize = 4 << 20;
-/// Below the defaults of `limits.max_txn_ops` and `limits.max_request_bytes`, also if JSON escapes every byte.
+/// Below the defaults of `limits.max_txn_ops` and `limits.max_request_bytes`, even if JSON escapes every byte.
 const TXN_OPERATIONS: usize = 100;
 const TXN_BYTES: usize = 1 << 20;
 
@@ -41,7 +41,7 @@ struct Summary {
     unchanged: u64,
     /// Keys that did not exist at the restored moment and were not deleted.
     new: u64,
-    /// Keys that had a lease. Their owners may be gone, so a restored lock or registration would be wrong.
+    /// Keys that had a lease. Their owners may have exited, so a restored lock or registration would be wrong.
     skipped_leased: u64,
     dry_run: bool,
 }

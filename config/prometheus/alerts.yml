@@ -137,7 +137,7 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "recent changes are not in the backup"
-          description: "The field backup.error of GET /status on the leader reports the reason. All members need backup.url."
+          description: "The field backup of GET /status on the leader reports the reason. All members need backup.url."
 
       - alert: MetcdBackupFailing
         expr: metcd_backup_failing == 1
@@ -145,7 +145,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} cannot use the backup destination"
-          description: "The field backup.error of GET /status reports the reason."
+          description: "The field backup of GET /status reports the reason."
 
       - alert: MetcdBackupNotVerified
         # Assumes the default of backup.full_interval. Also fires if no verification has ever passed.

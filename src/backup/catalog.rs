@@ -57,6 +57,10 @@ pub struct Catalog {
     pub(super) truncated: Vec<ChangesName>,
     /// Sorted by full backup, then oldest first.
     pub(super) checks: Vec<CheckName>,
+    /// Full backups that were excluded because no available key opens them.
+    pub(super) unreadable: Vec<FullName>,
+    /// The highest sequence number of a full backup, including excluded ones.
+    pub(super) last_sequence: u64,
     /// The newest moment that any name mentions, including the names of corrupted objects.
     head: Option<Point>,
     full_bytes: BTreeMap<FullName, u64>,
@@ -75,11 +79,17 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Like [`load`](Self::load), without the changes before the current full backup.
+    /// Like [`load`](Self::load), without the changes before the current full backup. The parts of that backup are inspected.
     pub(super) fn load_recent(destination: &Destination) -> Result<Catalog, BackupError> {
         let mut catalog = Catalog::load_fulls(destination)?;
-        if let Some(full) = catalog.current_full() {
-            catalog.add(destination.list(names::CHANGES, Some(&ChangesName::before(full.point.index)))?);
+        while let Some(full) = catalog.current_full() {
+            match inspect(destination, &full, &sizes(destination.list(&full.parts(), None)?)) {
+                Ok(_) => {
+                    catalog.add(destination.list(names::CHANGES, Some(&ChangesName::before(full.point.index)))?);
+                    break;
+                }
+                Err(error) => catalog.exclude(error)?,
+            }
         }
         Ok(catalog)
     }
@@ -96,6 +106,7 @@ impl Catalog {
         for Listed { name, bytes } in objects {
             if let Some(full) = FullName::parse(&name) {
                 self.head = self.head.max(Some(full.point));
+                self.last_sequence = self.last_sequence.max(full.sequence);
                 self.fulls.push(full);
             } else if let Some(changes) = ChangesName::parse(&name) {
                 self.head = self.head.max(Some(changes.end));
@@ -118,37 +129,30 @@ impl Catalog {
     /// Reads the manifests, and excludes each full backup with a missing or truncated part.
     ///
     /// # Errors
-    /// The destination is unavailable, or the key is wrong.
+    /// The destination is unavailable.
     pub fn inspect_parts(&mut self, destination: &Destination) -> Result<(), BackupError> {
-        let parts = destination.list(names::PARTS, None)?;
-        let parts: BTreeMap<String, u64> = parts.into_iter().map(|part| (part.name, part.bytes)).collect();
+        let parts = sizes(destination.list(names::PARTS, None)?);
         for full in self.fulls.clone() {
-            let bytes = destination.read_record(&full.manifest()).and_then(|manifest: Manifest| {
-                let sizes = manifest.part_bytes.iter().enumerate().map(|(number, expected)| {
-                    let name = full.part(number);
-                    match parts.get(&name) {
-                        Some(bytes) if bytes == expected => Ok(*bytes),
-                        Some(bytes) => Err(BackupError::corrupted(&name, format!("has {bytes} bytes instead of {expected}"))),
-                        None => Err(BackupError::corrupted(&name, MISSING)),
-                    }
-                });
-                sizes.sum()
-            });
-            match bytes {
+            match inspect(destination, &full, &parts) {
                 Ok(bytes) => _ = self.full_bytes.insert(full, bytes),
                 // The retention of a running cluster has deleted it since the listing.
                 Err(BackupError::Corrupted { name, problem }) if name == full.manifest() && problem == MISSING => {
                     self.fulls.retain(|other| *other != full);
                 }
-                Err(error) => self.exclude(error)?,
+                Err(error) => {
+                    if matches!(error, BackupError::WrongKey { .. }) {
+                        self.unreadable.push(full);
+                    }
+                    self.exclude(error)?;
+                }
             }
         }
         Ok(())
     }
 
-    /// Stops using the object that `error` reports as corrupted. Returns other errors, and an object that is not in use.
+    /// Stops using the object that `error` reports as corrupted or unreadable. Returns other errors, and an object that is not in use.
     pub(super) fn exclude(&mut self, error: BackupError) -> Result<(), BackupError> {
-        let BackupError::Corrupted { name, .. } = &error else {
+        let (BackupError::Corrupted { name, .. } | BackupError::WrongKey { name, .. }) = &error else {
             return Err(error);
         };
         let (full, changes) = (
@@ -254,19 +258,32 @@ impl Catalog {
 
     /// Selects the newest full backup before the target, and the changes up to the target.
     pub(super) fn plan(&self, target: Target) -> Result<Plan, BackupError> {
-        let is_head = |point: &Point| self.head.is_some_and(|head| point.index >= head.index);
-        let is_before = |point: &Point| match target {
-            Target::Latest => true,
-            Target::Revision(revision) => point.revision <= revision,
-            Target::Time(time_ms) => point.time_ms <= time_ms,
+        let mut fulls = self.fulls_by_index().into_iter();
+        let (nearest, exact) = match target {
+            Target::Latest => (fulls.next_back(), None),
+            // A full backup with the same revision can contain later changes of users and leases, so it is only a fallback.
+            Target::Revision(revision) => (
+                fulls.clone().rfind(|full| full.point.revision < revision),
+                fulls.find(|full| full.point.revision == revision),
+            ),
+            // The nearest time ignores a full backup that was written with a wrong clock.
+            Target::Time(time_ms) => (
+                fulls
+                    .filter(|full| full.point.time_ms <= time_ms)
+                    .max_by_key(|full| full.point.time_ms),
+                None,
+            ),
         };
+        let plan = nearest.map_or_else(|| Err(self.not_covered(target, None)), |full| self.plan_from(full, target));
+        plan.or_else(|error| exact.map_or(Err(error), |full| self.plan_from(full, target)))
+    }
+
+    fn plan_from(&self, full: FullName, target: Target) -> Result<Plan, BackupError> {
+        let is_head = |point: &Point| self.head.is_some_and(|head| point.index >= head.index);
         let is_reached = |point: &Point| match target {
             Target::Latest => is_head(point),
             Target::Revision(revision) => point.revision >= revision,
             Target::Time(time_ms) => point.time_ms > time_ms || is_head(point),
-        };
-        let Some(full) = self.fulls_by_index().into_iter().rfind(|full| is_before(&full.point)) else {
-            return Err(self.not_covered(target, None));
         };
         let (mut end, mut changes) = (full.point, Vec::new());
         let mut chain = self.chain(end.index);
@@ -301,6 +318,24 @@ impl Catalog {
         causes.push(offer);
         BackupError::NotCovered(format!("{target} cannot be restored: {}", causes.join("; ")))
     }
+}
+
+fn sizes(objects: Vec<Listed>) -> BTreeMap<String, u64> {
+    objects.into_iter().map(|object| (object.name, object.bytes)).collect()
+}
+
+/// Compares the manifest of a full backup with the listed sizes, and returns the total size.
+fn inspect(destination: &Destination, full: &FullName, parts: &BTreeMap<String, u64>) -> Result<u64, BackupError> {
+    let manifest: Manifest = destination.read_record(&full.manifest())?;
+    let sizes = manifest.part_bytes.iter().enumerate().map(|(number, expected)| {
+        let name = full.part(number);
+        match parts.get(&name) {
+            Some(bytes) if bytes == expected => Ok(*bytes),
+            Some(bytes) => Err(BackupError::corrupted(&name, format!("has {bytes} bytes instead of {expected}"))),
+            None => Err(BackupError::corrupted(&name, MISSING)),
+        }
+    });
+    sizes.sum()
 }
 
 #[cfg(test)]
@@ -382,6 +417,17 @@ mod tests {
                 .unwrap_err()
                 .contains("no intact full backup")
         );
+    }
+
+    #[test]
+    fn a_later_full_backup_or_a_wrong_clock_does_not_change_the_restored_moment() {
+        let mut catalog = catalog(&[5, 20], &[(6, 20), (21, 30)]);
+        assert_eq!(plan(&catalog, Target::Revision(200)), Ok((5, vec![20])));
+        let point = Point { time_ms: 0, ..point(30) };
+        catalog.fulls.push(FullName { sequence: 3, point });
+        assert_eq!(plan(&catalog, Target::Time(7_000)), Ok((5, vec![20])));
+        catalog.changes.clear();
+        assert_eq!(plan(&catalog, Target::Revision(200)), Ok((20, vec![])));
     }
 
     #[test]

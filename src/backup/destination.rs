@@ -1,6 +1,7 @@
 //! Blocking access to the objects of a backup. The requests run on a runtime of their own, so that they never occupy a worker of the
 //! server.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -16,6 +17,7 @@ use super::records::undecodable;
 use super::throttle::Throttle;
 use super::{BackupError, connect};
 use crate::config::{BackupLocation, BackupUrl};
+use crate::disk::create_dir_durably;
 
 /// Time limit of an operation with its retries. It also covers a directory on an unresponsive file server.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -92,18 +94,44 @@ impl Destination {
         }
     }
 
-    fn store(&self) -> Result<Arc<dyn ObjectStore>, BackupError> {
-        match (&self.bucket, &self.url.location) {
-            (Some(bucket), _) => Ok(bucket.clone()),
-            // A missing directory is not created, because it may be a file system that is not mounted.
-            (None, BackupLocation::Directory(path)) if path.is_dir() => {
-                connect::directory(path).map_err(|error| self.unavailable("open", "", &error))
-            }
-            (None, _) => Err(BackupError::Unavailable(format!(
-                "the backup directory {} does not exist: create it, or mount its file system",
-                self.url
-            ))),
+    /// Returns the client. `writes` is the name of an object that the caller creates.
+    fn store(&self, writes: Option<&str>) -> Result<Arc<dyn ObjectStore>, BackupError> {
+        if let Some(bucket) = &self.bucket {
+            return Ok(bucket.clone());
         }
+        let directory = writes.and_then(|name| name.split('/').next()).map(str::to_owned);
+        let store = self.in_directory(move |root| {
+            // A missing root is not created, because it may be on a file system that is not mounted.
+            if !root.is_dir() {
+                return Ok(None);
+            }
+            // Mode 0700 protects the objects, which get the default mode.
+            directory
+                .iter()
+                .try_for_each(|directory| create_dir_durably(&root.join(directory)))?;
+            Ok(Some(connect::directory(root)?))
+        })?;
+        let url = &self.url;
+        let missing = || {
+            BackupError::Unavailable(format!(
+                "the backup directory {url} does not exist: create it, or mount its file system"
+            ))
+        };
+        store.flatten().ok_or_else(missing)
+    }
+
+    /// Runs file operations with a time limit. Returns `None` if the destination is not a directory.
+    fn in_directory<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Path) -> std::io::Result<T> + Send + 'static,
+    ) -> Result<Option<T>, BackupError> {
+        let BackupLocation::Directory(root) = self.url.location.clone() else {
+            return Ok(None);
+        };
+        let result = self.request("open", "the backup", 0, async {
+            Ok(tokio::task::spawn_blocking(move || work(&root)).await?)
+        })?;
+        result.map(Some).map_err(|error| self.unavailable("open", "the backup", &error))
     }
 
     fn unavailable(&self, verb: &str, name: &str, error: &dyn std::error::Error) -> BackupError {
@@ -142,7 +170,7 @@ impl Destination {
 
     /// Lists the objects in a directory. With `after`, lists only the names that sort after it.
     pub(super) fn list(&self, directory: &str, after: Option<&str>) -> Result<Vec<Listed>, BackupError> {
-        let (store, prefix) = (self.store()?, ObjectPath::from(directory));
+        let (store, prefix) = (self.store(None)?, ObjectPath::from(directory));
         self.request("list", directory, 0, async {
             let objects = match after {
                 Some(after) => store.list_with_offset(Some(&prefix), &ObjectPath::from(after)),
@@ -162,7 +190,7 @@ impl Destination {
 
     /// Stores a sealed object, and confirms its size.
     pub(super) fn upload(&self, name: &str, object: Bytes) -> Result<(), BackupError> {
-        let (store, path, bytes) = (self.store()?, ObjectPath::from(name), object.len() as u64);
+        let (store, path, bytes) = (self.store(Some(name))?, ObjectPath::from(name), object.len() as u64);
         let stored = self.request("write", name, bytes, async {
             store.put(&path, object.into()).await?;
             Ok(store.head(&path).await?.size)
@@ -183,7 +211,11 @@ impl Destination {
 
     /// Stores a small object unless its name exists. A store without conditional writes overwrites it, so the caller must read it back.
     pub(super) fn create(&self, name: &str, content: &[u8]) -> Result<(), BackupError> {
-        let (store, path, object) = (self.store()?, ObjectPath::from(name), self.seal(name, &Compressed::new(content))?);
+        let (store, path, object) = (
+            self.store(Some(name))?,
+            ObjectPath::from(name),
+            self.seal(name, &Compressed::new(content))?,
+        );
         self.request("write", name, 0, async {
             match store.put_opts(&path, object.clone().into(), PutMode::Create.into()).await {
                 Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
@@ -212,7 +244,7 @@ impl Destination {
     }
 
     fn download(&self, name: &str) -> Result<Vec<u8>, BackupError> {
-        let (store, path) = (self.store()?, ObjectPath::from(name));
+        let (store, path) = (self.store(None)?, ObjectPath::from(name));
         let object = self.request("read", name, 1, async {
             match store.get(&path).await {
                 Ok(found) if found.meta.size > 2 * MAX_OBJECT_BYTES as u64 => Ok(Err("is larger than any object of a backup")),
@@ -230,7 +262,7 @@ impl Destination {
     /// Deletes objects. A missing object is not an error. After an error, the remaining objects are still attempted.
     pub(super) fn delete(&self, names: &[String]) -> Result<(), BackupError> {
         const NAMES_PER_REQUEST: usize = 250;
-        let store = self.store()?;
+        let store = self.store(None)?;
         let mut result = Ok(());
         for names in names.chunks(NAMES_PER_REQUEST) {
             let paths: Vec<_> = names.iter().map(|name| Ok(ObjectPath::from(name.as_str()))).collect();
@@ -243,14 +275,15 @@ impl Destination {
             });
             result = result.and(deleted);
         }
-        if let BackupLocation::Directory(root) = &self.url.location {
+        let directories = names.iter().filter_map(|name| Some(name.rsplit_once('/')?.0.to_owned()));
+        let directories: BTreeSet<String> = directories.filter(|directory| directory.contains('/')).collect();
+        self.in_directory(move |root| {
             // Fails while the directory of a full backup has parts.
-            let directories = names
+            directories
                 .iter()
-                .filter_map(|name| name.rsplit_once('/'))
-                .filter(|(directory, _)| directory.contains('/'));
-            directories.for_each(|(directory, _)| _ = std::fs::remove_dir(root.join(directory)));
-        }
+                .for_each(|directory| _ = std::fs::remove_dir(root.join(directory)));
+            Ok(())
+        })?;
         result
     }
 }

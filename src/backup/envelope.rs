@@ -105,7 +105,12 @@ impl Keys {
         let (header, rest) = object.split_first_chunk::<HEADER_BYTES>().ok_or_else(altered)?;
         let (start, salt) = header.split_last_chunk::<32>().ok_or_else(altered)?;
         let (&is_encrypted, id) = start.strip_prefix(MAGIC).and_then(<[u8]>::split_first).ok_or_else(altered)?;
-        let wrong_key = |problem: &str| Err(BackupError::Foreign(format!("the object {name} {problem}")));
+        let wrong_key = |problem| {
+            Err(BackupError::WrongKey {
+                name: name.to_owned(),
+                problem,
+            })
+        };
         match (is_encrypted, self.0.iter().find(|key| key.id == id)) {
             (0, _) => {
                 let body = rest.strip_suffix(&[0; TAG_BYTES]).ok_or_else(altered)?;

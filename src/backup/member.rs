@@ -9,8 +9,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::BackupError;
 use super::destination::{Destination, block_on};
+use super::owner::{self, Claimant};
+use super::{BackupError, retention};
 use crate::config::BackupConfig;
 use crate::disk;
 use crate::runtime::{BackupShared, BackupStatus, Event, NodeShared};
@@ -18,6 +19,7 @@ use crate::state::SnapshotView;
 
 /// Interval at which a waiting thread checks its condition.
 pub(super) const POLL: Duration = Duration::from_millis(50);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 /// While clients write, a full backup or a verification pauses for this multiple of its processor time.
 const PAUSE_FACTOR: u32 = 15;
@@ -39,6 +41,10 @@ pub(super) struct Member {
     pub(super) scratch: PathBuf,
     /// `limits.min_free_disk`.
     pub(super) min_free_disk: Option<u64>,
+    /// Identifies this process in the owner record.
+    pub(super) process: u64,
+    /// The time of the last deletion of obsolete objects.
+    pub(super) pruned_at: Mutex<Option<Instant>>,
     /// A graceful shutdown has started. The uploader keeps its role until it has uploaded the last changes.
     pub(super) is_stopping: AtomicBool,
     /// The member applies no further entries.
@@ -91,6 +97,37 @@ impl Member {
     pub(super) fn catch_up(&self) -> Result<(), BackupError> {
         let barrier = block_on(async { self.node.read_barrier(tokio::time::Instant::now() + BARRIER_TIMEOUT).await })?;
         barrier.map_err(|_| BackupError::Cancelled)
+    }
+
+    /// Claims the destination as the leader of `term`. See [`owner::claim`].
+    pub(super) fn claim(&self, term: u64, is_renewal: bool) -> Result<(), BackupError> {
+        let mut claimant = Claimant::of(&self.node.reader);
+        (claimant.record.term, claimant.record.process) = (term, self.process);
+        let result = owner::claim(&self.destination, &claimant, is_renewal);
+        if matches!(result, Err(BackupError::Foreign(_))) {
+            // A deposed leader can find the record of its successor.
+            self.catch_up()?;
+            if self.leading_term() != Some(term) {
+                return Err(BackupError::Cancelled);
+            }
+        }
+        result
+    }
+
+    /// Deletes obsolete objects. A failure is not a failure of the backup, because object lock rejects deletions for a configured time.
+    pub(super) fn prune(&self) -> Result<usize, BackupError> {
+        let deleted = retention::prune(&self.destination, (&self.config).into())?;
+        *self.pruned_at.lock() = Some(Instant::now());
+        Ok(deleted)
+    }
+
+    /// Frees space after a failed write, because a full destination cannot store the verification that normally precedes a deletion.
+    pub(super) fn prune_after_failure(&self) {
+        let is_due = self.pruned_at.lock().is_none_or(|at| at.elapsed() >= PRUNE_INTERVAL);
+        if is_due && owner::check(&self.destination, &Claimant::of(&self.node.reader)).is_ok() {
+            // The caller reports the failed write.
+            let _ = self.prune();
+        }
     }
 
     pub(super) fn snapshot_view(&self) -> Result<SnapshotView, BackupError> {

@@ -40,6 +40,7 @@ use std::io;
 pub use self::catalog::{Catalog, Target, Window};
 pub use self::destination::Destination;
 pub use self::names::{CheckName, FullName, Point, format_time};
+pub use self::owner::check_key;
 pub use self::rebuild::{Rebuilt, rebuild, scratch_directory};
 pub use self::service::Service;
 pub use self::verify::{Verification, verify};
@@ -62,7 +63,15 @@ pub enum BackupError {
         /// A predicate, such as "is missing".
         problem: String,
     },
-    /// The destination belongs to another cluster, or the key does not match it.
+    /// No available key opens an object.
+    #[error("the object {name} {problem}")]
+    WrongKey {
+        /// The name, relative to the URL.
+        name: String,
+        /// A predicate with the remedy.
+        problem: &'static str,
+    },
+    /// The destination belongs to another cluster.
     #[error("{0}")]
     Foreign(String),
     /// The requested point is not in the backup.

@@ -62,8 +62,13 @@ impl FullName {
         format!("{FULL}/{}", self.stem())
     }
 
+    /// Returns the directory of the parts.
+    pub(super) fn parts(&self) -> String {
+        format!("{PARTS}/{}", self.stem())
+    }
+
     pub(super) fn part(&self, number: usize) -> String {
-        format!("{PARTS}/{}/{number:06}", self.stem())
+        format!("{}/{number:06}", self.parts())
     }
 
     pub(super) fn parse(name: &str) -> Option<FullName> {

@@ -2,6 +2,9 @@
 //!
 //! The cluster ID is not sufficient, because it is derived from the configuration: a cluster that is started again with empty data
 //! directories has the same ID. The owner record therefore also lists the incarnations of the members.
+//!
+//! A copy of the data directories has the same incarnations. The record therefore also names the uploader and its term. A cluster has one
+//! leader per term, so a confirmed leader that finds another uploader with the same or a higher term has found a copy.
 
 use prost::Message as _;
 
@@ -22,6 +25,8 @@ impl Claimant {
         let members = reader.members().into_iter();
         let record = OwnerRecord {
             cluster_id: reader.cluster_id(),
+            term: 0,
+            process: 0,
             incarnations: members
                 .filter(|member| member.incarnation != 0)
                 .map(|member| (member.id, member.incarnation))
@@ -39,26 +44,49 @@ impl Claimant {
     }
 }
 
-/// Returns the highest generation and the newest intact owner record. Fails if that record belongs to another cluster.
-pub(super) fn check(destination: &Destination, claimant: &Claimant) -> Result<(u64, Option<OwnerRecord>), BackupError> {
+/// Returns the highest generation and the newest intact owner record. Fails if there are records, but only for other keys.
+fn newest(destination: &Destination) -> Result<(u64, Option<OwnerRecord>), BackupError> {
     let objects = destination.list(names::OWNER, None)?;
     let mut generations: Vec<u64> = objects.iter().filter_map(|object| parse_owner(&object.name)).collect();
     generations.sort_unstable();
-    let highest = generations.last().copied().unwrap_or(0);
+    let (highest, mut wrong_key) = (generations.last().copied().unwrap_or(0), None);
     for generation in generations.into_iter().rev() {
-        match destination.read_record::<OwnerRecord>(&owner_name(generation)) {
-            Ok(owner) if claimant.owns(&owner) => return Ok((highest, Some(owner))),
-            Ok(owner) => {
-                let same = if owner.cluster_id == claimant.record.cluster_id {
-                    " with the same configuration"
-                } else {
-                    ""
-                };
-                return Err(foreign(destination, &format!("another cluster{same} ({:016x})", owner.cluster_id)));
-            }
+        match destination.read_record(&owner_name(generation)) {
+            Ok(owner) => return Ok((highest, Some(owner))),
+            Err(error @ BackupError::WrongKey { .. }) => wrong_key = wrong_key.or(Some(error)),
             Err(error) if error.is_defect() => {}
             Err(error) => return Err(error),
         }
+    }
+    wrong_key.map_or(Ok((highest, None)), Err)
+}
+
+/// Checks the key with the owner records. Afterwards, an object that the key does not open is treated like a corrupted one.
+///
+/// # Errors
+/// The key is wrong or missing, or the destination is unavailable.
+pub fn check_key(destination: &Destination) -> Result<(), BackupError> {
+    newest(destination).map(drop)
+}
+
+/// Like [`newest`], but fails if the destination belongs to another cluster.
+pub(super) fn check(destination: &Destination, claimant: &Claimant) -> Result<(u64, Option<OwnerRecord>), BackupError> {
+    let (highest, owner) = newest(destination)?;
+    if let Some(owner) = owner {
+        let own = &claimant.record;
+        if !claimant.owns(&owner) {
+            let same = if owner.cluster_id == own.cluster_id {
+                " with the same configuration"
+            } else {
+                ""
+            };
+            return Err(foreign(destination, &format!("another cluster{same} ({:016x})", owner.cluster_id)));
+        }
+        // The term of a standby member is 0.
+        if (1..=owner.term).contains(&own.term) && owner.process != own.process {
+            return Err(foreign(destination, "another copy of this cluster"));
+        }
+        return Ok((highest, Some(owner)));
     }
     match destination
         .list(names::FULL, None)?
@@ -73,7 +101,7 @@ pub(super) fn check(destination: &Destination, claimant: &Claimant) -> Result<(u
     }
 }
 
-/// Becomes or remains the owner. A new record is written if the members have changed, or if `is_renewal` is set. Renewals apply a new
+/// Becomes or remains the owner. A new record is written if the members or the uploader have changed, or if `is_renewal` is set. Renewals apply a new
 /// key, and keep the record younger than a lifecycle rule of the bucket.
 pub(super) fn claim(destination: &Destination, claimant: &Claimant, is_renewal: bool) -> Result<(), BackupError> {
     let (generation, owner) = check(destination, claimant)?;
@@ -106,7 +134,11 @@ mod tests {
 
     fn record(cluster_id: u64, members: &[(u64, u64)]) -> OwnerRecord {
         let incarnations = members.iter().copied().collect();
-        OwnerRecord { cluster_id, incarnations }
+        OwnerRecord {
+            cluster_id,
+            incarnations,
+            ..OwnerRecord::default()
+        }
     }
 
     #[test]

@@ -15,6 +15,12 @@ pub(super) struct OwnerRecord {
     /// The incarnation of each member by ID.
     #[prost(btree_map = "uint64, uint64", tag = "2")]
     pub(super) incarnations: BTreeMap<u64, u64>,
+    /// The Raft term of the uploader.
+    #[prost(uint64, tag = "3")]
+    pub(super) term: u64,
+    /// A random number that identifies the process of the uploader.
+    #[prost(uint64, tag = "4")]
+    pub(super) process: u64,
 }
 
 /// Completes a full backup.

@@ -58,6 +58,20 @@ fn select(catalog: &Catalog, policy: Policy) -> Option<Retained> {
         .chain(&hourly)
         .copied()
         .collect();
+    // A listing does not show the altered object that failed a verification. The failed backup may be intact, and the changes after the
+    // object need the next verified backup.
+    let hours: BTreeSet<u64> = hourly.iter().map(|full| full.point.time_ms / HOUR_MS).collect();
+    let oldest = *fulls.first()?;
+    let is_recent = |full: &FullName| *full > oldest || hours.contains(&(full.point.time_ms / HOUR_MS));
+    let mut needs_successor = false;
+    for full in &catalog.fulls {
+        let Some(check) = catalog.check_of(full) else { continue };
+        let is_needed = if check.has_passed { needs_successor } else { is_recent(full) };
+        if is_needed {
+            fulls.insert(*full);
+            needs_successor = !check.has_passed;
+        }
+    }
     let changes_after = fulls.iter().map(|full| full.point.index).min()?;
     // After a gap, the changes are useless without the first full backup that follows it.
     let windows = catalog.windows().into_iter().filter(|window| window.end.index > changes_after);
@@ -95,16 +109,14 @@ fn one_per_period(catalog: &Catalog, count: usize, period_of: fn(u64) -> u64) ->
 
 /// Deletes the obsolete objects, and returns their number.
 pub(super) fn prune(destination: &Destination, policy: Policy) -> Result<usize, BackupError> {
-    let catalog = Catalog::load(destination)?;
+    let mut catalog = Catalog::load(destination)?;
+    let listed = catalog.fulls.clone();
+    catalog.inspect_parts(destination)?;
     let Some(retained) = select(&catalog, policy) else { return Ok(0) };
-    let is_obsolete = |full: &FullName| *full < retained.verified && !retained.fulls.contains(full);
+    // A full backup with an unknown key is kept with all changes, because the key file of this member may be incomplete.
+    let is_obsolete = |full: &FullName| *full < retained.verified && !retained.fulls.contains(full) && !catalog.unreadable.contains(full);
     // Manifests are deleted first, so that an interruption leaves no full backup with missing parts.
-    let manifests: Vec<String> = catalog
-        .fulls
-        .iter()
-        .filter(|full| is_obsolete(full))
-        .map(FullName::manifest)
-        .collect();
+    let manifests: Vec<String> = listed.iter().filter(|full| is_obsolete(full)).map(FullName::manifest).collect();
     let deleted = destination.delete(&manifests);
     // Object lock can protect a manifest for longer than its parts, which are older.
     let remaining = Catalog::load_fulls(destination)?.fulls;
@@ -116,7 +128,11 @@ pub(super) fn prune(destination: &Destination, policy: Policy) -> Result<usize, 
         .collect();
     let is_replaced = |check: &names::CheckName| is_unused(&check.full) || catalog.check_of(&check.full) != Some(*check);
     others.extend(catalog.checks.iter().filter(|check| is_replaced(check)).map(names::CheckName::name));
-    let changes = catalog.changes.iter().chain(&catalog.truncated);
+    let changes = catalog
+        .changes
+        .iter()
+        .chain(&catalog.truncated)
+        .filter(|_| catalog.unreadable.is_empty());
     others.extend(
         changes
             .filter(|changes| changes.end.index <= retained.changes_after)
@@ -220,13 +236,16 @@ mod tests {
     }
 
     #[test]
-    fn the_backup_after_a_gap_is_kept_and_a_verified_backup_is_preferred() {
+    fn the_backup_after_a_gap_or_a_failed_verification_is_kept() {
         let minutes = [None, Some(false), Some(true), Some(true), Some(true), Some(true), Some(true)];
         let fulls: Vec<_> = minutes
             .into_iter()
             .zip(0..)
             .map(|(result, minute)| (START_MS + minute * 60_000, result))
             .collect();
-        assert_eq!(kept(&catalog(&fulls, &[5]), DEFAULT), Some((vec![3, 5, 7], 30)));
+        assert_eq!(kept(&catalog(&fulls, &[5]), DEFAULT), Some((vec![2, 3, 5, 7], 20)));
+        let minutes = [Some(true), Some(true), Some(false), None, Some(true), Some(true), Some(true)];
+        let fulls: Vec<_> = minutes.map(|result| (START_MS, result)).into();
+        assert_eq!(kept(&catalog(&fulls, &[]), DEFAULT), Some((vec![1, 3, 5, 7], 10)));
     }
 }

@@ -11,8 +11,7 @@ use super::catalog::Catalog;
 use super::full::Spooled;
 use super::member::{Backoff, Cursor, Member, Progress, sleep_unless};
 use super::names::{FullName, Point};
-use super::owner::{self, Claimant};
-use super::{retention, verify};
+use super::verify;
 use crate::runtime::now_ms;
 
 /// Objects with changes in a scheduled verification. The limit bounds its duration on a busy cluster.
@@ -96,14 +95,15 @@ impl Scheduler<'_> {
         let member = self.member;
         // All changes up to this position were stored before the listing.
         let uploaded = *self.progress.cursor.lock();
-        owner::claim(&member.destination, &Claimant::of(&member.node.reader), false)?;
+        member.claim(self.progress.term, false)?;
         let catalog = Catalog::load_recent(&member.destination)?;
         publish_verification(member, &catalog);
         let end = catalog.current_full().map(|full| catalog.end_of(&full));
         let is_restorable = self.compare(uploaded, end);
         let step = match catalog.fulls.last() {
-            None => Step::Full("the destination is empty"),
+            None => Step::Full("the destination has no intact full backup"),
             Some(_) if !is_restorable => Step::Full("the backup has a gap"),
+            Some(newest) if newest.sequence < catalog.last_sequence => Step::Full("the newest full backup is incomplete"),
             Some(newest) => self.next_step(&catalog, newest),
         };
         Ok((catalog, step))
@@ -143,8 +143,8 @@ impl Scheduler<'_> {
         let (member, begun) = (self.member, Instant::now());
         let destination = &member.destination;
         member.ensure_disk_space()?;
-        owner::claim(destination, &Claimant::of(&member.node.reader), true)?;
-        let sequence = catalog.fulls.last().map_or(1, |newest| newest.sequence + 1);
+        member.claim(self.progress.term, true)?;
+        let sequence = catalog.last_sequence + 1;
         let spooled = Spooled::write(
             member.snapshot_view()?,
             sequence,
@@ -168,6 +168,7 @@ impl Scheduler<'_> {
             if result.is_ok() {
                 return Ok(());
             }
+            self.member.prune_after_failure();
             // The temporary file occupies the disk in the meantime.
             self.member.ensure_disk_space()?;
             sleep_unless(backoff.delay(), || self.member.ensure_uploader(self.progress).is_err());
@@ -203,9 +204,8 @@ impl Scheduler<'_> {
         tracing::info!(revision = point.revision, seconds = begun.elapsed().as_secs(), "backup verified");
         self.work.reset();
         member.ensure_uploader(self.progress)?;
-        match retention::prune(&member.destination, (&member.config).into()) {
+        match member.prune() {
             Ok(objects) => tracing::debug!(objects, "obsolete backup objects deleted"),
-            // Object lock rejects deletions for a configured time, which is not a failure of the backup.
             Err(error) => tracing::warn!(%error, "obsolete backup objects remain until the next full backup"),
         }
         Ok(())

@@ -45,6 +45,8 @@ impl Service {
             config: config.backup.clone(),
             scratch,
             min_free_disk: config.limits.min_free_disk,
+            process: rand::random(),
+            pruned_at: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
         });
@@ -92,7 +94,7 @@ fn upload(member: &Member, current: &Mutex<Option<Arc<Progress>>>) {
             sleep_unless(Duration::MAX, has_changed);
             continue;
         };
-        let attached = uploader::attach(member);
+        let attached = uploader::attach(member, term);
         member.report(|status| &mut status.upload_error, attached.as_ref().err());
         let Ok(cursor) = attached else {
             sleep_unless(backoff.delay(), has_changed);

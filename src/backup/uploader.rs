@@ -16,7 +16,7 @@ use super::records::{ChangesRecord, Manifest, decode_hash, encode_hash};
 use crate::runtime::{AppliedBatch, Dropped};
 
 /// Claims the destination, and returns the position at which the upload continues.
-pub(super) fn attach(member: &Member) -> Result<Cursor, BackupError> {
+pub(super) fn attach(member: &Member, term: u64) -> Result<Cursor, BackupError> {
     let (destination, reader) = (&member.destination, &member.node.reader);
     // The listing precedes the barrier, so the backup of this cluster cannot be ahead of the applied index.
     let mut catalog = Catalog::load_recent(destination)?;
@@ -29,7 +29,9 @@ pub(super) fn attach(member: &Member) -> Result<Cursor, BackupError> {
     owner::check(destination, &claimant)?;
     let end = intact_end(destination, &mut catalog)?;
     let is_other_history = |(point, hash): (Point, u128)| {
-        point.index > reader.applied_index() || reader.hash(Some(point.revision)).is_ok_and(|(_, own)| own != hash)
+        point.index > reader.applied_index()
+            || point.revision > reader.revision()
+            || reader.hash(Some(point.revision)).is_ok_and(|(_, own)| own != hash)
     };
     if end.is_some_and(is_other_history) {
         return Err(owner::foreign(
@@ -37,7 +39,11 @@ pub(super) fn attach(member: &Member) -> Result<Cursor, BackupError> {
             "another copy of this cluster, with a different history",
         ));
     }
-    owner::claim(destination, &claimant, false)?;
+    member.claim(term, false).inspect_err(|error| {
+        if matches!(error, BackupError::Unavailable(_)) {
+            member.prune_after_failure();
+        }
+    })?;
     let end = end.map(|(point, _)| point);
     member.shared.backlog.set_restorable(end.map_or(0, |end| end.index));
     member.update(|status| status.revision = end.map(|end| end.revision));

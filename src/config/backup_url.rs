@@ -117,7 +117,7 @@ fn has_credentials(url: &Url) -> bool {
 
 fn endpoint(text: &str) -> Result<String, String> {
     match Url::parse(text) {
-        Ok(url) if has_credentials(&url) => Err(NO_CREDENTIALS.to_owned()),
+        Ok(url) if has_credentials(&url) || url.query().is_some() || url.fragment().is_some() => Err(NO_CREDENTIALS.to_owned()),
         Ok(url) if matches!(url.scheme(), "http" | "https") => Ok(url.as_str().trim_end_matches('/').to_owned()),
         Ok(_) | Err(_) => Err("the endpoint of the backup URL must start with https:// or http://".to_owned()),
     }
@@ -177,6 +177,7 @@ mod tests {
             ("file://relative/path", "absolute path"),
             ("s3://id:hunter2@b/p", "environment"),
             ("s3://b?endpoint=https://id:hunter2@host", "environment"),
+            ("az://b?endpoint=https://host?sig=hunter2", "environment"),
             ("s3://b?secret=hunter2", "endpoint and region"),
             ("s3://b?endpoint=host:9000", "https://"),
         ] {

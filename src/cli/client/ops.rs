@@ -259,7 +259,11 @@ fn note(status: &Value) -> String {
         (None, Some(reason)) => format!("not ready: {reason}"),
         (None, None) if status.get("leader").is_none_or(Value::is_null) => "no leader".to_owned(),
         (None, None) if status["witness"] == true => "witness".to_owned(),
-        (None, None) => String::new(),
+        (None, None) => {
+            let backup = &status["backup"];
+            let error = backup["error"].as_str().or(backup["verification_error"].as_str());
+            error.map_or_else(String::new, |error| format!("backup: {error}"))
+        }
     }
 }
 

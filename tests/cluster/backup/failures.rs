@@ -1,5 +1,6 @@
 //! Failures of the destination, of the uploader and of the configuration.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 use reqwest::Method;
@@ -8,7 +9,7 @@ use serde_json::json;
 use super::s3::S3Server;
 use super::store::{Fault, Store};
 use super::{caught_up, check_random_revisions, check_revision, live_hash, put, status_where};
-use crate::harness::{Cluster, SOON, Seed, Setup, eventually};
+use crate::harness::{Cluster, SOON, Seed, Setup, copy_dir, eventually};
 use crate::load::Writers;
 use crate::membership::{remove, voters_are};
 
@@ -30,6 +31,59 @@ async fn directory_of_another_cluster_is_not_written() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn directory_backup_survives_kills_and_changes_of_leaders_members_and_users() {
     kills_and_changes(Store::directory()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_one_of_two_copies_of_a_cluster_continues_the_backup() {
+    let store = Store::directory();
+    let mut cluster = Cluster::start(store.configure(Setup::of(1))).await;
+    caught_up(&cluster).await;
+    cluster.node(1).kill();
+    let original = cluster.node(1).data_dir.clone();
+    let copy = cluster.joiner(Some(1));
+    copy.drop_args("--join");
+    copy_dir(&original, &copy.data_dir);
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    let reports = async || {
+        let mut errors = Vec::new();
+        for url in cluster.urls() {
+            let status: serde_json::Value = cluster.http.get(format!("{url}/status")).send().await.ok()?.json().await.ok()?;
+            errors.push(
+                status["backup"]["error"]
+                    .as_str()
+                    .is_some_and(|error| error.contains("another copy")),
+            );
+        }
+        (errors[0] != errors[1]).then_some(())
+    };
+    eventually("one of the copies to report the other", SOON, reports).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_directory_is_freed_by_a_shorter_retention() {
+    let mut store = Store::directory();
+    if !store.faults().contains(&Fault::Full) {
+        // The failed mount has printed NOT TESTED.
+        return;
+    }
+    let mut cluster = Cluster::start(store.configure(Setup::of(1))).await;
+    caught_up(&cluster).await;
+    for number in 0..8 {
+        put(&cluster, "k", &number.to_string()).await;
+        caught_up(&cluster).await;
+    }
+    cluster.node(1).kill();
+    cluster.node(1).add_env("METCD__BACKUP__FULL_INTERVAL", "1s");
+    cluster.node(1).start();
+    status_where(&cluster, "a second verified backup", |status| status["verified_revision"] == 9).await;
+    cluster.node(1).kill();
+    store.inject(Some(Fault::Full));
+    cluster.node(1).add_env("METCD__BACKUP__KEEP_HOURLY", "0");
+    cluster.node(1).start();
+    let revision = put(&cluster, "k", "new").await;
+    status_where(&cluster, "an upload", |status| status["revision"] == revision).await;
+    let mode = std::fs::metadata(format!("{}/changes", store.url)).unwrap().permissions().mode();
+    assert_eq!(mode & 0o777, 0o700);
 }
 
 /// One test for all scenarios, because the server takes seconds to start.
@@ -110,9 +164,12 @@ async fn corrupted_objects(store: Store) {
     let intact = store.read(name).await;
     let mut altered = intact.clone();
     altered[intact.len() / 2] ^= 1;
+    let mut with_other_key_id = intact.clone();
+    with_other_key_id[10] ^= 1;
     for (content, named) in [
         (Some(&intact[..intact.len() - 1]), &name[..]),
         (Some(&altered), name),
+        (Some(&with_other_key_id), name),
         (None, "are missing before the object changes/"),
     ] {
         store.replace(name, content).await;
@@ -160,7 +217,10 @@ async fn corrupted_objects(store: Store) {
         .find(|name| revision_of(name) == revision)
         .unwrap();
     store.replace(&name, None).await;
-    only_full(&second).await;
+    let third = only_full(&second).await;
+    check_revision(&cluster, &store, revision).await;
+    store.replace(&store.names("parts").await[0], None).await;
+    only_full(&third).await;
     check_revision(&cluster, &store, revision).await;
 
     cluster.node(1).kill();

@@ -20,6 +20,8 @@ pub struct Machine {
     pub incarnation: u64,
     pub name: String,
     pub is_witness: bool,
+    /// An initial member that runs the newest release from its first start.
+    pub starts_upgraded: bool,
     /// Slot of the member that this machine is replacing automatically.
     pub succeeds: Option<usize>,
     /// The process was running when the cluster accepted its successor.
@@ -49,7 +51,7 @@ impl Machine {
     /// Returns the feature level of the installed release. Initial members start at level 1 and are upgraded at a later boot, some of
     /// them by way of level 2. Joining members and witnesses run the newest release.
     pub fn level(&self, initial_members: u64) -> u32 {
-        let is_initial = self.member <= initial_members && !self.is_witness;
+        let is_initial = self.member <= initial_members && !self.is_witness && !self.starts_upgraded;
         if is_initial && self.boot <= 1 + self.member % 3 {
             1
         } else if is_initial && self.boot <= 3 {

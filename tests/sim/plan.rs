@@ -121,6 +121,8 @@ pub struct Plan {
     pub has_witness: bool,
     /// The witness retains all entries, so the cluster tolerates the loss of any disk. Otherwise it retains `keep_entries`.
     pub witness_keeps_all: bool,
+    /// All members run the newest release from the start. Only this release puts a witness on standby.
+    pub starts_upgraded: bool,
     pub clients: usize,
     /// Duration of the safety phase, with faults and client load.
     pub safety_for: Micros,
@@ -202,6 +204,7 @@ impl Plan {
                 initial_members
             },
             has_witness,
+            starts_upgraded: matches!(class, 2 | 5 | 10),
             replaces_lost,
             witness_keeps_all: matches!(class, 2 | 10),
             clients: rng.range(2, 7) as usize,

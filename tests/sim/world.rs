@@ -149,6 +149,7 @@ impl World {
         for member in 1..=self.plan.initial_members {
             let slot = self.add_machine();
             self.machines[slot].is_witness = self.plan.has_witness && member == self.plan.initial_members;
+            self.machines[slot].starts_upgraded = self.plan.starts_upgraded;
             self.machines[slot].snapshots.insert(1, snapshot.clone());
             let at = self.rng.range(0, 500 * MS);
             self.schedule(at, Event::Start { slot });

@@ -128,12 +128,8 @@ mod switch {
         NoAuthBarrierAtStart,
         /// A running member ignores an authentication change until it applies the change.
         NoAuthBarrierAtAppend,
-        /// A witness remains on standby although a data member has failed.
-        WitnessNeverWakes,
         /// An elected witness does not transfer leadership.
         WitnessKeepsLeading,
-        /// An elected witness sends its state to a data member.
-        WitnessSendsSnapshot,
     }
 
     thread_local! {

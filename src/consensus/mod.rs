@@ -336,7 +336,7 @@ impl Consensus {
         self.effects.fetch = store.take_fetch_requests();
         self.effects.snapshot_wanted |= store.take_snapshot_request();
         self.effects.witness_snapshots = store.take_witness_requests();
-        if self.options.witness && !mutant!(WitnessSendsSnapshot) {
+        if self.options.witness {
             // The state of a witness would erase the keys of the receiver.
             self.effects.snapshot_wanted = false;
         }

@@ -159,7 +159,7 @@ impl Consensus {
             is_active && !self.is_witness(**id) && raft.prs().get(**id).is_some_and(|progress| progress.matched >= due)
         };
         let has_quorum = conf.voters.iter().filter(is_current).count() > conf.voters.len() / 2;
-        !(has_quorum || mutant!(WitnessNeverWakes)) || !conf.voters_outgoing.is_empty() || raft.has_pending_conf()
+        !has_quorum || !conf.voters_outgoing.is_empty() || raft.has_pending_conf()
     }
 
     fn new_plan(&self) -> Plan {

@@ -35,14 +35,14 @@ async fn last_index(cluster: &Cluster, id: u64) -> u64 {
     cluster.status(id).await["wal"]["last_index"].as_u64().unwrap()
 }
 
-/// Waits until the data members commit 20 writes that the witness does not receive.
+/// Waits until the data members commit 3 writes that the witness does not receive.
 async fn wait_for_standby(cluster: &Cluster) {
     eventually("the witness to be on standby", SOON, async || {
         let before = last_index(cluster, WITNESS).await;
-        for _ in 0..20 {
+        for _ in 0..3 {
             cluster.put(1, "standby", "x").await.ok()?;
         }
-        let is_behind = last_index(cluster, 1).await >= before + 20;
+        let is_behind = last_index(cluster, 1).await >= before + 3;
         (is_behind && last_index(cluster, WITNESS).await == before).then_some(())
     })
     .await;

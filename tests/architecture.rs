@@ -217,6 +217,8 @@ const STATE_UPWARD_IMPORTS: &[(&str, &str)] = &[
     // These files create the `State` of a new cluster.
     ("snapshot/import.rs", "mod"),
     ("snapshot/new_cluster.rs", "mod"),
+    // This file creates the `State` of a witness.
+    ("snapshot/witness.rs", "mod"),
     // A watcher reads the published state, which owns the hub.
     ("watch/mod.rs", "shared"),
 ];

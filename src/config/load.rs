@@ -144,7 +144,6 @@ fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError>
     // A member that replaced a lost member keeps its configuration, but has another ID.
     if config.cluster.replace_lost_members && config.id_is_given {
         config.node.name = config.name();
-        config.id_is_given = member_of(&config.node.data_dir).is_none();
     }
     if let (Some(id), false, true) = (config.node.id, config.cluster.joins(), config.cluster.members.is_empty()) {
         let peer_url = config.advertise.peer_url.clone();

@@ -38,6 +38,9 @@ pub struct Identity {
     /// `None` while a joining member waits for its ID.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<u64>,
+    /// The `node.id` of the first start, if the cluster assigned another ID because this member replaced a lost member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub configured_id: Option<u64>,
     /// A random number per directory. Detects the reuse of a member ID with an empty directory.
     #[serde(with = "hex_always")]
     pub incarnation: u64,

@@ -265,6 +265,7 @@ impl DataDir {
         let identity = Identity {
             cluster_id: Some(cluster_id),
             node_id: Some(node_id),
+            configured_id: self.identity.node_id.filter(|configured| *configured != node_id),
             ..self.identity.clone()
         };
         identity.write(&self.path)?;
@@ -468,7 +469,9 @@ fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDi
             other_directory,
         )?;
     }
-    if let (Some(theirs), Some(ours), true) = (identity.node_id, config.node.id, config.id_is_given) {
+    if let (Some(theirs), Some(ours), true) = (identity.node_id, config.node.id, config.id_is_given)
+        && identity.configured_id != Some(ours)
+    {
         agree(path, "node id", theirs.to_string(), ours.to_string(), other_directory)?;
     }
     let role = |is_witness| if is_witness { "witness" } else { "data member" }.to_owned();
@@ -531,6 +534,7 @@ fn begin(path: &Path, config: &Config, unfinished: Option<Identity>) -> Result<I
         incarnation: unfinished.as_ref().map_or_else(draw_incarnation, |identity| identity.incarnation),
         wal_engine: config.wal.engine.name().to_owned(),
         store_backend: config.store.backend.name().to_owned(),
+        configured_id: None,
         has_log: false,
         witness: config.node.witness,
     };

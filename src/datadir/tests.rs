@@ -125,6 +125,21 @@ fn joined_member_is_not_bound_to_the_cluster_name() {
 }
 
 #[test]
+fn a_replacement_accepts_only_its_configured_and_its_assigned_id() {
+    let root = tempfile::tempdir().expect("tempdir");
+    let with_id = |id| {
+        let mut config = config(root.path());
+        (config.node.id, config.id_is_given) = (Some(id), true);
+        config
+    };
+    DataDir::open(&with_id(1)).expect("open").set_cluster(7, 4).expect("set_cluster");
+    for id in [1, 4] {
+        assert_eq!(DataDir::open(&with_id(id)).expect("open again").node_id(), Some(4));
+    }
+    assert!(rejection(&with_id(2)).contains("node id 4, but the configuration has 2"));
+}
+
+#[test]
 fn configuration_mismatch_is_rejected() {
     let root = tempfile::tempdir().expect("tempdir");
     founded(root.path());

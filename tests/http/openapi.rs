@@ -409,6 +409,7 @@ fn response_bodies_match_the_document() {
     let elsewhere: BTreeSet<_> = [
         "Member.replaces",
         "Problem.health",
+        "Member.witness",
         "Problem.reason",
         "WatchMessage.code",
         "WatchMessage.detail",

@@ -507,6 +507,34 @@ const CASES: &[Case] = &[
     ("serve", serve, |stage| {
         stage.fails(2, &["serve", "--set", "raft.tik=1s"], "raft.tick");
     }),
+    ("backup list", backup_list, |stage| {
+        stage.fails(1, &["backup", "list", &stage.path("absent")], "does not exist")
+    }),
+    (
+        "backup verify",
+        |stage| assert!(succeeds(&["backup", "verify", &stage.path("continuous"), "--offline"]).starts_with("verified revision 1 ")),
+        |stage| stage.fails(1, &["backup", "verify", &stage.path("absent")], "does not exist"),
+    ),
+    (
+        "backup restore",
+        |stage| {
+            let restored = succeeds(&[
+                "backup",
+                "restore",
+                &stage.path("continuous"),
+                "--data-dir",
+                &stage.path("from-backup"),
+            ]);
+            assert!(restored.contains("is member 1 of the new cluster"), "{restored}");
+        },
+        |stage| {
+            stage.fails(
+                1,
+                &["backup", "restore", &stage.path("continuous"), "--revision", "9"],
+                "--revision 1",
+            )
+        },
+    ),
     ("witness", witness, |stage| {
         stage.fails(2, &["witness", "--data-dir", &stage.path("lone-witness")], "needs two members");
     }),
@@ -625,6 +653,30 @@ fn serve(stage: &mut Stage) {
     let pid = server.0.id().to_string();
     assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
     assert_eq!(server.end().code(), Some(0));
+}
+
+/// Runs a member until its continuous backup is verified.
+fn backup_list(stage: &mut Stage) {
+    let (directory, [client, peer]) = (
+        stage.path("continuous"),
+        [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}")),
+    );
+    std::fs::create_dir(&directory).unwrap();
+    let mut server = metcd();
+    server.args([
+        "serve",
+        "--data-dir",
+        &stage.path("backed-up"),
+        "--set",
+        &format!("backup.url={directory}"),
+    ]);
+    server.args(["--listen-client", &client, "--listen-peer", &peer]);
+    let _server = Running(server.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+    until("the backup is verified", || {
+        run(metcd().args(["backup", "list", &directory]), b"")
+            .text()
+            .contains("verification passed")
+    });
 }
 
 /// Starts a witness whose peers never start.

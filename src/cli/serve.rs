@@ -43,7 +43,8 @@ Examples:
       --member 2=http://10.0.0.2:3380 \\
       --member 3=http://10.0.0.3:3380
   # A witness for two running members
-  metcd witness --listen-client 10.0.0.3:3379 --listen-peer 10.0.0.3:3380 --join http://10.0.0.1:3379
+  metcd witness --id 3 --listen-client 10.0.0.3:3379 --listen-peer 10.0.0.3:3380 \\
+      --join http://10.0.0.1:3379
 
 Run the witness on a third machine. The command equals `metcd serve --set node.witness=true`.";
 

@@ -130,6 +130,46 @@ groups:
           summary: "{{ $labels.instance }} failed to reload its certificate"
           description: "The member continues to use the previous certificate until it expires. The member's log contains the error."
 
+      - alert: MetcdBackupBehind
+        # Assumes the default of backup.max_lag. Also fires if no member uploads.
+        expr: max by (job) (metcd_backup_at_risk_seconds) > 60 or max by (job) (metcd_backup_uploader) == 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "recent changes are not in the backup"
+          description: "The field backup of GET /status on the leader reports the reason. All members need backup.url."
+
+      - alert: MetcdBackupFailing
+        expr: metcd_backup_failing == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the backup destination"
+          description: "The field backup of GET /status reports the reason."
+
+      - alert: MetcdBackupNotVerified
+        # Assumes the default of backup.full_interval. Also fires if no verification has ever passed.
+        expr: max by (job) (metcd_backup_uploader) unless min by (job) (metcd_backup_verified_age_seconds) < 2 * 3600
+        for: 1h
+        labels: { severity: critical }
+        annotations:
+          summary: "no recent backup has passed its verification"
+          description: "Run metcd backup verify, and read the field backup of GET /status on the leader."
+
+      - alert: MetcdBackupCorrupted
+        expr: max by (job) (max_over_time(metcd_backup_verification_failed[1h])) == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "a backup failed its verification"
+          description: "The leader writes a new full backup automatically. Its log names the object. Check the storage."
+
+      - alert: MetcdBackupGap
+        expr: increase(metcd_backup_gaps_total[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "the backup has a gap"
+          description: "metcd backup list shows the revisions that cannot be restored. After an outage, consider a larger backup.buffer_bytes."
+
       - alert: MetcdVersionsDiffer
         expr: count(count by (version) (metcd_build_info)) > 1
         for: 1d

@@ -88,12 +88,20 @@ data:
         [[ $(kube apis/apps/v1 "statefulsets/$SET_NAME/scale") =~ \"spec\":\{(\"replicas\":([0-9]+))?\} ]] && replicas=${BASH_REMATCH[2]:-0}
     }
 
-    # Sets `recorded` to the cluster ID in the ConfigMap, which can be empty.
+    # Sets `recorded` to the cluster ID or the claim in the ConfigMap. It can be empty.
     read_record() {
         local map
         map=$(kube api/v1 "$state") || return
         recorded=
-        [[ ! $map =~ \"cluster-id\":\"([0-9a-f]+)\" ]] || recorded=${BASH_REMATCH[1]}
+        [[ ! $map =~ \"cluster-id\":\"([^\"]+)\" ]] || recorded=${BASH_REMATCH[1]}
+    }
+
+    write_record() { kube api/v1 "$state" -X PATCH -H 'Content-Type: application/merge-patch+json' -d "{\"data\":{\"cluster-id\":\"$1\"}}" >/dev/null; }
+
+    # Sets `claim` to the ID of this volume. The claim is recorded before the cluster is created, so no other volume can create a second cluster.
+    read_claim() {
+        [[ -s /data/claim ]] || { echo "claimed-by-$(</proc/sys/kernel/random/uuid)" >/data/claim && sync /data/claim /data; } || exit
+        claim=$(</data/claim)
     }
 
     # Sets `members` to the member list. Needs a quorum.
@@ -107,8 +115,7 @@ data:
         [[ $members =~ \"cluster_id\":\"([0-9a-f]+)\" ]] || return
         local id=${BASH_REMATCH[1]}
         read_record || return
-        [[ $recorded == "$id" ]] ||
-            kube api/v1 "$state" -X PATCH -H 'Content-Type: application/merge-patch+json' -d "{\"data\":{\"cluster-id\":\"$id\"}}" >/dev/null
+        [[ $recorded == "$id" ]] || write_record "$id"
     }
 
     # Removes one surplus member, and succeeds only if there was none. All pods select the same member, so removals do not overlap.
@@ -136,16 +143,18 @@ data:
 
     # Sets `role` to "create" or "join". Fails if a cluster could exist on a pod that does not respond.
     choose_role() {
-        local other headers silent=
+        local other headers claim silent=
         role=join
+        read_claim
         read_record && read_replicas || { pause "waiting for the Kubernetes API"; return 1; }
-        [[ -z $recorded ]] || { log "cluster $recorded exists, so this pod joins it. See docs/kubernetes.md if a majority has lost its volumes"; return 0; }
+        [[ ${recorded:-$claim} == "$claim" ]] || { log "cluster $recorded exists, so this pod joins it. See docs/kubernetes.md if a majority has lost its volumes"; return 0; }
         for ((other = 1; other < replicas; other++)); do
             headers=$(curl -fsS -m 2 --noproxy '*' -D - -o /dev/null "http://$SET_NAME-$other.$DOMAIN:3381/livez" 2>/dev/null) || silent+=" $SET_NAME-$other"
             # Only a process with a member ID sends this header.
             [[ ${headers,,} != *metcd-member:* ]] || return 0
         done
         [[ -z $silent ]] || { pause "the cluster is created after all pods have started: waiting for$silent"; return 1; }
+        write_record "$claim" || { pause "waiting for the Kubernetes API"; return 1; }
         role=create
     }
 
@@ -246,7 +255,7 @@ spec:
       labels:
         app: metcd
       annotations:
-        checksum/config: 955cb2a13108711db8b73c6210f187e90500087504d0c6e19f99e60d1f2e79f7
+        checksum/config: 4ca4c0cd75a4dc0dcf5e26cd0101fc3ecce018e5e6ad19ef39ad258d48ed7753
     spec:
       serviceAccountName: metcd
       terminationGracePeriodSeconds: 90

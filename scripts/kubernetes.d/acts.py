@@ -71,6 +71,11 @@ class Cluster:
             assert not lost and count >= len(acknowledged), f"{pod.name} has {count} of {len(acknowledged)} keys, and lacks {lost}"
         self.verified = len(acknowledged)
 
+    def assert_recorded_before_creation(self) -> None:
+        is_created = lambda pod: (pod.data / "metcd/wal").exists() or (pod.data / "etcd").exists()
+        self.wait("the creation of the cluster", lambda: any(map(is_created, self.kubelet.members())))
+        assert self.control.get("configmaps", f"{NAME}-state").get("data"), "the cluster was created before its record"
+
     def wait_for_write(self) -> None:
         # The first write can be in flight already.
         count = len(self.writer.acknowledged) + 2
@@ -240,7 +245,6 @@ class Cluster:
         self.perform("scale-to-3")
         self.writer.stop()
         self.verify()
-        self.wait("the record of the cluster", lambda: self.control.get("configmaps", f"{NAME}-state").get("data"))
         *lost, survivor = self.kubelet.members()
         self.assert_no_new_cluster(self.recreate(lost, with_volumes=True))
         self.execute(self.hold(survivor), "metcd recover --data-dir /data/metcd --force-new-cluster; rm /data/hold")
@@ -303,6 +307,8 @@ def test(options: argparse.Namespace, work: Path) -> None:
         cluster.wait("three ready pods", lambda: sum(pod.is_ready for pod in kubelet.members()) == 3)
         cluster.wait_for_write()
         control.apply(MANIFESTS.read_text())
+    if not options.upgrade:
+        cluster.assert_recorded_before_creation()
     cluster.wait("three voters", cluster.is_healed)
     if options.real:
         login = "METCD_TOKEN=$(metcd --timeout 60s login alice <<<\"alice's \\$(password)\") metcd put app/a 1"

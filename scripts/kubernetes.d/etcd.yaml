@@ -9,6 +9,7 @@ kind: ConfigMap
 metadata: {name: metcd}
 data:
   member.sh: |
+    set -o pipefail
     ordinal=${HOSTNAME##*-} peer=http://$HOSTNAME.metcd:2380
     account=/var/run/secrets/kubernetes.io/serviceaccount
     kube() {
@@ -17,7 +18,7 @@ data:
     }
     read_replicas() { [[ $(kube apis/apps/v1 statefulsets/metcd/scale) =~ \"spec\":\{(\"replicas\":([0-9]+))? ]] && replicas=${BASH_REMATCH[2]:-0}; }
     ctl() { etcdctl --endpoints http://metcd-client:3379 --dial-timeout 1s --command-timeout 2s "$@"; }
-    read_members() { members=$(ctl member list) && own=$(grep -F "$peer" <<<"$members" | cut -d, -f1); }
+    read_members() { members=$(ctl member list) && own=$(sed -n "\\|$peer|s/,.*//p" <<<"$members"); }
     # Removes one surplus member, unreachable members first. Succeeds if there was none.
     prune() {
         local id url rank best=-1 target
@@ -33,12 +34,15 @@ data:
         exit
     fi
     trap exit TERM
+    # The first start was interrupted.
+    [[ -d /data/etcd/member/wal ]] || rm -rf /data/etcd
     # The volume of a removed member.
     if [[ -d /data/etcd ]] && read_members && [[ $own != "$(</data/id)" ]]; then rm -rf /data/etcd; fi
+    until state=$(kube api/v1 configmaps/metcd-state); do sleep 0.5; done
     if [[ -d /data/etcd ]]; then
         :
-    elif ((ordinal == 0)) && [[ $(kube api/v1 configmaps/metcd-state) != *created* ]]; then
-        kube api/v1 configmaps/metcd-state -X PATCH -d '{"data":{"created":"yes"}}'
+    elif ((ordinal == 0)) && [[ $state != *created* ]]; then
+        until kube api/v1 configmaps/metcd-state -X PATCH -d '{"data":{"created":"yes"}}'; do sleep 0.5; done
         export ETCD_INITIAL_CLUSTER=$HOSTNAME=$peer
     else
         until read_replicas && ((ordinal < replicas)) && read_members && { [[ -z $own ]] || ctl member remove "$own"; } &&

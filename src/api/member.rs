@@ -10,8 +10,8 @@ use super::{Api, TimeoutCause, Unavailable};
 use crate::config::PlainHttp;
 use crate::consensus::PeerProgress;
 use crate::replica::{LeaderReply, LeaderRequest, NewMember};
-use crate::state::LogPosition;
 use crate::state::command::{Body, MemberRecord, MemberRole, MemberUpdate};
+use crate::state::{LogPosition, level};
 
 /// The member list according to this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,6 +126,7 @@ impl Api {
 
     /// Adds a member as a learner. If it is to be a voter, it is promoted automatically.
     pub async fn add_member(&self, context: &Context<'_>, member: NewMember) -> Result<Changed, FailedRequest> {
+        self.check_witness_level(context, &member).await?;
         let request = match self.has_predecessor(context, &member).await? {
             true => LeaderRequest::ReplaceLost(member),
             false => LeaderRequest::AddMember(member),
@@ -136,6 +137,15 @@ impl Api {
         };
         self.applied_here(context.deadline).await?;
         self.changed(id, if existed { Progress::Before } else { Progress::Done })
+    }
+
+    /// Rejects a witness below feature level 3, because older members would count it as a member with data.
+    async fn check_witness_level(&self, context: &Context<'_>, member: &NewMember) -> Result<(), FailedRequest> {
+        if member.witness {
+            let level = self.0.access.read(context, Request::Members).await?.feature_level();
+            level::admit(level::THIRD, level).map_err(|error| RequestError::NotCapable(error.to_string()))?;
+        }
+        Ok(())
     }
 
     /// Returns whether a member that registers itself can replace a lost member. Other additions must work with a leader of an older release.
@@ -150,6 +160,7 @@ impl Api {
 
     /// Replaces a member with a new member.
     pub async fn replace_member(&self, context: &Context<'_>, remove: u64, add: NewMember) -> Result<Changed, FailedRequest> {
+        self.check_witness_level(context, &add).await?;
         let reply = self.0.access.ask_leader(context, LeaderRequest::Replace { remove, add }).await?;
         let (id, progress) = if let LeaderReply::Underway { id } = reply {
             (id, Progress::Underway)

@@ -20,6 +20,7 @@ impl Front {
             name: None,
             voter: !is_learner,
             incarnation: None,
+            witness: false,
         };
         let added = self.api.add_member(&call.context(), member).await.map_err(error::rejected_change)?;
         if added.progress == Progress::Before {

@@ -25,6 +25,9 @@ pub(super) struct AddJson {
     role: Option<RoleJson>,
     /// The decimal ID of the data directory. Sent by a member that registers itself.
     incarnation: Option<String>,
+    /// Sent by a witness that registers itself.
+    #[serde(default)]
+    witness: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Deserialize)]
@@ -209,6 +212,11 @@ pub(super) fn new_member(add: AddJson) -> Result<NewMember, ApiError> {
         None => None,
         Some(digits) => Some(decimal(digits.as_bytes()).ok_or_else(|| invalid("`incarnation` must be decimal digits".to_owned()))?),
     };
+    if add.witness && incarnation.is_none() {
+        return Err(invalid(
+            "only a witness can set `witness`: start it with `metcd witness --join URL`".to_owned(),
+        ));
+    }
     Ok(NewMember {
         id: add.id,
         peer_url: check_url(PEER_URL, &add.peer_url)?,
@@ -216,6 +224,7 @@ pub(super) fn new_member(add: AddJson) -> Result<NewMember, ApiError> {
         name: add.name.map(check_name).transpose()?,
         voter: add.role != Some(RoleJson::Learner),
         incarnation,
+        witness: add.witness,
     })
 }
 

@@ -272,7 +272,7 @@ fn record_of(member: &NewMember, id: u64, replaces: u64) -> MemberRecord {
         wanted_role: wanted_role as i32,
         replaces,
         feature_level: 0,
-        witness: false,
+        witness: member.witness,
     }
 }
 

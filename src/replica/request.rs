@@ -20,6 +20,9 @@ pub struct NewMember {
     pub voter: bool,
     /// Identifies the member's data directory. `None` for a manually added member, which is bound at first contact.
     pub incarnation: Option<u64>,
+    /// Whether the member stores no keys. Requires feature level 3.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub witness: bool,
 }
 
 /// A request that the leader executes.

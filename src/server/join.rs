@@ -270,6 +270,9 @@ async fn register(config: &Config, urls: &[String], id: Option<u64>, incarnation
     if let Some(name) = config.name() {
         request["name"] = json!(name);
     }
+    if config.node.witness {
+        request["witness"] = json!(true);
+    }
     let mut said = BTreeMap::new();
     loop {
         for url in urls {
@@ -305,6 +308,9 @@ async fn register_at(
                 fields.remove("id");
             }
             return Ok(Err(problem.detail));
+        }
+        Err(ClientError::Refused(problem)) if problem.status == 400 && problem.detail.contains("`witness`") => {
+            return Ok(Err("this member does not support witnesses: upgrade every member to 0.2.0".to_owned()));
         }
         Err(error) => return rejection(url, error),
     };

@@ -14,8 +14,6 @@ const MIN_MEMBERS: usize = 3;
 pub(super) fn adapt(mut config: Config) -> Config {
     if config.node.witness {
         config.store.backend = StoreBackend::Memory;
-        // A witness with the ID of a data member must not replace it.
-        config.cluster.replace_lost_members = false;
         config.raft.keep_entries = config.raft.keep_entries.max(KEEP_ENTRIES);
     }
     config

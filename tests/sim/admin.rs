@@ -96,6 +96,7 @@ impl World {
             name: None,
             voter: self.rng.chance(700),
             incarnation: registers_itself.then_some(self.machines[slot].incarnation),
+            witness: false,
         };
         self.oracle.removals.extend(replaces);
         self.ask_for(match replaces {

@@ -69,6 +69,7 @@ impl World {
                 name: Some(self.machines[slot].name.clone()),
                 voter: true,
                 incarnation: Some(self.machines[slot].incarnation),
+                witness: false,
             }));
         }
     }

@@ -34,12 +34,20 @@ read_replicas() {
     [[ $(kube apis/apps/v1 "statefulsets/$SET_NAME/scale") =~ \"spec\":\{(\"replicas\":([0-9]+))?\} ]] && replicas=${BASH_REMATCH[2]:-0}
 }
 
-# Sets `recorded` to the cluster ID in the ConfigMap, which can be empty.
+# Sets `recorded` to the cluster ID or the claim in the ConfigMap. It can be empty.
 read_record() {
     local map
     map=$(kube api/v1 "$state") || return
     recorded=
-    [[ ! $map =~ \"cluster-id\":\"([0-9a-f]+)\" ]] || recorded=${BASH_REMATCH[1]}
+    [[ ! $map =~ \"cluster-id\":\"([^\"]+)\" ]] || recorded=${BASH_REMATCH[1]}
+}
+
+write_record() { kube api/v1 "$state" -X PATCH -H 'Content-Type: application/merge-patch+json' -d "{\"data\":{\"cluster-id\":\"$1\"}}" >/dev/null; }
+
+# Sets `claim` to the ID of this volume. The claim is recorded before the cluster is created, so no other volume can create a second cluster.
+read_claim() {
+    [[ -s /data/claim ]] || { echo "claimed-by-$(</proc/sys/kernel/random/uuid)" >/data/claim && sync /data/claim /data; } || exit
+    claim=$(</data/claim)
 }
 
 # Sets `members` to the member list. Needs a quorum.
@@ -53,8 +61,7 @@ record_cluster() {
     [[ $members =~ \"cluster_id\":\"([0-9a-f]+)\" ]] || return
     local id=${BASH_REMATCH[1]}
     read_record || return
-    [[ $recorded == "$id" ]] ||
-        kube api/v1 "$state" -X PATCH -H 'Content-Type: application/merge-patch+json' -d "{\"data\":{\"cluster-id\":\"$id\"}}" >/dev/null
+    [[ $recorded == "$id" ]] || write_record "$id"
 }
 
 # Removes one surplus member, and succeeds only if there was none. All pods select the same member, so removals do not overlap.
@@ -82,16 +89,18 @@ maintain() {
 
 # Sets `role` to "create" or "join". Fails if a cluster could exist on a pod that does not respond.
 choose_role() {
-    local other headers silent=
+    local other headers claim silent=
     role=join
+    read_claim
     read_record && read_replicas || { pause "waiting for the Kubernetes API"; return 1; }
-    [[ -z $recorded ]] || { log "cluster $recorded exists, so this pod joins it. See docs/kubernetes.md if a majority has lost its volumes"; return 0; }
+    [[ ${recorded:-$claim} == "$claim" ]] || { log "cluster $recorded exists, so this pod joins it. See docs/kubernetes.md if a majority has lost its volumes"; return 0; }
     for ((other = 1; other < replicas; other++)); do
         headers=$(curl -fsS -m 2 --noproxy '*' -D - -o /dev/null "http://$SET_NAME-$other.$DOMAIN:3381/livez" 2>/dev/null) || silent+=" $SET_NAME-$other"
         # Only a process with a member ID sends this header.
         [[ ${headers,,} != *metcd-member:* ]] || return 0
     done
     [[ -z $silent ]] || { pause "the cluster is created after all pods have started: waiting for$silent"; return 1; }
+    write_record "$claim" || { pause "waiting for the Kubernetes API"; return 1; }
     role=create
 }
 

@@ -5,6 +5,7 @@
 //!
 //! *Invariants*
 //! - A member that responds to the leader is never selected.
+//! - A witness replaces only a witness, and a data member replaces only a data member.
 //! - A replacement starts only if a majority of the voters has responded since the request, and no other replacement is pending.
 
 use std::task::{Poll, ready};
@@ -72,6 +73,14 @@ fn plan(new: &NewMember, members: &[MemberRecord], voters: &[u64]) -> Result<Pla
         .filter(|member| new.succeeds(member))
         .partition(|member| voters.contains(&member.id));
     let exists = |detail| Err(conflict(ConflictCode::MemberExists, detail));
+    if let Some(old) = old_voters.iter().chain(&old_learners).find(|old| old.witness != new.witness) {
+        let role = if old.witness { "a witness" } else { "a data member" };
+        return exists(format!(
+            "member {} has the name or the peer URL of the new member, and only {role} can replace it: remove it, or choose another \
+             name and address",
+            old.id
+        ));
+    }
     let old = match (&old_voters[..], old_learners.first()) {
         ([one, other, ..], _) => {
             let (one, other) = (one.id, other.id);
@@ -214,6 +223,7 @@ mod tests {
             name: Some(name.to_owned()),
             voter: true,
             incarnation: Some(109),
+            witness: false,
         };
         let voters = [record(1, "a", 0), record(2, "b", 0), record(3, "c", 0)];
         let members: Vec<MemberRecord> = voters.into_iter().chain(learner).collect();

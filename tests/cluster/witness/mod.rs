@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::load::{Writers, check};
+use crate::membership::voters_are;
 use crate::program::{METCD, program};
 
 const WITNESS: u64 = 3;
@@ -88,11 +89,7 @@ async fn member_that_lags_behind_the_log_of_the_witness_waits_for_its_peer() {
     assert!(cluster.put(1, "key", "new").await.unwrap().is_success());
     cluster.node(1).kill();
     cluster.node(2).start();
-    eventually("the error of the witness", SOON, async || {
-        let log = cluster.node(WITNESS).log_text();
-        log.contains("no reachable member has caught up").then_some(())
-    })
-    .await;
+    wait_for_log(&mut cluster, WITNESS, "no reachable member has caught up").await;
     let (status, body) = cluster.get(2, "key?timeout=300ms").await;
     assert!(matches!(status, 503 | 504), "{status} {body}");
     assert_eq!(cluster.get(WITNESS, "readyz").await.0, 503);
@@ -159,4 +156,53 @@ async fn witness_without_data_members_does_not_start() {
     node.start();
     assert_eq!(node.ended(SOON).await.code(), Some(2));
     assert!(node.log_text().contains("a witness needs two members"));
+}
+
+async fn wait_for_log(cluster: &mut Cluster, id: u64, text: &str) {
+    let node = cluster.node(id);
+    eventually(text, SOON, async || node.log_text().contains(text).then_some(())).await;
+}
+
+#[tokio::test]
+async fn witness_does_not_join_below_feature_level_3() {
+    let mut cluster = Cluster::prepare(Setup::of(2)).await;
+    cluster.node(2).add_args(&["--set", "cluster.feature_level=2"]);
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.all_ready().await;
+    let node = cluster.joiner(Some(WITNESS));
+    node.add_args(&AS_WITNESS);
+    node.start();
+    wait_for_log(&mut cluster, WITNESS, "needs feature level 3").await;
+    let list = cluster.get_json(1, "/members").await.unwrap();
+    assert_eq!(list["members"].as_array().map(Vec::len), Some(2), "{list}");
+}
+
+#[tokio::test]
+async fn rule_25_lost_witness_is_replaced_under_a_new_id() {
+    let mut cluster = start_pair(Setup::default().set("cluster.replace_lost_members=true")).await;
+    let node = cluster.node(WITNESS);
+    node.kill();
+    std::fs::remove_dir_all(&node.data_dir).unwrap();
+    node.start();
+    voters_are(&cluster, 1, &[1, 2, 4]).await;
+    wait_for_witness(&cluster).await;
+    cluster.node(2).kill();
+    assert!(cluster.put(1, "key", "value").await.unwrap().is_success());
+}
+
+#[tokio::test]
+async fn lost_member_is_replaced_only_by_a_member_with_its_role() {
+    let mut cluster = start_pair(Setup::default().set("cluster.replace_lost_members=true")).await;
+    for (id, is_witness, text) in [(2, true, "only a data member"), (WITNESS, false, "only a witness")] {
+        let peer_url = cluster.node(id).peer_url.clone();
+        let body = json!({ "peer_url": peer_url, "incarnation": "77", "witness": is_witness });
+        let response = eventually("the incarnation of the member", SOON, async || {
+            let response = cluster.call(Method::POST, 1, "/members", Some(body.clone())).await;
+            (response.0 == 409).then_some(response)
+        })
+        .await;
+        assert_error(&response, 409, text);
+    }
+    let manual = json!({ "peer_url": "http://127.0.0.1:1", "witness": true });
+    assert_error(&cluster.call(Method::POST, 1, "/members", Some(manual)).await, 400, "metcd witness");
 }

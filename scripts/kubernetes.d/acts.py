@@ -290,15 +290,15 @@ def parse() -> argparse.Namespace:
 def test(options: argparse.Namespace, work: Path) -> None:
     run("mount", "-t", "tmpfs", "run", "/run")
     run("ip", "-batch", "-", text=f"link set lo up\nlink add pods address 02:00:00:00:00:01 up type bridge\naddress add {API_HOST}/16 dev pods\n")
-    programs = [Path(os.environ["METCD_BIN"])]
+    programs = {"metcd": Path(os.environ["METCD_BIN"])}
     control: Control
     if options.real:
-        control = Real(work, programs[0])
+        control = Real(work, programs["metcd"])
     elif options.chart:
         control = Simulated(work, run("helm", "template", NAME, CHART, "--namespace", NAMESPACE, *VALUES))
     elif options.etcd:
         control = Simulated(work, Path(__file__).with_name("etcd.yaml").read_text())
-        programs = [options.etcd / "etcd", options.etcd / "etcdctl"]
+        programs = {name: options.etcd / name for name in ["etcd", "etcdctl"]}
     else:
         control = Simulated(work, (options.upgrade or MANIFESTS).read_text())
     kubelet = Kubelet(work, control, programs, {"METCD__SERVER__DRAIN": "0s"})

@@ -198,7 +198,7 @@ class Pod:
 class Kubelet:
     """Runs the pods of the control plane. `env` overrides their environment."""
 
-    def __init__(self, work: Path, control: Control, programs: list[Path], env: dict[str, str]) -> None:
+    def __init__(self, work: Path, control: Control, programs: dict[str, Path], env: dict[str, str]) -> None:
         self.work, self.control, self.env = work, control, env
         self.pods: dict[str, Pod] = {}
         self.failure: BaseException | None = None
@@ -206,8 +206,8 @@ class Kubelet:
         self.hosts = ""
         for directory in ["dns", "bin"]:
             (work / directory).mkdir()
-        for program in programs:
-            shutil.copy(program, work / "bin")
+        for name, program in programs.items():
+            shutil.copy(program, work / "bin" / name)
         threading.Thread(target=self.guarded, args=[self.synchronize], daemon=True).start()
 
     def guarded(self, task: Callable[[], None]) -> None:

@@ -74,6 +74,13 @@ class Cluster:
             process.wait()
         shutil.rmtree(self.directory, ignore_errors=True)
 
+    def start(self, index):
+        raise NotImplementedError
+
+    def settings(self, _index):
+        """Returns additional arguments for a member."""
+        return []
+
     def run(self, index, command):
         log = open(os.path.join(self.directory, f"node{index}.log"), "ab")
         process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.directory)
@@ -133,10 +140,6 @@ class Metcd(Cluster):
         if importing.returncode:
             raise SystemExit("metcd import failed")
 
-    def settings(self, _index):
-        """Returns additional arguments for a member."""
-        return []
-
     def find_leader(self, ask=0):
         return json.loads(get(self.url(ask) + "/leader"))["id"] - 1
 
@@ -184,7 +187,7 @@ class Etcd(Cluster):
         self.run(index, [
             "etcd", "--name", f"n{index}", "--data-dir", os.path.join(self.directory, f"data{index}"), "--listen-client-urls", client,
             "--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", peers,
-            "--initial-cluster-state", "new", "--logger", "zap", "--log-level", "error", "--quota-backend-bytes", str(8 << 30),
+            "--initial-cluster-state", "new", "--logger", "zap", "--log-level", "error", "--quota-backend-bytes", str(8 << 30), *self.settings(index),
         ])
 
     watches_in_base64 = True

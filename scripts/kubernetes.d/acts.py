@@ -72,7 +72,7 @@ class Cluster:
         self.verified = len(acknowledged)
 
     def assert_recorded_before_creation(self) -> None:
-        is_created = lambda pod: (pod.data / "metcd/wal").exists() or (pod.data / "etcd").exists()
+        is_created = lambda pod: pod.data and any((pod.data / name).exists() for name in ["metcd/wal", "etcd"])
         self.wait("the creation of the cluster", lambda: any(map(is_created, self.kubelet.members())))
         assert self.control.get("configmaps", f"{NAME}-state").get("data"), "the cluster was created before its record"
 

@@ -4,11 +4,14 @@
 //! a lower sequence number has lost acknowledged data (rule 9). The number increases even on truncation and reset, so the record never has
 //! to be lowered. The engine is normally ahead of it.
 //!
-//! The file has two 4 KiB slots. They are written alternately and each write is synced, so a torn write affects only one slot.
+//! The file has two 4 KiB slots. The writer changes the slot only after a sync, so a torn write affects only one slot.
 //!
 //! The record is not on the append path. A unit is durable after the engine's sync, and the record only detects *later* corruption. A
-//! background thread writes it [`LAG`] after the first change and on close, which saves a second sync (about 100 µs) per append. As a
-//! trade-off, the loss of a unit goes undetected if it is corrupted on disk *and* the process exits within [`LAG`] of its acknowledgement.
+//! background thread writes it [`LAG`] after the first change and on close. A written record survives a crash of the process. It is synced
+//! with a new term or vote, after [`SYNC_UNITS`] units or after [`SYNC_LAG`], which halves the flushes of an idle cluster.
+//!
+//! As a trade-off, the loss of the newest units goes undetected if they are corrupted on disk *and* the process exits within [`LAG`], or the
+//! power fails before the record is synced.
 
 use std::{
     fs::{File, OpenOptions},
@@ -17,7 +20,7 @@ use std::{
     path::Path,
     sync::Arc,
     thread::JoinHandle,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use parking_lot::{Condvar, Mutex};
@@ -33,6 +36,10 @@ const MAGIC: &[u8; 8] = b"mcfence1";
 
 /// Delay before a change is written to the file.
 pub(crate) const LAG: Duration = Duration::from_millis(50);
+/// Maximum delay before a written record is synced.
+const SYNC_LAG: Duration = Duration::from_secs(10);
+/// Number of units after which a written record is synced immediately.
+const SYNC_UNITS: u64 = 32;
 
 /// The open durability record and its writer thread.
 pub(crate) struct DurabilityRecord {
@@ -76,14 +83,24 @@ impl DurabilityRecord {
     pub(crate) fn open(path: &Path, sync: bool) -> Result<Self, WalError> {
         let (found, newest_slot) = read(path)?;
         let file = OpenOptions::new().write(true).open(path).map_err(io_error("open", path))?;
+        if sync {
+            // After a crash, the newest slot can be unsynced, and the writer overwrites the other slot.
+            file.sync_data().map_err(io_error("fdatasync", path))?;
+        }
         let shared = Arc::new(WriterShared {
             state: Mutex::default(),
             changed: Condvar::new(),
         });
         let for_writer = Arc::clone(&shared);
+        let file = RecordFile {
+            file,
+            slot: 1 - newest_slot,
+            synced: found.clone(),
+            unsynced: None,
+        };
         let writer = std::thread::Builder::new()
             .name("wal-fence".to_owned())
-            .spawn(move || for_writer.run(&file, 1 - newest_slot, sync))
+            .spawn(move || for_writer.run(file, sync))
             .map_err(io_error("start the thread for", path))?;
         Ok(Self {
             found,
@@ -141,38 +158,70 @@ impl Drop for DurabilityRecord {
 }
 
 impl WriterShared {
-    /// Writes the newest meta record to alternating slots until closed.
-    fn run(&self, file: &File, mut next_slot: u64, sync: bool) {
-        while let Some(meta) = self.next() {
-            let written = write_slot(file, next_slot, &meta, sync);
+    /// Writes the newest meta record until closed.
+    fn run(&self, mut file: RecordFile, sync: bool) {
+        loop {
+            let (meta, is_closing) = self.next(file.sync_deadline());
+            let synced = file.update(meta, is_closing, sync);
             let mut state = self.state.lock();
-            match written {
-                Ok(()) => state.syncs += u64::from(sync),
-                Err(error) => {
-                    state.failed = Some(error.to_string());
-                    return;
-                }
+            match synced {
+                Ok(is_synced) => state.syncs += u64::from(is_synced && sync),
+                Err(error) => state.failed = Some(error.to_string()),
             }
-            next_slot = 1 - next_slot;
+            if is_closing || state.failed.is_some() {
+                return;
+            }
         }
     }
 
-    /// Waits for a change, then for [`LAG`] to coalesce further changes. Returns `None` when closed with nothing pending.
-    fn next(&self) -> Option<Meta> {
+    /// Waits for a change, then for [`LAG`] to coalesce further changes. Also returns at the deadline. The flag reports the close.
+    fn next(&self, deadline: Option<Instant>) -> (Option<Meta>, bool) {
         let mut state = self.state.lock();
-        while state.newest.is_none() && !state.closing {
-            self.changed.wait(&mut state);
+        let is_idle = |state: &mut State| state.newest.is_none() && !state.closing;
+        match deadline {
+            Some(deadline) => drop(self.changed.wait_while_until(&mut state, is_idle, deadline)),
+            None => self.changed.wait_while(&mut state, is_idle),
         }
-        if !state.closing {
-            self.changed.wait_while_for(&mut state, |state| !state.closing, LAG);
-        }
-        state.newest.take()
+        self.changed.wait_while_for(&mut state, |state| !state.closing, LAG);
+        (state.newest.take(), state.closing)
     }
 }
 
-fn write_slot(file: &File, slot_number: u64, meta: &Meta, sync: bool) -> io::Result<()> {
-    file.write_all_at(&slot(meta), slot_number * SLOT_BYTES as u64)?;
-    if sync { file.sync_data() } else { Ok(()) }
+/// The file, owned by the writer thread.
+struct RecordFile {
+    file: File,
+    /// The slot that is written. The other slot is durable.
+    slot: u64,
+    synced: Meta,
+    /// The written record and the time of the first write since the last sync.
+    unsynced: Option<(Meta, Instant)>,
+}
+
+impl RecordFile {
+    fn sync_deadline(&self) -> Option<Instant> {
+        self.unsynced.as_ref().map(|(_, since)| *since + SYNC_LAG)
+    }
+
+    /// Writes `meta`, and syncs the file if that is due. Returns whether it was due.
+    fn update(&mut self, meta: Option<Meta>, is_closing: bool, sync: bool) -> io::Result<bool> {
+        if let Some(meta) = meta {
+            self.file.write_all_at(&slot(&meta), self.slot * SLOT_BYTES as u64)?;
+            let since = self.unsynced.take().map_or_else(Instant::now, |(_, since)| since);
+            self.unsynced = Some((meta, since));
+        }
+        let ballot = |meta: &Meta| (meta.hard_state.term, meta.hard_state.vote);
+        let is_due = |(meta, since): &mut (Meta, Instant)| {
+            is_closing || ballot(meta) != ballot(&self.synced) || meta.seq >= self.synced.seq + SYNC_UNITS || since.elapsed() >= SYNC_LAG
+        };
+        let Some((meta, _)) = self.unsynced.take_if(is_due) else {
+            return Ok(false);
+        };
+        if sync {
+            self.file.sync_data()?;
+        }
+        (self.synced, self.slot) = (meta, 1 - self.slot);
+        Ok(true)
+    }
 }
 
 fn slot(meta: &Meta) -> Vec<u8> {
@@ -223,6 +272,35 @@ mod tests {
 
     fn meta(seq: u64) -> Meta {
         Meta::empty(seq, LogStart { index: seq, term: 1 }, raft::eraftpb::HardState::default())
+    }
+
+    #[test]
+    fn record_is_written_immediately_and_synced_when_due() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("fence");
+        DurabilityRecord::create(&path).unwrap();
+        let mut file = RecordFile {
+            file: OpenOptions::new().write(true).open(&path).unwrap(),
+            slot: 1,
+            synced: meta(0),
+            unsynced: None,
+        };
+        for seq in 1..=SYNC_UNITS {
+            assert_eq!(file.update(Some(meta(seq)), false, true).unwrap(), seq == SYNC_UNITS);
+            assert_eq!(read(&path).unwrap(), (meta(seq), 1), "the durable slot must not be overwritten");
+        }
+        let mut voted = meta(SYNC_UNITS + 1);
+        voted.hard_state.vote = 2;
+        assert!(file.update(Some(voted.clone()), false, true).unwrap());
+        assert_eq!(read(&path).unwrap(), (voted.clone(), 0));
+        assert_eq!(file.sync_deadline(), None);
+
+        voted.seq += 1;
+        file.unsynced = Some((voted.clone(), Instant::now().checked_sub(SYNC_LAG).unwrap()));
+        assert!(file.update(None, false, true).unwrap());
+        voted.seq += 1;
+        assert!(file.update(Some(voted), true, true).unwrap());
+        assert!(!file.update(None, true, true).unwrap());
     }
 
     #[test]

@@ -154,8 +154,8 @@ fn rule_5_failed_sync_of_the_durability_record_is_fatal() {
     let fault = Fault {
         calls: "fdatasync",
         files: files(&["wal/fence"]),
-        // A slow startup syncs the record after each of its entries.
-        from: 12,
+        // The startup syncs the record for the first terms.
+        from: 5,
     };
     check_failed_background_sync("raft-engine", &fault, "v", "the durability record cannot be written");
 }
@@ -206,7 +206,7 @@ fn check_failed_shutdown_sync(place: &Place, serve: &[&str], traced: &mut Traced
 
 #[test]
 fn rule_5_shutdown_reports_a_failed_sync_of_the_durability_record() {
-    const FROM: u32 = 12;
+    const FROM: u32 = 5;
     let place = Place::new();
     let fault = Fault {
         calls: "fdatasync",
@@ -215,14 +215,8 @@ fn rule_5_shutdown_reports_a_failed_sync_of_the_durability_record() {
     };
     let serve = ["--wal", "raft-engine"];
     let mut traced = place.start(&serve, &fault.options(&place.data()));
-    let mut raised = fdatasyncs_of(&place, "wal/fence");
-    let puts = put_until(&traced, "v", || {
-        raised = wait_for("the durability record was not synced", || {
-            Some(fdatasyncs_of(&place, "wal/fence")).filter(|now| *now > raised)
-        });
-        raised + 1 >= FROM as usize
-    });
-    // The record is synced within 50 ms or at shutdown. If it lagged for the previous put, it is synced before the response.
+    let puts = put_until(&traced, "v", || fdatasyncs_of(&place, "wal/fence") + 1 >= FROM as usize);
+    // The record of this put is synced at shutdown, or earlier on a slow machine.
     let last = traced.request(&format!("PUT /k{puts}?timeout=60s"), "v");
     let acknowledged = puts + usize::from(last.is_some_and(|response| response.starts_with("HTTP/1.1 2")));
     check_failed_shutdown_sync(

@@ -147,6 +147,8 @@ data:
         role=join
         read_claim
         read_record && read_replicas || { pause "waiting for the Kubernetes API"; return 1; }
+        [[ $recorded != claimed-by-* || $recorded == "$claim" ]] ||
+            log "a lost volume was creating the cluster. If no pod has data, delete the key cluster-id in $state, then delete this pod"
         [[ ${recorded:-$claim} == "$claim" ]] || { log "cluster $recorded exists, so this pod joins it. See docs/kubernetes.md if a majority has lost its volumes"; return 0; }
         for ((other = 1; other < replicas; other++)); do
             headers=$(curl -fsS -m 2 --noproxy '*' -D - -o /dev/null "http://$SET_NAME-$other.$DOMAIN:3381/livez" 2>/dev/null) || silent+=" $SET_NAME-$other"
@@ -255,7 +257,7 @@ spec:
       labels:
         app: metcd
       annotations:
-        checksum/config: 4ca4c0cd75a4dc0dcf5e26cd0101fc3ecce018e5e6ad19ef39ad258d48ed7753
+        checksum/config: 4a7e4f85b1990768d538c50fa00bd3f6f5f921b2a9286d26ef00fff4044736ee
     spec:
       serviceAccountName: metcd
       terminationGracePeriodSeconds: 90

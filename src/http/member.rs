@@ -212,7 +212,7 @@ pub(super) fn new_member(add: AddJson) -> Result<NewMember, ApiError> {
         None => None,
         Some(digits) => Some(decimal(digits.as_bytes()).ok_or_else(|| invalid("`incarnation` must be decimal digits".to_owned()))?),
     };
-    if add.witness && incarnation.is_none() {
+    if add.witness && incarnation.unwrap_or(0) == 0 {
         return Err(invalid(
             "only a witness can set `witness`: start it with `metcd witness --join URL`".to_owned(),
         ));

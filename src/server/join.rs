@@ -310,7 +310,9 @@ async fn register_at(
             return Ok(Err(problem.detail));
         }
         Err(ClientError::Refused(problem)) if problem.status == 400 && problem.detail.contains("`witness`") => {
-            return Ok(Err("this member does not support witnesses: upgrade every member to 0.2.0".to_owned()));
+            return Ok(Err(
+                "this member does not support witnesses: upgrade every member to 0.2.0".to_owned()
+            ));
         }
         Err(error) => return rejection(url, error),
     };

@@ -1,7 +1,7 @@
 //! The settings of a witness.
 
 use super::ServerError;
-use crate::config::{Config, StoreBackend};
+use crate::config::{Config, StoreBackend, WalEngine};
 use crate::datadir::DataDir;
 use crate::state::level::THIRD;
 
@@ -14,6 +14,8 @@ const MIN_MEMBERS: usize = 3;
 pub(super) fn adapt(mut config: Config) -> Config {
     if config.node.witness {
         config.store.backend = StoreBackend::Memory;
+        // sled needs up to 20 MB of additional memory under load.
+        config.wal.engine = WalEngine::RaftEngine;
         config.raft.keep_entries = config.raft.keep_entries.max(KEEP_ENTRIES);
     }
     config

@@ -69,7 +69,8 @@ impl World {
                 name: Some(self.machines[slot].name.clone()),
                 voter: true,
                 incarnation: Some(self.machines[slot].incarnation),
-                witness: false,
+                // A witness that was lost before it published its role needs an operator, which is not simulated.
+                witness: reader.members().iter().any(|member| member.id == old as u64 + 1 && member.witness),
             }));
         }
     }

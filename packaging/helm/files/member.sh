@@ -93,6 +93,8 @@ choose_role() {
     role=join
     read_claim
     read_record && read_replicas || { pause "waiting for the Kubernetes API"; return 1; }
+    [[ $recorded != claimed-by-* || $recorded == "$claim" ]] ||
+        log "a lost volume was creating the cluster. If no pod has data, delete the key cluster-id in $state, then delete this pod"
     [[ ${recorded:-$claim} == "$claim" ]] || { log "cluster $recorded exists, so this pod joins it. See docs/kubernetes.md if a majority has lost its volumes"; return 0; }
     for ((other = 1; other < replicas; other++)); do
         headers=$(curl -fsS -m 2 --noproxy '*' -D - -o /dev/null "http://$SET_NAME-$other.$DOMAIN:3381/livez" 2>/dev/null) || silent+=" $SET_NAME-$other"

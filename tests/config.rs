@@ -523,6 +523,7 @@ const OTHER: &[(&str, &str)] = &[
     ("node.data_dir", PATH),
     ("node.witness", "true"),
     ("cluster.replace_lost_members", "true"),
+    ("raft.batch_delay", "1ms"),
     ("backup.url", "s3://bucket/prefix"),
     ("backup.key_file", "other"),
     ("backup.max_lag", "3s"),

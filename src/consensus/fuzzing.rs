@@ -86,6 +86,7 @@ fn initial_member() -> Option<Consensus> {
         witness: false,
         linger_ticks: 100,
         max_unapplied_bytes: 64 << 20,
+        batch_delay_ms: 0,
     };
     let logger = slog::Logger::root(slog::Discard, slog::o!());
     Consensus::start(options, image, applied, 0, &logger).ok()

@@ -29,6 +29,8 @@ pub struct Options {
     /// Maximum size of unapplied entries in memory. Above the limit, a follower drops appends and a leader stops proposing until the state
     /// machine catches up.
     pub max_unapplied_bytes: usize,
+    /// Maximum time for which a command waits for a larger batch.
+    pub batch_delay_ms: u64,
     /// Seed of the election timeouts.
     pub seed: u64,
     /// This member is a witness.

@@ -12,6 +12,7 @@
 //!   repeated context.
 
 mod announce;
+mod batching;
 pub(crate) mod fuzzing;
 mod io;
 mod leader_crash;
@@ -22,6 +23,7 @@ pub mod proposals;
 mod reads;
 mod ready;
 mod status;
+mod unsynced;
 pub mod validate;
 mod witness;
 
@@ -102,13 +104,16 @@ pub struct Consensus {
     /// Number of the Ready that committed a configuration change. Committed entries are held in `gated` until that Ready is durable.
     conf_gate: Option<u64>,
     gated: Vec<Entry>,
-    /// Last committed index taken from Raft for the state machine.
+    /// Last index that was taken for the state machine.
     handed_index: u64,
+    /// Last committed index that Raft returned. It lags behind `handed_index` after [`take_unsynced`](Self::take_unsynced).
+    returned_index: u64,
     /// Applied index of the state machine. It is reported to Raft once the log is durable up to that index.
     applied_index: u64,
     /// Last applied cluster time. `leader_clock` is (term, cluster time, local time) at the leader's first applied entry of the term.
     cluster_time_ms: u64,
     leader_clock: Option<(u64, u64, u64)>,
+    batching: batching::Batching,
     announcements: announce::Announcements,
     leaving: leaving::Leaving,
     suspicion: Option<leader_crash::Suspicion>,
@@ -185,9 +190,11 @@ impl Consensus {
             conf_gate: None,
             gated: Vec::new(),
             handed_index: applied.index,
+            returned_index: applied.index,
             applied_index: applied.index,
             cluster_time_ms,
             leader_clock: None,
+            batching: batching::Batching::default(),
             announcements: announce::Announcements::default(),
             leaving: leaving::Leaving::default(),
             suspicion: None,
@@ -236,7 +243,11 @@ impl Consensus {
             Input::RemovalNotice => self.handle_removal_notice(),
             Input::RefreshWitnesses => self.refresh_witnesses(),
             Input::Announce => self.announce_to_all(),
-            Input::TransferLeader(to) => self.node.transfer_leader(to),
+            Input::TransferLeader(to) => {
+                // Raft drops proposals during a transfer.
+                self.propose_forwarded();
+                self.node.transfer_leader(to);
+            }
             Input::Campaign => {
                 if let Err(error) = self.node.campaign() {
                     tracing::debug!(%error, "failed to start an election");
@@ -259,7 +270,9 @@ impl Consensus {
 
     /// Queues a proposal and returns its sequence number.
     pub fn propose(&mut self, proposal: Proposal) -> u64 {
-        self.proposals.add(proposal, self.tick)
+        let seq = self.proposals.add(proposal, self.tick);
+        self.count_concurrent();
+        seq
     }
 
     /// Proposes a configuration change on the leader. Fails if another change is pending, because Raft would silently drop the new one
@@ -380,7 +393,7 @@ impl Consensus {
         self.announce_to_all();
         self.replicate_to_departing();
         self.tick_witnesses();
-        let settled = self.applied_index.min(self.node.raft.raft_log.persisted);
+        let settled = self.applied_index.min(self.returned_index);
         let max_bytes = if self.options.witness {
             MAX_WITNESS_CACHED_BYTES
         } else {
@@ -404,7 +417,7 @@ impl Consensus {
         self.node.raft.leader_id != raft::INVALID_ID && self.node.raft.apply_to_current_term()
     }
 
-    fn handle_message(&mut self, mut message: Message) {
+    fn handle_message(&mut self, message: Message) {
         if self.has_lost_log {
             return;
         }
@@ -434,18 +447,12 @@ impl Consensus {
         if brings_entries && self.is_apply_behind() {
             return;
         }
-        if message.get_msg_type() == MessageType::MsgPropose {
-            if self.is_leading_witness() {
-                // The proposer retries in the next term.
-                return;
-            }
-            self.stamp_entries(&mut message);
-        }
         let (kind, from) = (message.get_msg_type(), message.from);
-        match self.node.step(message) {
-            Ok(()) if kind == MessageType::MsgPropose => self.announcements.forwarded(from, self.node.raft.raft_log.last_index()),
-            Ok(()) => {}
-            Err(error) => tracing::debug!(%error, ?kind, "failed to step a Raft message"),
+        if kind == MessageType::MsgPropose {
+            return self.queue_forwarded(message);
+        }
+        if let Err(error) = self.node.step(message) {
+            tracing::debug!(%error, ?kind, "failed to step a Raft message");
         }
         self.follow_witness(from, kind);
     }
@@ -527,27 +534,6 @@ impl Consensus {
     /// unapplied.
     fn is_apply_behind(&self) -> bool {
         self.node.store().cached_bytes() > MAX_CACHED_BYTES + self.options.max_unapplied_bytes
-    }
-
-    fn propose_queued(&mut self) {
-        if self.is_leader() && (self.is_apply_behind() || self.options.witness) {
-            return;
-        }
-        if !self.proposals.has_queued() || self.node.raft.leader_id == raft::INVALID_ID || self.node.raft.lead_transferee.is_some() {
-            return;
-        }
-        let term = self.node.raft.term;
-        // Only the leader delays proposals for batching. A follower's entries are separate messages and already have a higher latency.
-        if self.is_leader() && self.proposals.is_batching(self.tick) {
-            return;
-        }
-        while let Some((data, seqs)) = self.proposals.pack(MAX_ENTRY_BYTES, term, self.tick) {
-            let context = self.context().to_vec();
-            if self.node.propose(context, data).is_err() {
-                self.proposals.dropped(&seqs);
-                return;
-            }
-        }
     }
 
     /// Whether a ReadIndex round can start immediately. If so, the caller submits all waiting reads as one batch.

@@ -121,6 +121,13 @@ struct Pending {
     handed: Option<(u64, u64)>,
 }
 
+impl Pending {
+    /// The caller holds the gate until it has the result. It can get the result before the command is settled.
+    fn is_awaited(&self) -> bool {
+        Arc::strong_count(&self.gate) > 1
+    }
+}
+
 /// The table of pending proposals.
 #[derive(Debug)]
 pub struct Proposals {
@@ -202,7 +209,22 @@ impl Proposals {
     /// extra append, sync and response. An old in-flight entry may be lost and causes no delay.
     pub fn is_batching(&self, tick: u64) -> bool {
         let is_fresh = |(_, since): &(u64, u64)| tick.saturating_sub(*since) < MAX_BATCHING_TICKS;
-        self.queued_bytes < MIN_BATCH_BYTES && self.entries.iter().any(is_fresh)
+        !self.has_large_batch() && self.entries.iter().any(is_fresh)
+    }
+
+    /// Whether the queued commands are large enough to be proposed immediately.
+    pub fn has_large_batch(&self) -> bool {
+        self.queued_bytes >= MIN_BATCH_BYTES
+    }
+
+    /// Whether a caller waits for the result of the command.
+    pub fn is_awaited(&self, seq: u64) -> bool {
+        self.pending.get(&seq).is_some_and(Pending::is_awaited)
+    }
+
+    /// Counts the commands whose callers wait, among the newest `max` commands.
+    pub fn count_awaited(&self, max: usize) -> usize {
+        self.pending.values().rev().take(max).filter(|pending| pending.is_awaited()).count()
     }
 
     /// Returns the number of pending proposals.
@@ -215,9 +237,9 @@ impl Proposals {
         self.pending.len() - self.queue.len()
     }
 
-    /// Whether any command is waiting to be proposed.
-    pub fn has_queued(&self) -> bool {
-        !self.queue.is_empty()
+    /// Returns the number of commands that wait to be proposed.
+    pub fn queued(&self) -> usize {
+        self.queue.len()
     }
 
     /// Removes expired and cancelled proposals and returns their sequence numbers.
@@ -456,7 +478,7 @@ mod tests {
         assert!(proposals.expire(9).is_empty());
         assert_eq!(proposals.expire(10), [1]);
         proposals.requeue(2, 30, 20);
-        assert!(!proposals.has_queued());
+        assert_eq!(proposals.queued(), 0);
     }
 
     #[test]

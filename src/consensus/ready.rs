@@ -1,7 +1,7 @@
 //! Processing of Raft's Ready. Safety depends on the order of the steps, so they are kept in one function.
 
 use raft::Storage;
-use raft::eraftpb::HardState;
+use raft::eraftpb::{HardState, Message, MessageType};
 
 use super::{Consensus, Persist};
 use crate::wal::LogStart;
@@ -30,7 +30,9 @@ impl Consensus {
         }
 
         // These entries are already durable: Raft returns committed entries only from the persisted part of the log.
-        let committed = ready.take_committed_entries();
+        let mut committed = ready.take_committed_entries();
+        self.returned_index = committed.last().map_or(self.returned_index, |entry| entry.index);
+        committed.retain(|entry| entry.index > self.handed_index);
         self.handed_index = committed.last().map_or(self.handed_index, |entry| entry.index);
         if self.conf_gate.is_some() {
             self.gated.extend(committed);
@@ -38,8 +40,11 @@ impl Consensus {
             self.effects.apply.extend(committed);
         }
 
-        let messages = ready.take_messages();
+        let mut messages = ready.take_messages();
         let mut held = ready.take_persisted_messages();
+        // raft-rs holds all messages of a follower until the sync. A forwarded request does not depend on the local log.
+        let is_request = |message: &mut Message| matches!(message.get_msg_type(), MessageType::MsgPropose | MessageType::MsgReadIndex);
+        messages.extend(held.extract_if(.., is_request));
         if moved {
             self.unsynced_vote_ready = Some(number);
         }
@@ -134,6 +139,7 @@ mod tests {
             max_message_bytes: 1 << 20,
             linger_ticks: 100,
             max_unapplied_bytes: 1 << 20,
+            batch_delay_ms: 0,
             seed: 7,
             witness: false,
         };

@@ -199,6 +199,7 @@ mod tests {
             witness: false,
             linger_ticks: 100,
             max_unapplied_bytes: 64 << 20,
+            batch_delay_ms: 0,
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let failed = Consensus::start(options, image, at(3, 3), 0, &logger).err();

@@ -61,6 +61,11 @@ struct MergedCommands {
     auth: Vec<AuthCommand>,
 }
 
+/// Whether the entry must be durable locally before it is applied. A restart could otherwise undo an authentication change.
+pub(super) fn needs_sync(entry: &Entry) -> bool {
+    changes_auth(entry, is_login_activity)
+}
+
 fn changes_auth(entry: &Entry, is_exempt: fn(&AuthCommand) -> bool) -> bool {
     // The state machine reports an entry that cannot be decoded.
     let commands = || AuthProbe::decode(&entry.data[..]).ok()?.commands;

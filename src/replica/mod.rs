@@ -71,6 +71,8 @@ pub struct Options {
     pub offer_ticks: u64,
     /// The store is crash-safe, so a checkpoint is a sync without a snapshot file.
     pub store_survives_crashes: bool,
+    /// Committed entries can be applied before the local sync, because the store becomes durable only through a checkpoint.
+    pub applies_unsynced: bool,
     /// `history.retain`, in milliseconds.
     pub retain_history_ms: u64,
     /// `history.retain_revisions`
@@ -282,7 +284,7 @@ impl<F> Replica<F> {
             Event::View {
                 view,
                 for_checkpoint: true,
-            } => self.write_checkpoint(view),
+            } => self.queue_checkpoint(view),
             Event::View {
                 view,
                 for_checkpoint: false,
@@ -331,7 +333,7 @@ impl<F> Replica<F> {
         let Effects {
             messages,
             persist,
-            apply,
+            mut apply,
             reads,
             fetch,
             snapshot_wanted,
@@ -345,6 +347,9 @@ impl<F> Replica<F> {
             let barrier = AuthBarrier::appended(&unit.entries).filter(|_| !mutant!(NoAuthBarrierAtAppend));
             self.jobs.extend(barrier.map(Job::SetAuthBarrier));
             self.persist(unit);
+        }
+        if self.options.applies_unsynced {
+            apply.extend(self.core.take_unsynced(auth_barrier::needs_sync));
         }
         if !apply.is_empty() {
             self.jobs.push(Job::Apply(ApplyJob::Entries(apply)));
@@ -365,6 +370,7 @@ impl<F> Replica<F> {
         if !expired.is_empty() {
             self.jobs.push(Job::Expire(expired));
         }
+        self.write_synced_checkpoint();
         self.drop_ignored_snapshot();
         self.follow_leadership();
         jobs.append(&mut self.jobs);
@@ -384,6 +390,11 @@ impl<F> Replica<F> {
     /// is sent soon.
     pub fn is_commit_unannounced(&self) -> bool {
         self.is_commit_unannounced
+    }
+
+    /// Returns the time at which [`drain`](Self::drain) must be called for commands that wait for a larger batch.
+    pub fn batch_deadline_ms(&self) -> Option<u64> {
+        self.core.batch_deadline_ms()
     }
 
     /// Returns the leader if its heartbeat is overdue. The caller tries to connect to it, and reports [`Event::ConnectionRefused`].

@@ -37,6 +37,8 @@ pub(super) struct Snapshots<F> {
     /// A snapshot that was passed to Raft, which can accept or ignore it.
     received: Option<(LogStart, F)>,
     installing: Option<Installing>,
+    /// A view for a checkpoint that waits until the log is durable up to its index.
+    unsynced_view: Option<Box<SnapshotView>>,
     /// Index of the last checkpoint.
     durable_index: u64,
     log_size: LogSize,
@@ -51,6 +53,7 @@ impl<F> Snapshots<F> {
             arrived: None,
             received: None,
             installing: None,
+            unsynced_view: None,
             durable_index,
             log_size,
             schedule: CheckpointSchedule::new(snapshot_entries, state_bytes),
@@ -222,6 +225,9 @@ impl<F> Replica<F> {
         };
         // The offered view belongs to the replaced state and is no longer readable.
         self.withdraw_offer();
+        if self.snapshots.unsynced_view.take().is_some() {
+            self.snapshots.schedule.end(None, self.now_ms);
+        }
         self.snapshots.durable_index = start.index;
         self.snapshots.log_size.forget(start.index);
         // Older snapshots are obsolete and use disk space that the next snapshot needs.
@@ -269,9 +275,19 @@ impl<F> Replica<F> {
         }
     }
 
+    pub(super) fn queue_checkpoint(&mut self, view: Box<SnapshotView>) {
+        self.snapshots.unsynced_view = Some(view);
+    }
+
+    /// Writes the queued checkpoint once the log is durable up to its index (rule 7).
+    ///
     /// Skips the checkpoint if the removal of this member has raised the feature level above its own. The member could not restart from
     /// such a snapshot, and the old configuration may still need its vote.
-    pub(super) fn write_checkpoint(&mut self, view: Box<SnapshotView>) {
+    pub(super) fn write_synced_checkpoint(&mut self) {
+        let is_synced = |view: &mut Box<SnapshotView>| view.applied.index <= self.core.view().persisted_index;
+        let Some(view) = self.snapshots.unsynced_view.take_if(is_synced) else {
+            return;
+        };
         if self.reader.feature_level() > self.options.feature_level && self.reader.removed().contains(&self.options.id) {
             return self.handle_checkpoint(None);
         }
@@ -322,6 +338,8 @@ mod tests {
     use crate::consensus::{self, Consensus, LogImage};
     use crate::datadir::advertised::{Advertised, AdvertisedInfo};
     use crate::replica::{ApplyProgress, Event, Options};
+    use crate::state::auth::command::AuthCommand;
+    use crate::state::command::{Body, Command, EntryPayload};
     use crate::state::{self, State};
     use crate::store::MemoryStore;
     use crate::wal::Recovered;
@@ -359,6 +377,7 @@ mod tests {
             max_message_bytes: 1 << 20,
             linger_ticks: 100,
             max_unapplied_bytes: 1 << 20,
+            batch_delay_ms: 0,
             seed: 1,
             witness: false,
         };
@@ -376,6 +395,7 @@ mod tests {
             keep_entries: 0,
             offer_ticks: 100,
             store_survives_crashes: false,
+            applies_unsynced: true,
             retain_history_ms: 1_000,
             retain_revisions: 1_000,
             retain_idempotency_ms: 1_000,
@@ -453,5 +473,76 @@ mod tests {
             ..ApplyProgress::default()
         }));
         assert_eq!(for_the_state(&mut replica), ["snapshot 5"]);
+    }
+
+    fn drain(replica: &mut Replica<&'static str>) -> Vec<Job<&'static str>> {
+        let mut jobs = Vec::new();
+        replica.drain(&mut jobs);
+        jobs
+    }
+
+    /// Sends a committed entry that follows `index`.
+    fn append(replica: &mut Replica<&'static str>, index: u64, data: Vec<u8>) {
+        let mut append = from_leader(MessageType::MsgAppend);
+        (append.index, append.log_term, append.commit) = (index, index.min(2), index + 1);
+        append.mut_entries().push(Entry {
+            index: index + 1,
+            term: 2,
+            data: data.into(),
+            ..Entry::default()
+        });
+        replica.step(Event::Message(append));
+    }
+
+    /// A follower that has synced its term and entry 2.
+    fn synced_follower() -> Replica<&'static str> {
+        let mut replica = follower();
+        append(&mut replica, 1, Vec::new());
+        assert_eq!(for_the_state(&mut replica), ["entry 2"]);
+        replica
+    }
+
+    fn finish_syncs(replica: &mut Replica<&'static str>, jobs: &[Job<&'static str>]) {
+        for job in jobs {
+            if let Job::Log(LogJob::Persist(unit)) = job {
+                replica.step(Event::Persisted(unit.number));
+            }
+        }
+    }
+
+    #[test]
+    fn rule_7_checkpoint_waits_for_the_sync_of_its_entries() {
+        let mut replica = synced_follower();
+        append(&mut replica, 2, Vec::new());
+        let jobs = drain(&mut replica);
+        assert!(jobs.iter().any(|job| matches!(job, Job::Apply(ApplyJob::Entries(_)))));
+        let mut view = Box::new(State::open(Arc::new(MemoryStore::new())).unwrap().snapshot_view());
+        view.applied.index = 3;
+        replica.step(Event::View {
+            view,
+            for_checkpoint: true,
+        });
+        let is_checkpoint = |job: &Job<&str>| matches!(job, Job::Checkpoint(CheckpointJob::Make(_)));
+        assert!(!drain(&mut replica).iter().any(is_checkpoint));
+        finish_syncs(&mut replica, &jobs);
+        assert!(drain(&mut replica).iter().any(is_checkpoint));
+    }
+
+    #[test]
+    fn rule_31_authentication_change_is_applied_only_after_its_sync() {
+        let command = Command {
+            body: Some(Body::Auth(AuthCommand::default())),
+            ..Command::default()
+        };
+        let payload = EntryPayload {
+            commands: vec![command],
+            ..EntryPayload::default()
+        };
+        let mut replica = synced_follower();
+        append(&mut replica, 2, prost::Message::encode_to_vec(&payload));
+        let jobs = drain(&mut replica);
+        assert!(!jobs.iter().any(|job| matches!(job, Job::Apply(_))));
+        finish_syncs(&mut replica, &jobs);
+        assert_eq!(for_the_state(&mut replica), ["entry 3"]);
     }
 }

@@ -241,7 +241,12 @@ impl Runtime {
         let mut timer = pin!(tokio::time::sleep_until(self.next_tick.into()));
         loop {
             self.perform();
-            let wake_at = self.announce_at.map_or(self.next_tick, |at| at.min(self.next_tick)).into();
+            let batch_at = self.replica.batch_deadline_ms().map(|at_ms| self.shared.clock.moment_of(at_ms));
+            let wake_at = [self.announce_at, batch_at]
+                .into_iter()
+                .flatten()
+                .fold(self.next_tick, Instant::min)
+                .into();
             if timer.deadline() != wake_at {
                 timer.as_mut().reset(wake_at);
             }
@@ -252,7 +257,7 @@ impl Runtime {
                     },
                     None => return self.stop(),
                 },
-                () = &mut timer => {}
+                () = &mut timer => self.replica.set_now(self.shared.clock.now_ms()),
             }
             self.make_ticks();
         }
@@ -515,8 +520,8 @@ impl Runtime {
         }
     }
 
-    /// Stops the member if the log or the store hangs. A leader with a hung disk would keep sending heartbeats without completing requests,
-    /// because it applies only locally durable entries. The writers of sled 0.34.7 can also deadlock on a healthy disk.
+    /// Stops the member if the log or the store hangs. A leader with a hung disk would keep sending heartbeats, and its requests would
+    /// eventually stall. The writers of sled 0.34.7 can also deadlock on a healthy disk.
     fn check_threads(&mut self) {
         let (shared, metrics) = (&self.shared, &self.shared.metrics);
         let threads = [

@@ -186,6 +186,7 @@ fn replica_options(tick: Duration) -> replica::Options {
         keep_entries: 0,
         offer_ticks: 100,
         store_survives_crashes: false,
+        applies_unsynced: true,
         retain_history_ms: 3_600_000,
         retain_revisions: 1_000_000,
         retain_idempotency_ms: 600_000,
@@ -221,6 +222,7 @@ fn start_among(initial_members: &[u64], hang_timeout: Duration) -> Member {
         max_message_bytes: 1 << 20,
         linger_ticks: 100,
         max_unapplied_bytes: 1 << 20,
+        batch_delay_ms: 0,
         seed: 1,
         witness: false,
     };

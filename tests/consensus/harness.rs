@@ -17,6 +17,7 @@ use raft::eraftpb::{Message, MessageType};
 pub const ELECTION_TICKS: u64 = 10;
 pub const HEARTBEAT_TICKS: u64 = 1;
 pub const LINGER_TICKS: u64 = 100;
+pub const BATCH_DELAY_MS: u64 = 5;
 pub const MAX_UNAPPLIED_BYTES: usize = 4 << 20;
 
 /// Maximum number of message rounds in one `settle` call, to detect a livelock.
@@ -44,6 +45,10 @@ pub struct Member {
     pub holds_syncs: bool,
     /// Blocks the state machine.
     pub holds_applies: bool,
+    /// Applies committed entries before their sync.
+    pub applies_unsynced: bool,
+    /// The gates that the callers of pending commands hold.
+    pub callers: BTreeMap<u64, Arc<Gate>>,
 }
 
 pub struct Cluster {
@@ -54,6 +59,7 @@ pub struct Cluster {
     cut: BTreeSet<(u64, u64)>,
     initial_conf: ConfState,
     next_boot: u64,
+    now_ms: u64,
 }
 
 pub fn options(id: u64, boot: u64) -> Options {
@@ -66,6 +72,7 @@ pub fn options(id: u64, boot: u64) -> Options {
         max_message_bytes: 1 << 20,
         linger_ticks: LINGER_TICKS,
         max_unapplied_bytes: MAX_UNAPPLIED_BYTES,
+        batch_delay_ms: BATCH_DELAY_MS,
         seed: id,
         witness: false,
     }
@@ -139,6 +146,7 @@ impl Cluster {
             cut: BTreeSet::new(),
             initial_conf: ConfState::from((voters.to_vec(), Vec::new())),
             next_boot: 0,
+            now_ms: 0,
         };
         for &id in voters {
             cluster.start(id, bootstrap_disk());
@@ -174,6 +182,8 @@ impl Cluster {
             applied: Vec::new(),
             holds_syncs: false,
             holds_applies: false,
+            applies_unsynced: false,
+            callers: BTreeMap::new(),
         };
         self.members.insert(id, member);
     }
@@ -219,8 +229,17 @@ impl Cluster {
             for member in self.members.values_mut() {
                 member.core.step(Input::Tick);
             }
-            self.settle();
+            self.pass_ms(BATCH_DELAY_MS);
         }
+    }
+
+    /// Advances the clocks of all members without a tick.
+    pub fn pass_ms(&mut self, ms: u64) {
+        self.now_ms += ms;
+        for member in self.members.values_mut() {
+            member.core.set_now(self.now_ms);
+        }
+        self.settle();
     }
 
     /// Ticks until one of the candidates is the leader.
@@ -242,8 +261,15 @@ impl Cluster {
         self.propose_bytes(id, 1)
     }
 
-    /// Proposes a command of the given size.
+    /// Proposes a command of the given size, and waits for the batch delay.
     pub fn propose_bytes(&mut self, id: u64, bytes: usize) -> u64 {
+        let seq = self.queue(id, bytes);
+        self.pass_ms(BATCH_DELAY_MS);
+        seq
+    }
+
+    /// Proposes a command without advancing the clocks.
+    pub fn queue(&mut self, id: u64, bytes: usize) -> u64 {
         let delete = Delete {
             key: vec![0; bytes].into(),
             ..Delete::default()
@@ -252,8 +278,10 @@ impl Cluster {
             body: Some(Body::Delete(delete)),
             ..Command::default()
         };
-        let proposal = Proposal::new(&command, 1, Arc::new(Gate::default()), 1_000).expect("feature level 1 is enough");
+        let gate = Arc::new(Gate::default());
+        let proposal = Proposal::new(&command, 1, gate.clone(), 1_000).expect("feature level 1 is enough");
         let seq = self.member(id).core.propose(proposal);
+        self.member(id).callers.insert(seq, gate);
         self.settle();
         seq
     }
@@ -303,10 +331,13 @@ impl Cluster {
         let Effects {
             messages,
             persist,
-            apply,
+            mut apply,
             fetch,
             ..
         } = member.core.drain();
+        if member.applies_unsynced {
+            apply.extend(member.core.take_unsynced(|_| false));
+        }
         let mut has_worked = !messages.is_empty() || !persist.is_empty() || !apply.is_empty() || !fetch.is_empty();
         self.sent.extend(messages.iter().cloned());
         self.wire.extend(messages);
@@ -363,6 +394,7 @@ impl Member {
                 let change = ConfChangeV2::parse_from_bytes(&entry.data).expect("a change");
                 self.core.apply_conf_change(&change).expect("Raft accepts a committed change");
             }
+            self.callers.retain(|seq, _| !settled.contains(seq));
             let index = entry.index;
             self.applied.push(entry);
             self.core.step(Input::Applied {

@@ -5,11 +5,13 @@ mod harness;
 
 mod acknowledgements_wait_for_the_sync;
 mod backpressure;
+mod batching;
 mod configuration_changes_at_apply;
 mod joint_consensus;
 mod leader_crash;
 mod member_removal;
 mod one_change_at_a_time;
 mod pre_vote;
+mod slow_disk;
 mod snapshot_install;
 mod startup_checks;

@@ -125,6 +125,14 @@ impl Process {
         while self.failed.is_none() && self.replica.can_begin_read() && (!self.gathering.is_empty() || self.replica.wants_read()) {
             self.perform_once(world);
         }
+        let deadline_ms = self.replica.batch_deadline_ms();
+        if std::mem::replace(&mut self.batch_deadline_ms, deadline_ms) != deadline_ms
+            && let Some(deadline_ms) = deadline_ms
+        {
+            // The clock of the machine can be slower than the virtual time.
+            let at = world.now + (deadline_ms.saturating_sub(self.now_ms(world)) + 1) * MS * 6 / 5;
+            world.schedule(at, self.event(|slot, boot| Event::Wake { slot, boot }));
+        }
     }
 
     fn perform_once(&mut self, world: &mut World) {

@@ -70,6 +70,8 @@ pub struct Process {
 
     inbox: VecDeque<Input>,
     is_wake_due: bool,
+    /// The batch deadline for which a wake-up is scheduled.
+    batch_deadline_ms: Option<u64>,
     log_jobs: VecDeque<LogJob>,
     /// Batch number to report when the running sync completes.
     syncing: Option<u64>,

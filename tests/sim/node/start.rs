@@ -114,6 +114,7 @@ impl Process {
             max_message_bytes: plan.max_message_bytes,
             linger_ticks: LINGER_TICKS,
             max_unapplied_bytes: 1 << 20,
+            batch_delay_ms: plan.batch_delay_ms,
             seed: seed ^ machine.incarnation ^ machine.boot,
             witness: machine.is_witness,
         };
@@ -138,6 +139,7 @@ impl Process {
             },
             offer_ticks: OFFER_TICKS,
             store_survives_crashes: false,
+            applies_unsynced: plan.applies_unsynced,
             retain_history_ms: 3_600_000,
             retain_revisions: plan.retain_revisions,
             retain_idempotency_ms: plan.idempotency_retain_ms,
@@ -166,6 +168,7 @@ impl Process {
             steady: SteadyClock::new(machine.clock.now_ms(now), TICK / MS),
             inbox: VecDeque::new(),
             is_wake_due: false,
+            batch_deadline_ms: None,
             log_jobs: VecDeque::new(),
             syncing: None,
             unsynced: Vec::new(),

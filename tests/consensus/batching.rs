@@ -1,0 +1,107 @@
+//! Concurrent commands share a batch, and a single client never waits.
+
+use metcd::consensus::Input;
+use raft::eraftpb::MessageType;
+
+use crate::harness::{BATCH_DELAY_MS, Cluster};
+
+fn applied(cluster: &mut Cluster, id: u64) -> usize {
+    cluster.member(id).applied.len()
+}
+
+/// Proposes a second command on member `id` while its first command is in flight. The second command then waits for a third.
+fn overlap(id: u64) -> (Cluster, usize) {
+    let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
+    let before = applied(&mut cluster, id);
+    cluster.member(id).holds_applies = true;
+    cluster.queue(id, 1);
+    cluster.queue(id, 1);
+    cluster.member(id).holds_applies = false;
+    cluster.settle();
+    assert_eq!(applied(&mut cluster, id), before + 1);
+    (cluster, before + 1)
+}
+
+#[test]
+fn single_client_never_waits() {
+    let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
+    for id in [1, 1, 2, 2, 3, 1] {
+        cluster.queue(id, 1);
+        assert_eq!(cluster.member(id).core.proposals_pending(), 0);
+    }
+}
+
+#[test]
+fn single_client_that_is_faster_than_the_report_of_apply_does_not_wait() {
+    for id in [1, 2] {
+        let mut cluster = Cluster::led_by(1, &[1, 2, 3]);
+        cluster.member(id).holds_applies = true;
+        cluster.queue(id, 1);
+        cluster.member(id).callers.clear();
+        cluster.queue(id, 1);
+        cluster.member(id).holds_applies = false;
+        cluster.settle();
+        assert_eq!(cluster.member(id).core.proposals_pending(), 0);
+    }
+}
+
+#[test]
+fn two_clients_share_an_entry_without_a_timer() {
+    for id in [1, 2] {
+        let (mut cluster, before) = overlap(id);
+        cluster.queue(id, 1);
+        assert_eq!(applied(&mut cluster, id), before + 1);
+        assert_eq!(cluster.member(id).core.proposals_pending(), 0);
+    }
+}
+
+#[test]
+fn command_waits_at_most_the_batch_delay_for_a_client_that_has_left() {
+    for id in [1, 2] {
+        let (mut cluster, before) = overlap(id);
+        assert!(cluster.member(id).core.batch_deadline_ms().is_some());
+        cluster.pass_ms(BATCH_DELAY_MS);
+        assert_eq!(applied(&mut cluster, id), before + 1);
+        cluster.queue(id, 1);
+        assert_eq!(applied(&mut cluster, id), before + 2);
+    }
+}
+
+#[test]
+fn large_command_does_not_wait() {
+    let (mut cluster, _) = overlap(1);
+    cluster.queue(1, 1 << 19);
+    assert_eq!(cluster.member(1).core.proposals_pending(), 0);
+}
+
+#[test]
+fn forwarded_and_local_commands_share_an_append() {
+    let (mut cluster, before) = overlap(1);
+    cluster.sent.clear();
+    cluster.queue(2, 1);
+    assert_eq!(applied(&mut cluster, 1), before + 2);
+    let appends = cluster.sent_by(1, MessageType::MsgAppend);
+    let to_follower = appends.iter().filter(|append| append.to == 3 && !append.entries.is_empty());
+    assert_eq!(to_follower.map(|append| append.entries.len()).collect::<Vec<_>>(), [2]);
+}
+
+#[test]
+fn first_command_after_an_idle_period_does_not_wait() {
+    let (mut cluster, _) = overlap(1);
+    cluster.queue(1, 1);
+    cluster.pass_ms(BATCH_DELAY_MS + 1);
+    cluster.queue(1, 1);
+    assert_eq!(cluster.member(1).core.proposals_pending(), 0);
+}
+
+#[test]
+fn leadership_transfer_keeps_a_waiting_command_of_a_follower() {
+    let (mut cluster, _) = overlap(1);
+    cluster.queue(1, 1);
+    cluster.queue(2, 1);
+    assert_eq!(cluster.member(2).core.proposals_pending(), 1);
+    cluster.member(1).core.step(Input::TransferLeader(3));
+    cluster.settle();
+    assert!(cluster.member(3).core.is_leader());
+    assert_eq!(cluster.member(2).core.proposals_pending(), 0);
+}

@@ -1,11 +1,14 @@
 //! The feature level, permissions and growth of each command, declared once in `describe`.
 //!
-//! The patterns name every field, except in `of_auth`. A new command or field therefore does not compile until it is declared here. A field
-//! that affects the result needs a new level whenever it is not at its default.
+//! The patterns name every field. A new command or field therefore does not compile until it is declared here. A field that affects the
+//! result needs a new level whenever it is not at its default.
 
 use std::convert::Infallible;
 
-use super::auth_command::{AddBcrypt, AuthChange, AuthCommand, ChangePassword, CreateToken, PermissionType, PutUser};
+use super::auth_command::{
+    AddBcrypt, AuthChange, AuthCommand, CallerId, ChangePassword, CreateToken, DeleteNamed, Permission, PermissionType, PutRole, PutUser,
+    RoleNames,
+};
 use super::command::{
     Body, Command, Compact, Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, Evict, HashReport, Idempotency, KeySpan,
     LeaseExpire, LeaseGrant, LeaseRevoke, MemberRecord, MemberRole, MemberUpdate, MembershipChange, Put, RevisionJump, SortBy, Txn, TxnGet,
@@ -58,8 +61,12 @@ pub fn level(command: &Command) -> u32 {
         body,
     } = command;
     let mut highest = match caller {
-        Some(caller) if caller.is_certificate() => super::level::THIRD,
-        Some(_) => USERS,
+        Some(caller) if caller.is_certificate() => THIRD,
+        Some(CallerId {
+            user: _,
+            token: _,
+            is_local: _,
+        }) => USERS,
         None => FIRST,
     };
     if let Some(body) = body {
@@ -276,30 +283,65 @@ fn of_op<'a, E>(op: &'a TxnOp, report: &mut impl FnMut(Fact<'a>) -> Result<(), E
 
 /// Auth commands do not count as growth: they are small, and an operator must be able to log in to free space.
 fn of_auth<'a, E>(command: &'a AuthCommand, report: &mut impl FnMut(Fact<'a>) -> Result<(), E>) -> Result<(), E> {
-    match &command.change {
-        Some(
-            AuthChange::CreateToken(CreateToken { user, .. })
-            | AuthChange::ChangePassword(ChangePassword { user, .. })
-            | AuthChange::AddBcrypt(AddBcrypt { user, .. }),
-        ) => {
-            report(Fact::Needs(Need::Account(user)))?;
+    let AuthCommand { change } = command;
+    let root = Need::Role(BuiltIn::Root);
+    let (level, need) = match change {
+        None | Some(AuthChange::Enable(_)) => (USERS, root),
+        Some(AuthChange::PutUser(PutUser {
+            name: _,
+            roles: None | Some(RoleNames { names: _ }),
+            certificate: _,
+            must_exist: _,
+            conditions: _,
+            password: _,
+            bcrypt,
+        })) => (of_bcrypt(bcrypt), root),
+        Some(AuthChange::PutRole(PutRole {
+            name: _,
+            permissions,
+            conditions: _,
+        })) => (permissions.iter().map(of_permission).fold(USERS, u32::max), root),
+        Some(AuthChange::DeleteUser(delete) | AuthChange::DeleteRole(delete)) => {
+            let DeleteNamed { name: _, conditions: _ } = delete;
+            (USERS, root)
         }
-        Some(AuthChange::DeleteToken(id) | AuthChange::RenewToken(id)) => report(Fact::Needs(Need::Token(*id)))?,
+        Some(AuthChange::CreateToken(CreateToken {
+            user,
+            hash: _,
+            label: _,
+            ttl_ms: _,
+            is_login: _,
+            is_renewed: _,
+        })) => (USERS, Need::Account(user)),
+        Some(AuthChange::ChangePassword(ChangePassword {
+            user,
+            old: _,
+            password: _,
+            bcrypt,
+        })) => (of_bcrypt(bcrypt), Need::Account(user)),
+        Some(AuthChange::AddBcrypt(AddBcrypt {
+            user,
+            password: _,
+            bcrypt: _,
+        })) => (BCRYPT, Need::Account(user)),
+        Some(AuthChange::DeleteToken(id) | AuthChange::RenewToken(id)) => (USERS, Need::Token(*id)),
         Some(AuthChange::EndTokens(_) | AuthChange::Found(_)) => {
             report(Fact::Internal)?;
-            report(ROOT)?;
+            (USERS, root)
         }
-        Some(
-            AuthChange::Enable(_) | AuthChange::PutUser(_) | AuthChange::DeleteUser(_) | AuthChange::PutRole(_) | AuthChange::DeleteRole(_),
-        )
-        | None => report(ROOT)?,
-    }
-    let has_bcrypt = match &command.change {
-        Some(AuthChange::PutUser(PutUser { bcrypt, .. }) | AuthChange::ChangePassword(ChangePassword { bcrypt, .. })) => !bcrypt.is_empty(),
-        change => matches!(change, Some(AuthChange::AddBcrypt(_))),
     };
-    // All other fields exist since the first level with users.
-    report(Fact::Level(if has_bcrypt { BCRYPT } else { USERS }))
+    report(Fact::Needs(need))?;
+    report(Fact::Level(level))
+}
+
+fn of_bcrypt(hash: &str) -> u32 {
+    if hash.is_empty() { USERS } else { BCRYPT }
+}
+
+fn of_permission(permission @ Permission { access: _, span: _ }: &Permission) -> u32 {
+    match permission.access() {
+        PermissionType::Read | PermissionType::Write | PermissionType::ReadWrite => USERS,
+    }
 }
 
 /// Returns the lowest level that supports a membership change.

@@ -1,0 +1,92 @@
+//! The commands for leases, locks and elections.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use super::{Case, Stage};
+use crate::support::{Running, until};
+
+pub(super) const CASES: &[Case] = &[
+    (
+        "lease grant",
+        |stage| assert!(stage.ok(&["lease", "grant", "10m"]).trim().parse::<u64>().is_ok()),
+        |stage| stage.fails(2, &["lease", "grant", "soon"], "30s"),
+    ),
+    (
+        "lease list",
+        |stage| {
+            let id = stage.ok(&["lease", "grant", "10m"]);
+            assert!(stage.ok(&["lease", "list"]).contains(&id));
+        },
+        |stage| stage.fails_nowhere(&["lease", "list"]),
+    ),
+    (
+        "lease show",
+        |stage| {
+            let id = stage.ok(&["lease", "grant", "10m"]).trim().to_owned();
+            stage.ok(&["put", "leased", "1", "--lease", &id]);
+            let shown = stage.ok(&["lease", "show", &id]);
+            assert!(shown.contains("of 600 s\nleased\n"), "{shown}");
+        },
+        |stage| stage.fails(3, &["lease", "show", "9"], "not found"),
+    ),
+    ("lease keepalive", lease_keepalive, |stage| {
+        stage.fails(3, &["lease", "keepalive", "9"], "not found");
+    }),
+    (
+        "lease revoke",
+        |stage| {
+            let id = stage.ok(&["lease", "grant", "10m"]).trim().to_owned();
+            assert_eq!(stage.ok(&["lease", "revoke", &id]), format!("lease {id} revoked\n"));
+        },
+        |stage| stage.fails(3, &["lease", "revoke", "9"], "not found"),
+    ),
+    (
+        "lock",
+        |stage| {
+            let key = stage.ok(&["lock", "l", "--", "sh", "-c", "echo $METCD_LOCK_KEY"]);
+            assert!(key.starts_with("lock/l/"), "{key}");
+        },
+        |stage| {
+            let mut holder = stage.server().command();
+            let _holder = Running(holder.args(["lock", "held"]).stdout(Stdio::null()).spawn().unwrap());
+            until("the lock is held", || stage.ok(&["ls", "lock/held/", "--count"]) == "1\n");
+            stage.fails(3, &["lock", "held", "--wait", "300ms", "--", "true"], "held by process");
+        },
+    ),
+    (
+        "elect",
+        |stage| {
+            let key = stage.ok(&["elect", "e", "one", "--", "sh", "-c", "echo $METCD_LOCK_KEY"]);
+            assert!(key.starts_with("elect/e/"), "{key}");
+        },
+        |stage| stage.fails(3, &["elect", "e"], "no leader"),
+    ),
+];
+
+fn lease_keepalive(stage: &mut Stage) {
+    let id = stage.ok(&["lease", "grant", "10m"]).trim().to_owned();
+    assert_eq!(stage.ok(&["lease", "keepalive", &id]), format!("lease {id} renewed, TTL 600 s\n"));
+
+    let id = stage.ok(&["lease", "grant", "10s"]).trim().to_owned();
+    let begin = |ends: Stdio| {
+        let mut keepalive = stage.server().command();
+        let keepalive = keepalive.args(["lease", "keepalive", &id, "--forever"]);
+        let mut keepalive = Running(keepalive.stdout(Stdio::piped()).stderr(ends).spawn().unwrap());
+        let lines = BufReader::new(keepalive.0.stdout.take().unwrap()).lines();
+        (keepalive, lines.map(Result::unwrap))
+    };
+    // Five renewals take longer than the TTL.
+    let (mut keepalive, mut lines) = begin(Stdio::null());
+    for _ in 0..5 {
+        assert_eq!(lines.next().unwrap(), format!("lease {id} renewed, TTL 10 s"));
+    }
+    assert!(keepalive.0.try_wait().unwrap().is_none(), "the process must still run");
+    let (other, mut lines) = begin(Stdio::piped());
+    assert!(lines.next().is_some());
+    drop(other);
+    // Killing the second process does not affect the lease.
+    assert!(keepalive.0.try_wait().unwrap().is_none(), "the process must still run");
+    stage.ok(&["lease", "revoke", &id]);
+    assert_eq!(keepalive.end().code(), Some(3), "a revoked lease cannot be renewed");
+}

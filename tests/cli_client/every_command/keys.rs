@@ -1,0 +1,91 @@
+//! The commands for keys and their history.
+
+use super::{Case, FUTURE};
+
+pub(super) const CASES: &[Case] = &[
+    (
+        "put",
+        |stage| assert!(stage.ok(&["put", "put", "1"]).starts_with("revision ")),
+        |stage| stage.fails(3, &["put", "put", "2", "--if-absent"], ""),
+    ),
+    (
+        "get",
+        |stage| assert_eq!(stage.ok(&["get", "stage/a"]), "3"),
+        |stage| stage.fails(3, &["get", "missing"], "no such key"),
+    ),
+    (
+        "del",
+        |stage| {
+            stage.ok(&["put", "del", "1"]);
+            assert!(stage.ok(&["del", "del"]).starts_with("revision "));
+        },
+        |stage| stage.fails(3, &["del", "del"], "no such key"),
+    ),
+    (
+        "ls",
+        |stage| assert_eq!(stage.ok(&["ls", "stage/"]), "stage/a\n"),
+        |stage| stage.fails(1, &["ls", "--revision", FUTURE], "(future_revision)"),
+    ),
+    (
+        "watch",
+        |stage| {
+            let from = stage.revision.to_string();
+            let seen = stage.ok(&["watch", "stage/a", "--from-revision", &from, "--count", "1"]);
+            assert_eq!(seen, format!("{from}\tput\tstage/a\t3\n"));
+        },
+        |stage| stage.fails(1, &["watch", "stage/a", "--from-revision", "1"], "(compacted)"),
+    ),
+    (
+        "log",
+        |stage| {
+            let newest = stage.ok(&["log", "stage/a", "-n", "1"]);
+            let fields: Vec<&str> = newest.trim_end().split('\t').collect();
+            assert_eq!(
+                (fields[0], &fields[3..]),
+                (&*stage.revision.to_string(), &["put", "stage/a", "3"][..])
+            );
+            assert!(stage.ok(&["log", "--prefix", "stage/"]).starts_with(&newest));
+        },
+        |stage| stage.fails(3, &["log", "stage/a "], "no history for 'stage/a ' (did you mean stage/a?)"),
+    ),
+    (
+        "diff",
+        |stage| {
+            let before = (stage.revision - 1).to_string();
+            let shown = stage.ok(&["diff", "stage/a", &before]);
+            assert!(
+                shown.starts_with("--- stage/a (revision") && shown.contains("\n-2") && shown.contains("\n+3"),
+                "{shown}"
+            );
+        },
+        |stage| stage.fails(1, &["diff", "stage/a", "1"], "(compacted)"),
+    ),
+    (
+        "restore",
+        |stage| {
+            let old = stage.ok(&["put", "restored", "old"]);
+            stage.ok(&["del", "restored"]);
+            stage.ok(&["restore", "restored", "--revision", old.trim().trim_start_matches("revision ")]);
+            assert_eq!(stage.ok(&["get", "restored"]), "old");
+        },
+        |stage| {
+            stage.fails(
+                3,
+                &["restore", "/stage/a", "--revision", &stage.revision.to_string()],
+                "did you mean stage/a?",
+            )
+        },
+    ),
+    (
+        "txn",
+        |stage| {
+            let txn = r#"{"compare":[{"key":"stage/a","target":"value","op":"=","value":"3"}],"then":[{"get":{"key":"stage/a"}}]}"#;
+            let done = stage.ok(&["txn", txn]);
+            assert!(done.starts_with("revision ") && done.contains(r#""value":"3""#), "{done}");
+        },
+        |stage| {
+            let txn = r#"{"compare":[{"key":"stage/a","target":"value","op":"=","value":"4"}]}"#;
+            stage.fails(3, &["txn", txn], "comparison failed");
+        },
+    ),
+];

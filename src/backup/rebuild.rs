@@ -11,8 +11,8 @@ use super::{BackupError, Pace};
 use crate::recovery::replay;
 use crate::snapshot::{SnapshotError, SnapshotReader};
 use crate::state::command::Stamp;
-use crate::state::{Record, State, run_length};
-use crate::store::{KvStore as _, Scratch, WriteBatch};
+use crate::state::{State, run_length};
+use crate::store::{KvStore as _, Scratch};
 
 /// Records per step of the garbage collection in the scratch store.
 const GARBAGE_STEP: usize = 1000;
@@ -92,11 +92,7 @@ fn load(destination: &Destination, full: FullName, scratch: &Path, pace: &mut Pa
     .map_err(of_parts)?;
     let store = Scratch::create(scratch)?;
     while let Some(records) = reader.next_records().map_err(of_parts)? {
-        let mut batch = WriteBatch::default();
-        for Record { table, key, value } in records {
-            batch.put(table, key, value);
-        }
-        store.write(batch)?;
+        store.write(records.into())?;
         pace()?;
     }
     let rebuilt = Rebuilt {

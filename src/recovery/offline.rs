@@ -8,8 +8,8 @@ use super::{RecoveryError, start};
 use crate::config::{Config, StoreBackend};
 use crate::datadir::DataDir;
 use crate::snapshot::CHUNK_BYTES;
-use crate::state::{Record, State};
-use crate::store::{KvStore, Scratch, WriteBatch};
+use crate::state::State;
+use crate::store::{KvStore, Scratch};
 
 /// Size of one read from the log.
 const READ_BYTES: u64 = 4 << 20;
@@ -45,11 +45,7 @@ pub(super) fn latest_state(config: &Config, data_dir: &DataDir, scratch: &Path) 
 fn copy(state: &State, copy: Arc<dyn KvStore>) -> Result<State, RecoveryError> {
     let mut view = state.snapshot_view();
     while let Some(records) = view.next_records(CHUNK_BYTES)? {
-        let mut batch = WriteBatch::default();
-        for Record { table, key, value } in records {
-            batch.put(table, key, value);
-        }
-        copy.write(batch)?;
+        copy.write(records.into())?;
     }
     Ok(State::open(copy)?)
 }

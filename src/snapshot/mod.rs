@@ -29,7 +29,7 @@ pub use format::{CHUNK_BYTES, MAGIC, SnapshotMeta};
 pub use read::{SnapshotReader, open_reader, tally_file, verify, verify_file};
 pub use write::{RecordSource, SnapshotWriter, write_file, write_file_paced, write_file_with};
 
-use crate::state::{Record, StateError};
+use crate::state::StateError;
 use crate::store::{KvStore, StoreError, WriteBatch};
 
 /// Read-ahead of the reader thread in [`fill`].
@@ -120,11 +120,5 @@ pub fn fill(path: &Path, store: &dyn KvStore) -> Result<SnapshotMeta, SnapshotEr
 }
 
 fn next_batch(reader: &mut SnapshotReader<impl Read>) -> Result<Option<WriteBatch>, SnapshotError> {
-    let Some(records) = reader.next_records()? else { return Ok(None) };
-    let mut batch = WriteBatch::default();
-    batch.ops.reserve(records.len());
-    for Record { table, key, value } in records {
-        batch.put(table, key, value);
-    }
-    Ok(Some(batch))
+    Ok(reader.next_records()?.map(WriteBatch::from))
 }

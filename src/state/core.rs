@@ -8,7 +8,7 @@ use super::error::StateError;
 use super::log::auth_command::{AuthCommand, CallerId};
 use super::log::command::{MemberRecord, MemberRole, MembershipChange, Stamp};
 use super::log::level::is_whole;
-use super::log::outcome::{CommandError, Success};
+use super::log::outcome::{CommandError, CommandResult, Success};
 use super::tables::divergence::{Due, HASH_REPORT_INTERVAL, Reports};
 use super::tables::idempotency::IdempotencyTable;
 use super::tables::lease::Leases;
@@ -63,6 +63,15 @@ impl Core {
         if let Some(Stamp(stamp_ms)) = Stamp::decode(&entry.context) {
             self.meta.cluster_time_ms = self.meta.cluster_time_ms.max(stamp_ms);
             self.samples.note(self.meta.cluster_time_ms, self.meta.revision);
+        }
+    }
+
+    /// Returns the result of a command that was executed at the current revision.
+    pub(super) fn result(&self, result: Result<Success, CommandError>) -> CommandResult {
+        CommandResult {
+            revision: self.meta.revision,
+            replayed: false,
+            result,
         }
     }
 

@@ -41,7 +41,7 @@ use self::apply::{Batch, Gathered};
 use self::auth::AccountChange;
 use self::core::Core;
 pub use self::error::StateError;
-use self::log::command::{FEATURE_LEVEL, HashReport, MemberRecord, MemberRole, MembershipChange};
+use self::log::command::{FEATURE_LEVEL, HashReport, MemberRecord, MembershipChange};
 use self::log::outcome::{CommandError, CommandResult, ConflictCode, Success};
 pub use self::log::run::run_length;
 pub use self::log::{LogPosition, ProposalId, command, facts, level, outcome};
@@ -149,24 +149,11 @@ impl State {
         if self.core.meta.applied_index != 0 {
             return Err(StateError::Corrupt("cannot bootstrap a state that is not empty".into()));
         }
-        let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
-        voters.sort_unstable();
-        voters.dedup();
-        if voters.len() != members.len() || voters.first().is_none_or(|id| *id == 0) {
-            return Err(StateError::Corrupt("initial members need unique, nonzero IDs".into()));
-        }
+        let conf = ConfRecord::of_voters(members)?;
         let meta = &mut self.core.meta;
         (meta.applied_index, meta.applied_term, meta.cluster_id) = (1, 1, cluster_id);
-        meta.conf = ConfRecord {
-            voters,
-            ..ConfRecord::default()
-        };
-        for member in members {
-            self.core.members.insert(MemberRecord {
-                wanted_role: MemberRole::Voter as i32,
-                ..member.clone()
-            });
-        }
+        meta.conf = conf;
+        self.core.members.insert_voters(members);
         self.core.raise_feature_level();
         self.commit(Gathered::default(), None)
     }
@@ -348,12 +335,7 @@ impl State {
             boot: change.boot,
             seq: change.seq,
         };
-        let outcome = CommandResult {
-            revision: self.core.meta.revision,
-            replayed: false,
-            result: verdict.map(|()| Success::Done),
-        };
-        Ok(Some((proposal, outcome)))
+        Ok(Some((proposal, self.core.result(verdict.map(|()| Success::Done)))))
     }
 
     /// Returns a read handle.

@@ -301,7 +301,7 @@ pub(super) fn disk_bytes(dir: &Path) -> u64 {
         .sum()
 }
 
-fn remove_tree(dir: &Path) -> Result<(), StoreError> {
+pub(super) fn remove_tree(dir: &Path) -> Result<(), StoreError> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(io_error("removing", dir, error)),
         _ => Ok(()),

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::files::remove_tree;
 use super::sled::SledStore;
 use super::{KeyRange, KvStore, Order, StoreError, Table, Visitor, WriteBatch};
 
@@ -28,10 +29,7 @@ impl Scratch {
     /// # Errors
     /// Fails if the directory cannot be created or written.
     pub fn create(dir: &Path) -> Result<Arc<Scratch>, StoreError> {
-        remove(dir).map_err(|source| StoreError::Io {
-            what: format!("removing {}", dir.display()),
-            source,
-        })?;
+        remove_tree(dir)?;
         Ok(Arc::new(Scratch {
             inner: SledStore::open(dir, CACHE_BYTES)?,
             _dir: Removed(dir.to_owned()),
@@ -39,17 +37,10 @@ impl Scratch {
     }
 }
 
-fn remove(dir: &Path) -> std::io::Result<()> {
-    match std::fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        Ok(()) | Err(_) => Ok(()),
-    }
-}
-
 impl Drop for Removed {
     fn drop(&mut self) {
         // If this fails, the next `create` removes the directory.
-        let _ = remove(&self.0);
+        let _ = remove_tree(&self.0);
     }
 }
 

@@ -196,11 +196,7 @@ impl<'a> Batch<'a> {
             return self.execute(body, None);
         }
         if let Err(rejection) = self.admit(command.caller.as_ref(), body) {
-            return Ok(CommandResult {
-                revision: self.core.meta.revision,
-                replayed: false,
-                result: Err(rejection),
-            });
+            return Ok(self.core.result(Err(rejection)));
         }
         let missing = self.missing_for_users(body);
         if let Some(wanted) = &command.idempotency
@@ -217,11 +213,7 @@ impl<'a> Batch<'a> {
             return Ok(answer);
         }
         if let Some(id) = missing {
-            return Ok(CommandResult {
-                revision: self.core.meta.revision,
-                replayed: false,
-                result: Err(CommandError::LeaseNotFound { id }),
-            });
+            return Ok(self.core.result(Err(CommandError::LeaseNotFound { id })));
         }
         let outcome = self.execute(body, command.caller)?;
         if let Body::Auth(_) = body {
@@ -294,11 +286,7 @@ impl<'a> Batch<'a> {
                 self.core.meta.revision += 1;
             }
         }
-        Ok(CommandResult {
-            revision: self.core.meta.revision,
-            replayed: false,
-            result,
-        })
+        Ok(self.core.result(result))
     }
 
     // ---- reads that include the pending changes
@@ -421,9 +409,7 @@ impl<'a> Batch<'a> {
 
     fn put(&mut self, put: &Put) -> Result<Result<Success, CommandError>, StateError> {
         let current = self.current(&put.key)?;
-        if let Some(conditions) = &put.conditions
-            && let Err(rejection) = check_conditions(conditions, current.as_ref())
-        {
+        if let Err(rejection) = check_conditions(put.conditions.as_ref(), current.as_ref()) {
             return Ok(Err(rejection));
         }
         if let Some(id) = self.missing_lease(put) {
@@ -465,9 +451,7 @@ impl<'a> Batch<'a> {
 
     fn delete(&mut self, delete: &Delete) -> Result<Result<Success, CommandError>, StateError> {
         let current = self.current(&delete.key)?;
-        if let Some(conditions) = &delete.conditions
-            && let Err(rejection) = check_conditions(conditions, current.as_ref())
-        {
+        if let Err(rejection) = check_conditions(delete.conditions.as_ref(), current.as_ref()) {
             return Ok(Err(rejection));
         }
         let Some(current) = current else {
@@ -550,9 +534,9 @@ impl<'a> Batch<'a> {
 }
 
 /// Checks the conditions of a PUT or DELETE against the current key.
-fn check_conditions(conditions: &Conditions, current: Option<&Current>) -> Result<(), CommandError> {
+fn check_conditions(conditions: Option<&Conditions>, current: Option<&Current>) -> Result<(), CommandError> {
     let current = current.map(|current| current.version.revision);
-    if hold_at(conditions, current) || mutant!(IgnoreConditions) {
+    if conditions.is_none_or(|conditions| hold_at(conditions, current)) || mutant!(IgnoreConditions) {
         Ok(())
     } else {
         Err(CommandError::PreconditionFailed { current })

@@ -1,7 +1,5 @@
 //! Credentials of a request. Tokens have the format `mct_<id>_<64 hexadecimal digits>`.
 
-use std::fmt::Write as _;
-
 use parking_lot::Mutex;
 
 use super::authorize::Authenticated;
@@ -66,20 +64,20 @@ impl Credentials {
         let parts = given.trim().strip_prefix(PREFIX).and_then(|rest| rest.split_once('_'));
         let token = parts.and_then(|(id, secret)| Some(Proof::Token(id.parse().ok()?, hash_of(secret))));
         let password = || user.map_or(Proof::Nothing, |_| Proof::Password(given.to_owned()));
+        Credentials::with_proof(user, token.unwrap_or_else(password))
+    }
+
+    fn with_proof(user: Option<&str>, proof: Proof) -> Credentials {
         Credentials {
             user: user.map(str::to_owned),
-            proof: token.unwrap_or_else(password),
+            proof,
             known: Known::default(),
         }
     }
 
     /// Returns the credentials of a verified client certificate.
     pub fn certificate(user: &str) -> Credentials {
-        Credentials {
-            user: Some(user.to_owned()),
-            proof: Proof::Certificate,
-            known: Known::default(),
-        }
+        Credentials::with_proof(Some(user), Proof::Certificate)
     }
 
     /// Returns the user name if the credentials are a client certificate.
@@ -102,11 +100,7 @@ impl Credentials {
 
     /// Returns the credentials for a verified password ID.
     pub fn compared(user: &str, password: u64) -> Credentials {
-        Credentials {
-            user: Some(user.to_owned()),
-            proof: Proof::Compared(password),
-            known: Known::default(),
-        }
+        Credentials::with_proof(Some(user), Proof::Compared(password))
     }
 
     /// Returns the unique ID of the verified password.
@@ -133,11 +127,7 @@ impl Credentials {
 
     /// Returns credentials that never authenticate, for a malformed header.
     pub fn unreadable() -> Credentials {
-        Credentials {
-            user: None,
-            proof: Proof::Nothing,
-            known: Known::default(),
-        }
+        Credentials::with_proof(None, Proof::Nothing)
     }
 }
 
@@ -158,12 +148,7 @@ pub fn hash_of(secret: &str) -> [u8; 32] {
 
 /// Encodes 32 random bytes as a token secret.
 pub fn new_secret(random: [u8; 32]) -> String {
-    let mut secret = String::with_capacity(SECRET_DIGITS);
-    for byte in random {
-        // Writing into a string cannot fail.
-        let _ = write!(secret, "{byte:02x}");
-    }
-    secret
+    blake3::Hash::from_bytes(random).to_string()
 }
 
 /// Formats a token for its owner.

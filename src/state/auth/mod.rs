@@ -275,10 +275,7 @@ impl Auth {
 }
 
 fn record_key(kind: u8, name: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(1 + name.len());
-    key.push(kind);
-    key.extend_from_slice(name);
-    key
+    [&[kind], name].concat()
 }
 
 fn digest_of(key: &[u8], record: &[u8]) -> u128 {

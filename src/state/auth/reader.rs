@@ -2,7 +2,7 @@
 
 use super::authorize::Principal;
 use super::credentials::Proof;
-use super::{Credentials, User};
+use super::{Credentials, RoleRecord, User};
 use crate::state::log::auth_command::{CallerId, Permission, PermissionType};
 use crate::state::log::auth_outcome::AuthError;
 use crate::state::log::command::KeySpan;
@@ -171,11 +171,7 @@ impl StateReader {
     pub fn roles(&self) -> Vec<RoleInfo> {
         let auth = self.shared.with(|published| published.auth.clone());
         let made = auth.roles.iter().filter(|(name, _)| BuiltIn::named(name).is_none());
-        let made = made.map(|(name, role)| RoleInfo {
-            name: name.clone(),
-            permissions: role.permissions.clone(),
-            revision: role.revision,
-        });
+        let made = made.map(|(name, role)| describe_role(name, role));
         BuiltIn::ALL.into_iter().map(built_in).chain(made).collect()
     }
 
@@ -185,11 +181,7 @@ impl StateReader {
             return Some(built_in(role));
         }
         let role = self.shared.with(|published| published.auth.roles.get(name).cloned())?;
-        Some(RoleInfo {
-            name: name.to_owned(),
-            permissions: role.permissions.clone(),
-            revision: role.revision,
-        })
+        Some(describe_role(name, &role))
     }
 
     /// Returns the granted TTL of a token in milliseconds, or 0 if the token does not expire.
@@ -250,10 +242,14 @@ fn describe(name: &str, user: &User) -> UserInfo {
     }
 }
 
-fn built_in(role: BuiltIn) -> RoleInfo {
+fn describe_role(name: &str, role: &RoleRecord) -> RoleInfo {
     RoleInfo {
-        name: role.name().to_owned(),
-        permissions: Vec::new(),
-        revision: 0,
+        name: name.to_owned(),
+        permissions: role.permissions.clone(),
+        revision: role.revision,
     }
+}
+
+fn built_in(role: BuiltIn) -> RoleInfo {
+    describe_role(role.name(), &RoleRecord::default())
 }

@@ -241,20 +241,17 @@ impl KeySpan {
 
     /// All keys with `prefix`. The empty prefix matches all keys.
     pub fn prefix(prefix: &[u8]) -> KeySpan {
-        let mut end = prefix.to_vec();
-        while let Some(last) = end.pop() {
-            if last < 0xff {
-                end.push(last + 1);
-                return KeySpan {
-                    start: Bytes::copy_from_slice(prefix),
-                    end: Some(end.into()),
-                };
-            }
-        }
+        // Increments the last byte that can be incremented. A prefix without such a byte has no upper bound.
+        let last = prefix.iter().rposition(|byte| *byte < 0xff);
         KeySpan {
             start: Bytes::copy_from_slice(prefix),
-            end: None,
+            end: last.map(|at| [&prefix[..at], &[prefix[at] + 1]].concat().into()),
         }
+    }
+
+    /// Returns whether the range contains no key.
+    pub fn is_empty(&self) -> bool {
+        self.end.as_ref().is_some_and(|end| *end <= self.start)
     }
 
     /// Returns whether the range contains `key`.
@@ -301,9 +298,10 @@ pub struct Txn {
     pub max_keys: u64,
 }
 
-/// The attribute that a comparison reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
+/// The attribute that a comparison reads. The serde names belong to the HTTP API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration, serde::Deserialize)]
 #[repr(i32)]
+#[serde(rename_all = "snake_case")]
 pub enum CompareTarget {
     /// The value's bytes.
     Value = 0,
@@ -317,17 +315,21 @@ pub enum CompareTarget {
     Lease = 4,
 }
 
-/// The operator of a comparison.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
+/// The operator of a comparison. The serde names belong to the HTTP API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration, serde::Deserialize)]
 #[repr(i32)]
 pub enum CompareOp {
     /// Equal.
+    #[serde(rename = "=")]
     Equal = 0,
     /// Not equal.
+    #[serde(rename = "!=")]
     NotEqual = 1,
     /// The attribute is less than the operand.
+    #[serde(rename = "<")]
     Less = 2,
     /// The attribute is greater than the operand.
+    #[serde(rename = ">")]
     Greater = 3,
 }
 
@@ -382,9 +384,10 @@ pub enum TxnOpBody {
     Txn(Txn),
 }
 
-/// The sort target of a range. Ties are ordered by key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration)]
+/// The sort target of a range. Ties are ordered by key. The serde names belong to the HTTP API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, prost::Enumeration, serde::Deserialize)]
 #[repr(i32)]
+#[serde(rename_all = "snake_case")]
 pub enum SortBy {
     /// The key's bytes.
     Key = 0,

@@ -19,16 +19,20 @@ const MAX_GROUP: usize = 512;
 /// Blocks per group after a split.
 const NEW_GROUP: usize = 256;
 
-/// A contiguous key range with its counts.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// A contiguous key range with its counts. The store contains it in this encoding.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(in crate::state) struct Block {
     /// Inclusive lower bound.
-    pub(in crate::state) start: Box<[u8]>,
+    #[prost(bytes = "vec", tag = "1")]
+    pub(in crate::state) start: Vec<u8>,
     /// Number of live keys.
+    #[prost(uint64, tag = "2")]
     pub(in crate::state) keys: u64,
     /// Upper bound on the number of stored keys, including deleted keys.
+    #[prost(uint64, tag = "3")]
     pub(in crate::state) stored: u64,
     /// Upper bound on the revision of the last deletion.
+    #[prost(uint64, tag = "4")]
     pub(in crate::state) emptied: u64,
 }
 
@@ -77,7 +81,7 @@ pub(in crate::state) enum ScanSkip {
     /// Continue at the current key.
     Here,
     /// Skip empty blocks up to this block boundary.
-    From(Box<[u8]>),
+    From(Vec<u8>),
     /// Stop, because all remaining blocks are empty.
     Over,
 }
@@ -147,7 +151,7 @@ impl Blocks {
 
     /// Returns the key range of the blocks `from..to`.
     fn span(&self, from: BlockPosition, to: BlockPosition) -> KeySpan {
-        let start = |place| self.get(place).map(|block| block.start.to_vec().into());
+        let start = |place| self.get(place).map(|block| block.start.clone().into());
         KeySpan {
             start: start(from).unwrap_or_default(),
             end: start(to),
@@ -296,7 +300,7 @@ mod tests {
     /// Creates a block. A `start` of 0 means the empty key.
     fn block(start: u16, keys: u64) -> Block {
         Block {
-            start: if start == 0 { Box::default() } else { key(start).into() },
+            start: if start == 0 { Vec::new() } else { key(start) },
             keys,
             stored: 10,
             emptied: 7,

@@ -69,41 +69,7 @@ struct CountsRecord {
     #[prost(uint64, tag = "2")]
     written_bytes: u64,
     #[prost(message, repeated, tag = "3")]
-    blocks: Vec<BlockRecord>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct BlockRecord {
-    #[prost(bytes = "vec", tag = "1")]
-    start: Vec<u8>,
-    #[prost(uint64, tag = "2")]
-    keys: u64,
-    #[prost(uint64, tag = "3")]
-    stored: u64,
-    #[prost(uint64, tag = "4")]
-    emptied: u64,
-}
-
-impl From<BlockRecord> for Block {
-    fn from(record: BlockRecord) -> Block {
-        Block {
-            start: record.start.into(),
-            keys: record.keys,
-            stored: record.stored,
-            emptied: record.emptied,
-        }
-    }
-}
-
-impl From<&Block> for BlockRecord {
-    fn from(block: &Block) -> BlockRecord {
-        BlockRecord {
-            start: block.start.to_vec(),
-            keys: block.keys,
-            stored: block.stored,
-            emptied: block.emptied,
-        }
-    }
+    blocks: Vec<Block>,
 }
 
 impl Counts {
@@ -121,7 +87,7 @@ impl Counts {
                 written_bytes: copy.written_bytes,
                 len,
             };
-            let blocks = Blocks::new(copy.blocks.into_iter().map(Block::from).collect());
+            let blocks = Blocks::new(copy.blocks);
             let counts = Counts::of(blocks, copied.revision, copied);
             counts.advance(store, meta.revision, &lives_between(store, (copied.revision, meta.revision))?)?;
             return Ok(counts);
@@ -292,7 +258,7 @@ impl Counts {
         let record = CountsRecord {
             revision: meta.revision,
             written_bytes: meta.written_bytes,
-            blocks: self.0.read().blocks.iter().map(BlockRecord::from).collect(),
+            blocks: self.0.read().blocks.iter().cloned().collect(),
         };
         let encoded = record.encode_to_vec();
         let copied = Checkpoint {

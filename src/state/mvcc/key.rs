@@ -99,11 +99,7 @@ impl IndexSpan {
                     upper = Bound::Excluded(escaped(after));
                 }
             }
-            Some(after) if after >= &span.start[..] => {
-                let mut bound = escaped(after);
-                bound.extend_from_slice(&descending(0));
-                lower = Bound::Excluded(bound);
-            }
+            Some(after) if after >= &span.start[..] => lower = Bound::Excluded(last_of(&escaped(after))),
             Some(_) | None => {}
         }
         IndexSpan { lower, upper }
@@ -119,11 +115,7 @@ impl IndexSpan {
 }
 
 pub(in crate::state) fn as_bound(bound: &Bound<Vec<u8>>) -> Bound<&[u8]> {
-    match bound {
-        Bound::Included(key) => Bound::Included(key),
-        Bound::Excluded(key) => Bound::Excluded(key),
-        Bound::Unbounded => Bound::Unbounded,
-    }
+    bound.as_ref().map(Vec::as_slice)
 }
 
 #[cfg(test)]

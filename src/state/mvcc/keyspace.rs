@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::counts::Counts;
 use super::key::IndexSpan;
-use super::kv::{self, AsOf};
+use super::kv::{self, AsOf, Hit};
 use super::row::{Row, RowEvent, Version, key_value, missing_row, share};
 use crate::state::error::StateError;
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy};
@@ -94,8 +94,7 @@ impl<'a> Keyspace<'a> {
     fn changed_in(&self, span: &KeySpan) -> impl Iterator<Item = (&'a Bytes, &'a Pending)> + use<'a> {
         let changed = self.changed;
         let end = span.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
-        let is_empty = span.end.as_ref().is_some_and(|end| *end <= span.start);
-        let range = (!is_empty).then(|| changed.range::<[u8], _>((Bound::Included(&span.start[..]), end)));
+        let range = (!span.is_empty()).then(|| changed.range::<[u8], _>((Bound::Included(&span.start[..]), end)));
         range.into_iter().flatten()
     }
 
@@ -125,15 +124,7 @@ impl<'a> Keyspace<'a> {
         let hits = kv::list(index, IndexSpan::new(span, None, is_descending), is_descending, from_store)?;
         let untouched = hits.into_iter().filter(|hit| !self.changed.contains_key(&hit.key[..]));
         let mut keys: Vec<(Bytes, Current)> = untouched
-            .map(|hit| {
-                (
-                    Bytes::from(hit.key),
-                    Current {
-                        version: hit.version,
-                        row: None,
-                    },
-                )
-            })
+            .map(|Hit { key, version }| (Bytes::from(key), Current { version, row: None }))
             .collect();
         let pending = self.changed_in(span).filter(|(_, pending)| !pending.version.is_tombstone);
         keys.extend(pending.map(|(key, pending)| (key.clone(), pending.current())));

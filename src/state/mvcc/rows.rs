@@ -13,6 +13,10 @@ const STEP_BYTES: usize = 256 << 10;
 /// Cost model: reading a row costs one index key, plus one for each multiple of this size.
 const BYTES_PER_KEY: u64 = 256;
 
+pub(in crate::state) fn corrupt_row_key() -> StateError {
+    StateError::Corrupt("a key of the history cannot be decoded".into())
+}
+
 pub(super) fn corrupt_row() -> StateError {
     StateError::Corrupt("a row of the history cannot be decoded".into())
 }

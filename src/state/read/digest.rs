@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use super::reader::{Pin, StateReader};
 use crate::state::error::{ReadError, StateError};
-use crate::state::mvcc::key::{IndexSpan, descending, escaped};
+use crate::state::mvcc::key::{IndexSpan, escaped, last_of};
 use crate::state::mvcc::row::{Row, missing_row};
 use crate::state::mvcc::{kv, rows};
 
@@ -80,9 +80,7 @@ impl StateReader {
             let Some(last) = hits.last() else {
                 return Ok(Some(hash));
             };
-            let mut bound = escaped(&last.key);
-            bound.extend_from_slice(&descending(0));
-            lower = Bound::Excluded(bound);
+            lower = Bound::Excluded(last_of(&escaped(&last.key)));
             for hit in &hits {
                 let record = kv::row_of(store, &hit.version)?.ok_or_else(|| missing_row(&hit.version))?;
                 let row = Row::checked(hit.version.revision, &record)?;

@@ -9,6 +9,7 @@ use crate::state::log::command::KeySpan;
 use crate::state::mvcc::key::{descending, escaped, last_of, row_key, split_row_key};
 use crate::state::mvcc::kv;
 use crate::state::mvcc::row::{Origin, Row};
+use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::shared::Pin;
 use crate::state::tables::try_scan;
 use crate::state::watch::{RevisionEvents, Shareable, WatchFilter};
@@ -72,9 +73,9 @@ impl StateReader {
         let kept = self.keep_history()?;
         let revision = self.revision();
         let below = query.before.unwrap_or(u64::MAX).min(revision + 1);
-        let rows = match only_key(&query.span) {
-            Some(key) => self.rows_of_key(key, below, query, &kept),
-            None => self.rows_of_span(below, query, &kept),
+        let rows = match query.span.is_single() {
+            true => self.rows_of_key(&query.span.start, below, query, &kept),
+            false => self.rows_of_span(below, query, &kept),
         };
         let changes = rows.and_then(|(rows, next)| Ok((self.changes_of(rows, query)?, next)));
         kept.pin.check()?;
@@ -200,7 +201,7 @@ struct Backwards<'a> {
 
 impl Backwards<'_> {
     fn see(&mut self, key: &[u8], record: &[u8]) -> Result<ControlFlow<()>, StateError> {
-        let (revision, _) = split_row_key(key).ok_or_else(|| StateError::Corrupt("a key of the history cannot be decoded".into()))?;
+        let (revision, _) = split_row_key(key).ok_or_else(corrupt_row_key)?;
         if revision != self.last {
             self.is_full = self.rows.len() >= self.query.limit || self.bytes >= self.query.max_bytes || self.looked >= MAX_ROWS;
             if self.is_full {
@@ -218,10 +219,4 @@ impl Backwards<'_> {
         }
         Ok(ControlFlow::Continue(()))
     }
-}
-
-/// Returns the key of a single-key range.
-fn only_key(span: &KeySpan) -> Option<&[u8]> {
-    let end = span.end.as_deref()?;
-    (end.strip_suffix(b"\0") == Some(&span.start[..])).then_some(&span.start[..])
 }

@@ -160,12 +160,7 @@ impl StateReader {
 
     /// Looks up a lease.
     pub fn lease(&self, id: u64) -> Option<LeaseInfo> {
-        let lease = self.shared.with(|published| published.leases.get(id))?;
-        Some(LeaseInfo {
-            id,
-            ttl_ms: lease.ttl_ms,
-            owned: lease.is_owned,
-        })
+        self.shared.with(|published| published.leases.get(id)).map(|lease| lease.info(id))
     }
 
     /// Returns the number of leases.

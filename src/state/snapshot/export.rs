@@ -6,6 +6,7 @@ use crate::state::error::StateError;
 use crate::state::log::outcome::KeyValue;
 use crate::state::mvcc::key::split_row_key;
 use crate::state::mvcc::row::{key_value, share};
+use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::tables::lease::LeaseInfo;
 use crate::store::Table;
 
@@ -62,8 +63,7 @@ impl StateExport {
         };
         let rows = records.into_iter().filter(|record| record.table == Table::Revision);
         let entries = rows.map(|row| {
-            let (revision, position) =
-                split_row_key(&row.key).ok_or_else(|| StateError::Corrupt("a key of the history cannot be decoded".into()))?;
+            let (revision, position) = split_row_key(&row.key).ok_or_else(corrupt_row_key)?;
             let kv = key_value(revision, &share(row.value))?;
             let is_deletion = kv.version == 0;
             Ok(HistoryEntry { kv, position, is_deletion })
@@ -77,10 +77,6 @@ impl StateExport {
         let (key, _) = leases.record_after(self.last_lease.as_deref())?;
         let id = u64::from_be_bytes(*key.first_chunk()?);
         self.last_lease = Some(key);
-        leases.get(id).map(|lease| LeaseInfo {
-            id,
-            ttl_ms: lease.ttl_ms,
-            owned: lease.is_owned,
-        })
+        leases.get(id).map(|lease| lease.info(id))
     }
 }

@@ -7,7 +7,7 @@ use super::view::Record;
 use crate::state::State;
 use crate::state::apply::Gathered;
 use crate::state::error::StateError;
-use crate::state::log::command::{MemberRecord, MemberRole};
+use crate::state::log::command::MemberRecord;
 use crate::state::mvcc::key::{split_index_key, split_row_key};
 use crate::state::mvcc::row::Version;
 use crate::state::tables::member::Members;
@@ -25,12 +25,7 @@ impl State {
     /// # Errors
     /// Fails if member IDs are zero or duplicated, the state is uninitialized, or the store fails.
     pub fn force_new_cluster(&mut self, cluster_id: u64, members: &[MemberRecord], revision_jump: u64) -> Result<(), StateError> {
-        let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
-        voters.sort_unstable();
-        voters.dedup();
-        if voters.len() != members.len() || voters.first().is_none_or(|id| *id == 0) {
-            return Err(StateError::Corrupt("initial members need unique, nonzero IDs".into()));
-        }
+        let conf = ConfRecord::of_voters(members)?;
         if self.core.meta.applied_index == 0 {
             return Err(StateError::Corrupt("the state is not initialized".into()));
         }
@@ -46,18 +41,10 @@ impl State {
         core.members = Members::default();
         core.sessions = Sessions::default();
         core.reports.forget();
-        for member in members {
-            core.members.insert(MemberRecord {
-                wanted_role: MemberRole::Voter as i32,
-                ..member.clone()
-            });
-        }
+        core.members.insert_voters(members);
         let meta = &mut core.meta;
         meta.cluster_id = cluster_id;
-        meta.conf = ConfRecord {
-            voters,
-            ..ConfRecord::default()
-        };
+        meta.conf = conf;
         meta.revision += revision_jump;
         // The target of a revision jump has no events.
         meta.compact(meta.revision, revision_jump > 0);

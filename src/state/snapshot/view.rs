@@ -14,13 +14,15 @@ use crate::state::error::StateError;
 use crate::state::log::{LogPosition, level};
 use crate::state::mvcc::gc::{CURSOR_KEY, Cursor};
 use crate::state::mvcc::key::{row_key, split_index_key, split_row_key};
-use crate::state::mvcc::kv::newest;
+use crate::state::mvcc::kv::{corrupt_index, newest};
 use crate::state::mvcc::row::{Row, Version};
+use crate::state::mvcc::rows::corrupt_row_key;
 use crate::state::shared::{Pin, StateShared};
 use crate::state::tables::divergence::REPORTS_KEY;
 use crate::state::tables::meta::{META_KEY, SAMPLES_KEY};
 use crate::state::tables::migrate::{self, TABLES_KEY};
-use crate::store::{Order, Table};
+use crate::state::tables::try_scan;
+use crate::store::{Op, Order, Table, WriteBatch};
 
 /// Maximum records per store scan.
 const STEP: usize = 1000;
@@ -34,6 +36,15 @@ pub struct Record {
     pub key: Vec<u8>,
     /// Value.
     pub value: Arc<[u8]>,
+}
+
+impl From<Vec<Record>> for WriteBatch {
+    fn from(records: Vec<Record>) -> Self {
+        let ops = records
+            .into_iter()
+            .map(|Record { table, key, value }| Op::Put { table, key, value });
+        Self { ops: ops.collect() }
+    }
 }
 
 /// An iterator over all records of the state at one applied index.
@@ -226,50 +237,37 @@ impl SnapshotView {
         let oldest_changes = self.core.meta.oldest_changes();
         let mut last = self.after.clone();
         let (mut is_key_done, mut rows_due) = (self.is_key_done, self.rows_due);
-        let (mut seen, mut bytes, mut has_more, mut is_corrupted) = (0, 0, false, false);
-        self.shared.store.scan(
-            Table::Index,
-            (Self::lower_bound(self.after.as_deref()), Bound::Unbounded),
-            Order::Asc,
-            &mut |key, record| {
-                if seen >= STEP || bytes >= max_bytes {
-                    has_more = true;
-                    return ControlFlow::Break(());
-                }
-                seen += 1;
-                let Some((user, made)) = split_index_key(key) else {
-                    is_corrupted = true;
-                    return ControlFlow::Break(());
-                };
-                let is_same_key = last
-                    .as_deref()
-                    .and_then(split_index_key)
-                    .is_some_and(|(last_user, _)| last_user == user);
-                is_key_done &= is_same_key;
-                last = Some(key.to_vec());
-                if made > revision || is_key_done {
-                    return ControlFlow::Continue(());
-                }
-                let Some(version) = Version::decode_index(made, record) else {
-                    is_corrupted = true;
-                    return ControlFlow::Break(());
-                };
-                is_key_done = made <= compacted;
-                if made >= oldest_changes || !version.is_tombstone {
-                    records.push(Record {
-                        table: Table::Index,
-                        key: key.to_vec(),
-                        value: record.into(),
-                    });
-                    bytes += key.len() + record.len();
-                }
-                rows_due += u64::from(made < oldest_changes && !version.is_tombstone);
-                ControlFlow::Continue(())
-            },
-        )?;
-        if is_corrupted {
-            return Err(StateError::Corrupt("a record of the key index cannot be decoded".into()));
-        }
+        let (mut seen, mut bytes, mut has_more) = (0, 0, false);
+        let range = (Self::lower_bound(self.after.as_deref()), Bound::Unbounded);
+        try_scan(&*self.shared.store, Table::Index, range, Order::Asc, |key, record| {
+            if seen >= STEP || bytes >= max_bytes {
+                has_more = true;
+                return Ok(ControlFlow::Break(()));
+            }
+            seen += 1;
+            let (user, made) = split_index_key(key).ok_or_else(corrupt_index)?;
+            let is_same_key = last
+                .as_deref()
+                .and_then(split_index_key)
+                .is_some_and(|(last_user, _)| last_user == user);
+            is_key_done &= is_same_key;
+            last = Some(key.to_vec());
+            if made > revision || is_key_done {
+                return Ok(ControlFlow::Continue(()));
+            }
+            let version = Version::decode_index(made, record).ok_or_else(corrupt_index)?;
+            is_key_done = made <= compacted;
+            if made >= oldest_changes || !version.is_tombstone {
+                records.push(Record {
+                    table: Table::Index,
+                    key: key.to_vec(),
+                    value: record.into(),
+                });
+                bytes += key.len() + record.len();
+            }
+            rows_due += u64::from(made < oldest_changes && !version.is_tombstone);
+            Ok(ControlFlow::Continue(()))
+        })?;
         (self.after, self.is_key_done, self.rows_due) = (last, is_key_done, rows_due);
         Ok(has_more)
     }
@@ -314,8 +312,7 @@ impl SnapshotView {
 
     /// Whether a row is part of the history or was live at its start. Other rows are awaiting garbage collection.
     fn is_needed(&mut self, row: &Record, scratch: &mut Vec<u8>) -> Result<bool, StateError> {
-        let (revision, position) =
-            split_row_key(&row.key).ok_or_else(|| StateError::Corrupt("a key of the history cannot be decoded".into()))?;
+        let (revision, position) = split_row_key(&row.key).ok_or_else(corrupt_row_key)?;
         if revision >= self.core.meta.oldest_changes() {
             return Ok(true);
         }

@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::view::{Record, SnapshotView};
+use super::view::SnapshotView;
 use crate::state::State;
 use crate::state::apply::Gathered;
 use crate::state::error::StateError;
 use crate::state::read::reader::StateReader;
 use crate::state::tables::member::Members;
 use crate::state::tables::meta::MetaRecord;
-use crate::store::{MemoryStore, WriteBatch};
+use crate::store::MemoryStore;
 
 impl StateReader {
     /// Returns the part of the current state that a witness stores.
@@ -44,13 +44,10 @@ impl State {
             return Ok(());
         }
         let mut view = view_of(core.meta.for_witness(), &core.members, &core.sessions.boots())?;
-        let mut batch = WriteBatch::default();
-        for Record { table, key, value } in view.next_records(usize::MAX)?.unwrap_or_default() {
-            batch.put(table, key, value);
-        }
+        let records = view.next_records(usize::MAX)?.unwrap_or_default();
         self.begin_replacement();
         self.store.clear()?;
-        self.store.write(batch)?;
+        self.store.write(records.into())?;
         self.load_again()
     }
 }

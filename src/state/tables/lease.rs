@@ -53,6 +53,14 @@ pub(in crate::state) struct Lease {
 }
 
 impl Lease {
+    pub(in crate::state) fn info(&self, id: u64) -> LeaseInfo {
+        LeaseInfo {
+            id,
+            ttl_ms: self.ttl_ms,
+            owned: self.is_owned,
+        }
+    }
+
     /// Returns whether the lease counts toward its creator's limit. The store quota already bounds leases that belong to a key.
     fn is_charged(&self) -> bool {
         self.user != 0 && !self.is_owned
@@ -180,14 +188,7 @@ impl Leases {
 
     /// Lists all leases, sorted by ID.
     pub(in crate::state) fn all(&self) -> Vec<LeaseInfo> {
-        self.by_id
-            .iter()
-            .map(|(id, lease)| LeaseInfo {
-                id: *id,
-                ttl_ms: lease.ttl_ms,
-                owned: lease.is_owned,
-            })
-            .collect()
+        self.by_id.iter().map(|(id, lease)| lease.info(*id)).collect()
     }
 
     /// Returns the changes since the last call.

@@ -35,6 +35,16 @@ fn conflict(code: ConflictCode, detail: String) -> CommandError {
 }
 
 impl Members {
+    /// Inserts the initial members of a cluster.
+    pub(in crate::state) fn insert_voters(&mut self, members: &[MemberRecord]) {
+        for member in members {
+            self.insert(MemberRecord {
+                wanted_role: MemberRole::Voter as i32,
+                ..member.clone()
+            });
+        }
+    }
+
     pub(in crate::state) fn load(store: &dyn KvStore) -> Result<Members, StateError> {
         let mut members = Members::default();
         super::read_all(store, Table::Member, &mut |key, record| {

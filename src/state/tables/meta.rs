@@ -7,6 +7,7 @@ use raft::eraftpb::ConfState;
 
 use crate::state::auth::AuthMeta;
 use crate::state::error::StateError;
+use crate::state::log::command::MemberRecord;
 use crate::state::log::level::{FIRST, SECOND, decode_whole};
 use crate::store::{KvStore, Table, WriteBatch};
 
@@ -188,6 +189,20 @@ pub(in crate::state) struct ConfRecord {
 }
 
 impl ConfRecord {
+    /// Returns the configuration of a new cluster, in which all `members` are voters.
+    pub(in crate::state) fn of_voters(members: &[MemberRecord]) -> Result<ConfRecord, StateError> {
+        let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
+        voters.sort_unstable();
+        voters.dedup();
+        if voters.len() != members.len() || voters.first().is_none_or(|id| *id == 0) {
+            return Err(StateError::Corrupt("initial members need unique, nonzero IDs".into()));
+        }
+        Ok(ConfRecord {
+            voters,
+            ..ConfRecord::default()
+        })
+    }
+
     pub(in crate::state) fn is_joint(&self) -> bool {
         !self.voters_outgoing.is_empty()
     }

@@ -16,6 +16,7 @@ use super::log::outcome::KeyValue;
 use super::mvcc::key::{row_key, split_row_key};
 use super::mvcc::kv;
 use super::mvcc::row::{Row, key_value, share};
+use super::mvcc::rows::corrupt_row_key;
 use super::shared::{Epoch, StateShared};
 use crate::state::tables::try_scan;
 use crate::store::{KvStore, Order, Table};
@@ -588,7 +589,7 @@ fn history_step(store: &dyn KvStore, after: u64, until: u64, span: &KeySpan) -> 
     let bounds = (row_key(after.saturating_add(1), 0), row_key(until, u32::MAX));
     let range = (Bound::Included(&bounds.0[..]), Bound::Included(&bounds.1[..]));
     try_scan(store, Table::Revision, range, Order::Asc, |key, record| {
-        let (revision, _) = split_row_key(key).ok_or_else(|| StateError::Corrupt("a key of the history cannot be decoded".into()))?;
+        let (revision, _) = split_row_key(key).ok_or_else(corrupt_row_key)?;
         let is_full = rows >= STEP_ROWS || bytes >= BATCH_BYTES;
         let meets = (rows >= STEP_ROWS / 2 || bytes >= BATCH_BYTES / 2) && last.is_multiple_of(BATCH_ALIGNMENT);
         if revision != last && (is_full || meets) {

@@ -129,20 +129,6 @@ impl fmt::Display for BackupUrl {
     }
 }
 
-impl TryFrom<String> for BackupUrl {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
-    }
-}
-
-impl From<BackupUrl> for String {
-    fn from(url: BackupUrl) -> Self {
-        url.text
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

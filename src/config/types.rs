@@ -146,20 +146,6 @@ impl fmt::Display for ListenUrl {
     }
 }
 
-impl TryFrom<String> for ListenUrl {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
-    }
-}
-
-impl From<ListenUrl> for String {
-    fn from(url: ListenUrl) -> Self {
-        url.to_string()
-    }
-}
-
 /// An initial member of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitialMember {
@@ -233,19 +219,26 @@ impl fmt::Display for LogRotation {
     }
 }
 
-impl TryFrom<String> for LogRotation {
-    type Error = String;
+/// Implements the conversions that `#[serde(try_from = "String", into = "String")]` needs with `FromStr` and `Display`.
+macro_rules! string_conversions {
+    ($($Type:ty),*) => {$(
+        impl TryFrom<String> for $Type {
+            type Error = String;
 
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
-    }
+            fn try_from(text: String) -> Result<Self, String> {
+                text.parse()
+            }
+        }
+
+        impl From<$Type> for String {
+            fn from(value: $Type) -> Self {
+                value.to_string()
+            }
+        }
+    )*};
 }
 
-impl From<LogRotation> for String {
-    fn from(rotation: LogRotation) -> Self {
-        rotation.to_string()
-    }
-}
+string_conversions!(super::BackupUrl, ListenUrl, LogRotation);
 
 #[cfg(test)]
 mod tests {

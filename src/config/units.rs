@@ -43,6 +43,14 @@ pub fn read_duration(text: &str) -> Option<Duration> {
     (!text.is_empty()).then_some(Duration::from_millis(total_ms))
 }
 
+/// Like [`read_duration`], but a number without a unit means seconds.
+pub fn read_duration_or_seconds(text: &str) -> Option<Duration> {
+    match text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+        true => read_duration(&format!("{text}s")),
+        false => read_duration(text),
+    }
+}
+
 /// Returns the length of a unit in milliseconds. Case is ignored, except that `M` is rejected because it could mean months.
 fn duration_unit(name: &str) -> Option<u64> {
     let short = match name.to_ascii_lowercase().as_str() {

@@ -1,17 +1,15 @@
 //! TCP and TLS connector for hyper clients.
 
-use std::io;
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
 use http::Uri;
-use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{self, Connected, HttpConnector};
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
@@ -98,7 +96,8 @@ impl Service<Uri> for Connector {
         let (connecting, trust) = (self.tcp.call(url.clone()), self.trust.clone());
         Box::pin(async move {
             let tcp = connecting.await?.into_inner();
-            Ok(Connection(TokioIo::new(secure(tcp, &url, &trust).await?)))
+            let socket: Box<dyn Io> = Box::new(secure(tcp, &url, &trust).await?);
+            Ok(TokioIo::new(socket))
         })
     }
 }
@@ -129,40 +128,16 @@ pub(super) fn server_name(host: &str) -> Result<ServerName<'static>, Error> {
     }
 }
 
-/// An open connection.
-#[derive(Debug)]
-pub struct Connection(TokioIo<Socket>);
+/// A connection of the HTTP client.
+pub type Connection = TokioIo<Box<dyn Io>>;
 
-impl connect::Connection for Connection {
+/// A [`Socket`] behind a type of this crate, for which hyper's `Connection` can be implemented.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl Io for Socket {}
+
+impl connect::Connection for Box<dyn Io> {
     fn connected(&self) -> Connected {
         Connected::new()
-    }
-}
-
-impl Read for Connection {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl Write for Connection {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
-    }
-
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, chunks: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, chunks)
     }
 }

@@ -4,6 +4,9 @@
 //! - The ring crypto provider is always passed explicitly. The process-wide default is never used.
 //! - The server certificate is verified before any data is sent ([`probe`] sends no data). Verification errors include a remedy.
 
+#[macro_use]
+mod signatures;
+
 mod connect;
 mod describe;
 mod files;

@@ -15,7 +15,6 @@ use parking_lot::{Mutex, RwLock};
 use rcgen::{CertificateParams, DnType, KeyPair, PKCS_ED25519};
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{ResolvesClientCert, Resumption};
-use tokio_rustls::rustls::crypto::verify_tls13_signature;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
@@ -299,33 +298,6 @@ impl ResolvesClientCert for PeerKeys {
     }
 }
 
-/// Signature verification shared by the client and server verifiers.
-macro_rules! verify_signatures {
-    () => {
-        fn verify_tls12_signature(
-            &self,
-            _message: &[u8],
-            _certificate: &CertificateDer<'_>,
-            _signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Err(Error::General("peer connections require TLS 1.3".to_owned()))
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            message: &[u8],
-            certificate: &CertificateDer<'_>,
-            signature: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, certificate, signature, &provider().signature_verification_algorithms)
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            provider().signature_verification_algorithms.supported_schemes()
-        }
-    };
-}
-
 impl ServerCertVerifier for PeerKeys {
     fn verify_server_cert(
         &self,
@@ -339,7 +311,7 @@ impl ServerCertVerifier for PeerKeys {
             .map(|()| ServerCertVerified::assertion())
     }
 
-    verify_signatures!();
+    verify_signatures!(allow_tls12: false);
 }
 
 impl ClientCertVerifier for PeerKeys {
@@ -361,7 +333,7 @@ impl ClientCertVerifier for PeerKeys {
         self.check(own, by_ca).map(|()| ClientCertVerified::assertion())
     }
 
-    verify_signatures!();
+    verify_signatures!(allow_tls12: false);
 }
 
 #[cfg(test)]

@@ -179,6 +179,15 @@ impl<R: Read> Read for Utf8Reader<R> {
     }
 }
 
+/// Returns the message of the innermost source of an error.
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
+    let mut cause = error;
+    while let Some(source) = cause.source() {
+        cause = source;
+    }
+    cause.to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -225,11 +225,10 @@ impl AuthorizedNode {
         let reader = self.node.reader();
         if !reader.is_auth_enabled() {
             return match &self.awaits_auth {
-                Some(awaits_auth) if awaits_auth.load(Ordering::Relaxed) => Err(RequestError::Unavailable(Unavailable::NotReady(
+                Some(awaits_auth) if awaits_auth.load(Ordering::Relaxed) => Err(RequestError::not_ready(
                     "this cluster requires authentication, and this member has not loaded the users yet; in a new cluster, start \
-                     all initial members"
-                        .to_owned(),
-                ))
+                     all initial members",
+                )
                 .into()),
                 Some(_) | None => Ok(None),
             };

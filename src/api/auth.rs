@@ -236,7 +236,7 @@ impl Api {
                 ..PutUser::default()
             };
             match self.change(context, AuthChange::PutUser(put)).await {
-                Err(failed) if is_changed(&failed) => {}
+                Err(failed) if matches!(failed.auth_error(), Some(AuthError::Changed { .. })) => {}
                 done => return Ok(Some(done?.result)),
             }
         }
@@ -292,7 +292,7 @@ impl Api {
                 conditions: (revision != 0).then(|| at_revision(revision)),
             };
             match self.change(context, AuthChange::PutRole(put)).await {
-                Err(failed) if is_changed(&failed) => {}
+                Err(failed) if matches!(failed.auth_error(), Some(AuthError::Changed { .. })) => {}
                 done => return Ok(Some(done?.result)),
             }
         }
@@ -378,10 +378,6 @@ fn at_revision(revision: u64) -> Conditions {
         if_match: vec![revision],
         ..Conditions::default()
     }
-}
-
-fn is_changed(failed: &FailedRequest) -> bool {
-    matches!(failed.rejection, RequestError::State(CommandError::Auth(AuthError::Changed { .. })))
 }
 
 fn check_name(what: &str, name: &str) -> Result<(), RequestError> {

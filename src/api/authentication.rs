@@ -12,7 +12,7 @@ use super::access::Request;
 use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
 use super::passwords::{Algorithm, MAX_PASSWORD_BYTES};
-use super::{Api, AuthDone, CommandError, Consistency, NewToken, Stages, Unavailable};
+use super::{Api, AuthDone, CommandError, NewToken, Stages, Unavailable};
 use crate::state::auth::command::{AuthChange, ChangePassword, CreateToken};
 use crate::state::auth::{AuthError, Credentials};
 
@@ -212,13 +212,7 @@ impl Api {
         let (api, caller) = (self.clone(), caller.clone());
         tokio::spawn(async move {
             let stages = Stages::default();
-            let context = Context {
-                caller,
-                address: None,
-                deadline: api.deadline(Instant::now(), None),
-                consistency: Consistency::default(),
-                stages: &stages,
-            };
+            let context = api.context(caller, None, Instant::now(), &stages);
             // After a failure, a later use retries.
             if let Ok(done) = api.change(&context, AuthChange::RenewToken(token)).await
                 && done.result.token == token

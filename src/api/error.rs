@@ -6,7 +6,7 @@ use super::txn::TxnList;
 use crate::replica::LeaderError;
 use crate::runtime::{ProposeError, TimeoutCause, Unavailable};
 use crate::state::StateError;
-use crate::state::outcome::CommandError;
+use crate::state::outcome::{AuthError, CommandError};
 use crate::state::reader::ReadError;
 
 /// The cause of a failed request. Each API layer maps it to its own codes and messages. [`outcome`](Self::outcome) is common to all.
@@ -103,6 +103,16 @@ pub struct FailedRequest {
     pub replayed: bool,
 }
 
+impl FailedRequest {
+    /// Returns the cause if it concerns credentials, permissions, users, roles or tokens.
+    pub fn auth_error(&self) -> Option<&AuthError> {
+        let RequestError::State(CommandError::Auth(error)) = &self.rejection else {
+            return None;
+        };
+        Some(error)
+    }
+}
+
 impl From<RequestError> for FailedRequest {
     fn from(rejection: RequestError) -> FailedRequest {
         FailedRequest {
@@ -114,6 +124,11 @@ impl From<RequestError> for FailedRequest {
 }
 
 impl RequestError {
+    /// Returns the error of a member that cannot serve the request yet.
+    pub fn not_ready(reason: impl Into<String>) -> RequestError {
+        RequestError::Unavailable(Unavailable::NotReady(reason.into()))
+    }
+
     /// Adds the revision at which the request failed.
     pub(super) fn at(self, revision: u64) -> FailedRequest {
         FailedRequest {
@@ -140,9 +155,7 @@ impl From<ReadError> for FailedRequest {
         match error {
             ReadError::Compacted { compacted_revision } => RequestError::State(CommandError::Compacted { compacted_revision }),
             ReadError::FutureRevision { current, .. } => RequestError::State(CommandError::FutureRevision { current }),
-            ReadError::State(StateError::Replaced) => {
-                RequestError::Unavailable(Unavailable::NotReady("this member is installing a snapshot".into()))
-            }
+            ReadError::State(StateError::Replaced) => RequestError::not_ready("this member is installing a snapshot"),
             ReadError::State(cause) => {
                 tracing::error!(%cause, "read failed");
                 RequestError::Internal

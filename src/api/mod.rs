@@ -34,6 +34,7 @@ mod txn;
 mod wait;
 mod watch;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -133,6 +134,17 @@ impl Api {
     pub fn deadline(&self, arrived: Instant, timeout: Option<Duration>) -> Instant {
         let limits = &self.0.config.limits;
         arrived + timeout.unwrap_or(limits.request_timeout).min(limits.max_timeout)
+    }
+
+    /// Returns the context of a linearizable request with the default timeout.
+    pub fn context<'a>(&self, caller: Caller, address: Option<IpAddr>, arrived: Instant, stages: &'a Stages) -> Context<'a> {
+        Context {
+            caller,
+            address,
+            deadline: self.deadline(arrived, None),
+            consistency: Consistency::default(),
+            stages,
+        }
     }
 
     /// Returns the ID of this member.

@@ -88,17 +88,13 @@ impl Api {
         }
         if !status.ready {
             let reason = status.not_ready_reason.as_deref().unwrap_or("not caught up with the leader yet");
-            return Err(RequestError::Unavailable(Unavailable::NotReady(reason.to_owned())));
+            return Err(RequestError::not_ready(reason));
         }
         if self.0.config.node.witness {
             return Ok(());
         }
         let caught_up = self.0.access.catch_up(Instant::now() + READY_WITHIN).await;
-        caught_up.map_err(|_| {
-            RequestError::Unavailable(Unavailable::NotReady(
-                "not caught up with the commit index of the leader yet".to_owned(),
-            ))
-        })
+        caught_up.map_err(|_| RequestError::not_ready("not caught up with the commit index of the leader yet"))
     }
 
     /// Checks that this member serves serializable reads and is not about to shut down. Requires no leader.
@@ -110,12 +106,10 @@ impl Api {
             .map_err(|failed| failed.rejection)?;
         let life = &node.shared().life;
         if life.is_running() && life.is_draining() {
-            return Err(RequestError::Unavailable(Unavailable::NotReady(
-                "about to shut down (server.drain)".to_owned(),
-            )));
+            return Err(RequestError::not_ready("about to shut down (server.drain)"));
         }
         if !life.is_running() {
-            return Err(RequestError::Unavailable(Unavailable::NotReady("shutting down".to_owned())));
+            return Err(RequestError::not_ready("shutting down"));
         }
         if node.shared().is_witness {
             return Ok(());

@@ -75,7 +75,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
         if let RecoveryError::EtcdFile { source, .. } = &error {
             return unusable_etcd_file(&input, source);
         }
-        failed(error)
+        CliError::failed(error)
     })?;
     report_effects(&restored, &config, !args.drop_tokens && !is_from_etcd);
     Ok((config.node.data_dir, restored))
@@ -111,7 +111,7 @@ pub fn unusable(input: &SnapshotInput, error: &SnapshotError) -> CliError {
         SnapshotError::Corrupt(_) => "use another backup (create one with metcd snapshot save)",
         SnapshotError::TooNew { .. } => "use the build that wrote it, or a newer one",
         SnapshotError::Io { .. } => "specify a file that metcd snapshot save wrote",
-        SnapshotError::State(_) | SnapshotError::Store(_) => return failed(error),
+        SnapshotError::State(_) | SnapshotError::Store(_) => return CliError::failed(error),
     };
     CliError::Failed(format!("{}: {error}: {advice}", input.name))
 }
@@ -134,7 +134,7 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let config = config_of(&data_dir)?;
     let peer_url = args.peer_url.as_deref().map(config::parse_peer_url).transpose();
     let peer_url = peer_url.map_err(|why| CliError::Usage(format!("--peer-url: {why}")))?;
-    let restored = recovery::force_new_cluster(&config, peer_url.as_deref()).map_err(failed)?;
+    let restored = recovery::force_new_cluster(&config, peer_url.as_deref()).map_err(CliError::failed)?;
     let kept = restored.kept.clone().unwrap_or_default();
     print(&format!(
         "{} is the only member, {}, of {}; the previous data is kept in {}; add members with --join\n",
@@ -157,7 +157,7 @@ pub fn described(restored: &Restored) -> String {
 
 /// Derives the member ID and the storage engines from the data directory.
 fn config_of(data_dir: &Path) -> Result<config::Config, CliError> {
-    let identity = DataDir::open_offline(data_dir).map_err(failed)?.identity().clone();
+    let identity = DataDir::open_offline(data_dir).map_err(CliError::failed)?.identity().clone();
     let id = identity
         .node_id
         .ok_or_else(|| CliError::Failed(format!("{} does not belong to a member yet", data_dir.display())))?;
@@ -176,13 +176,8 @@ fn config_of(data_dir: &Path) -> Result<config::Config, CliError> {
         flags.push(flag("cluster.name", FlagValue::Text(identity.cluster_name)));
     }
     let sources = Sources {
-        file: None,
-        env: Vec::new(),
         flags,
+        ..Sources::default()
     };
-    config::load(&sources).map(|loaded| loaded.config).map_err(failed)
-}
-
-fn failed(error: impl std::fmt::Display) -> CliError {
-    CliError::Failed(error.to_string())
+    config::load(&sources).map(|loaded| loaded.config).map_err(CliError::failed)
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
@@ -117,4 +117,14 @@ fn report(name: &str, problems: &[impl Display]) -> CliError {
     }
     let count = problems.len();
     CliError::Failed(format!("{name} is invalid: {count} problems to correct"))
+}
+
+/// Loads the configuration from an optional file and the environment.
+pub(super) fn load(file: Option<&Path>) -> Result<Config, CliError> {
+    let sources = Sources {
+        file: file.map(Path::to_owned),
+        env: std::env::vars_os().collect(),
+        flags: Vec::new(),
+    };
+    Ok(config::load(&sources).map_err(CliError::failed)?.config)
 }

@@ -25,7 +25,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use serde_json::json;
 
-use client::output::{self, Format};
+use client::output::Format;
 
 /// A replicated key-value server with etcd's guarantees and an HTTP API.
 #[derive(Debug, Parser)]
@@ -145,6 +145,9 @@ pub enum CliError {
 }
 
 impl CliError {
+    fn failed(error: impl std::fmt::Display) -> CliError {
+        CliError::Failed(error.to_string())
+    }
     fn exit_code(&self) -> u8 {
         match self {
             Self::Failed(_) => 1,
@@ -246,18 +249,15 @@ fn version(format: Format) -> Result<(), CliError> {
     let number = env!("CARGO_PKG_VERSION");
     let wals: Vec<&str> = ["sled", "raft-engine"].into_iter().chain(rocksdb).collect();
     let stores: Vec<&str> = ["memory", "sled"].into_iter().chain(rocksdb).collect();
-    match format {
-        Format::Json => output::json(&json!({"version": number, "wal_engines": wals, "store_backends": stores})),
-        Format::Plain => print(&format!(
-            "metcd {number}\nwal engines: {}\nstore backends: {}\n",
-            wals.join(", "),
-            stores.join(", ")
-        )),
-        Format::Table => output::row(
-            ["VERSION", "WAL ENGINES", "STORE BACKENDS"],
-            [number.to_owned(), wals.join(" "), stores.join(" ")],
-        ),
-    }
+    let json = json!({"version": number, "wal_engines": wals, "store_backends": stores});
+    let (wal_list, store_list) = (wals.join(", "), stores.join(", "));
+    let text = format!("metcd {number}\nwal engines: {wal_list}\nstore backends: {store_list}");
+    let (wals, stores) = (wals.join(" "), stores.join(" "));
+    format.show(
+        &json,
+        &text,
+        [("VERSION", &number), ("WAL ENGINES", &wals), ("STORE BACKENDS", &stores)],
+    )
 }
 
 fn completions(shell: Shell) -> Result<(), CliError> {

@@ -3,27 +3,19 @@
 use std::time::Duration;
 
 use http::{HeaderValue, Method, StatusCode, header};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::encode::Target;
 use super::request::ClientRequest;
 use super::{Client, ClientError, json, percent_encode};
-use crate::v1::{AuthStatus, CreatedToken, EnableAuth, Login, NewToken, Role, Token, User, UserUpdate};
+use crate::v1::{
+    AuthStatus, CreatedToken, EnableAuth, Login, NewToken, Role, RoleUpdate, Roles, Token, TokenRequest, Tokens, User, UserUpdate, Users,
+};
 
 /// Maximum number of attempts of a read-modify-write that conflicts with concurrent changes.
 const EDITS: usize = 5;
-
-#[derive(Deserialize)]
-struct Lists {
-    #[serde(default)]
-    users: Vec<User>,
-    #[serde(default)]
-    roles: Vec<Role>,
-    #[serde(default)]
-    tokens: Vec<Token>,
-}
 
 impl Client {
     /// Authenticates all requests with `token`.
@@ -97,8 +89,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn users(&self) -> Result<Vec<User>, ClientError> {
-        let lists: Lists = self.fetch(&self.reading(Target::new("/v1/auth/users"))).await?;
-        Ok(lists.users)
+        let Users { users } = self.fetch(&self.reading(Target::new("/v1/auth/users"))).await?;
+        Ok(users)
     }
 
     /// Creates a user. Returns `None` if the user already exists.
@@ -114,15 +106,9 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn add_user_with_password(&self, name: &str, roles: &[String], password: &str) -> Result<Option<User>, ClientError> {
-        let password = Some(Some(password.to_owned()));
-        self.add(
-            &user_target(name),
-            &UserUpdate {
-                password,
-                ..with_roles(roles)
-            },
-        )
-        .await
+        let mut user = with_roles(roles);
+        user.password = Some(Some(password.to_owned()));
+        self.add(&user_target(name), &user).await
     }
 
     /// Selects whether client certificates with the name of this user authenticate it.
@@ -166,7 +152,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]; `user_not_found`.
     pub async fn edit_roles_of(&self, name: &str, edit: impl Fn(&mut Vec<String>)) -> Result<User, ClientError> {
-        self.edit(&user_target(name), |user: &mut User| {
+        self.edit(&user_target(name), |mut user: User| {
             edit(&mut user.roles);
             UserUpdate {
                 certificate: Some(user.certificate),
@@ -181,9 +167,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Can fail with `user_not_found` or `last_admin`.
     pub async fn remove_user(&self, name: &str) -> Result<(), ClientError> {
-        self.send(&ClientRequest::once(Method::DELETE, user_target(name), ""))
-            .await
-            .map(drop)
+        self.remove(user_target(name)).await
     }
 
     /// Lists all roles.
@@ -191,8 +175,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn roles(&self) -> Result<Vec<Role>, ClientError> {
-        let lists: Lists = self.fetch(&self.reading(Target::new("/v1/auth/roles"))).await?;
-        Ok(lists.roles)
+        let Roles { roles } = self.fetch(&self.reading(Target::new("/v1/auth/roles"))).await?;
+        Ok(roles)
     }
 
     /// Creates a role. Returns `None` if the role already exists.
@@ -200,7 +184,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn add_role(&self, name: &str, permissions: &[Value]) -> Result<Option<Role>, ClientError> {
-        self.add(&role_target(name), &json!({"permissions": permissions})).await
+        let permissions = permissions.to_vec();
+        self.add(&role_target(name), &RoleUpdate { permissions }).await
     }
 
     /// Changes the permissions of a role.
@@ -208,9 +193,9 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Fails with `role_not_found` for an unknown role.
     pub async fn edit_permissions_of(&self, name: &str, edit: impl Fn(&mut Vec<Value>)) -> Result<Role, ClientError> {
-        self.edit(&role_target(name), |role: &mut Role| {
-            edit(&mut role.permissions);
-            json!({"permissions": role.permissions})
+        self.edit(&role_target(name), |Role { mut permissions, .. }| {
+            edit(&mut permissions);
+            RoleUpdate { permissions }
         })
         .await
     }
@@ -220,9 +205,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Fails with `role_not_found` for an unknown role.
     pub async fn remove_role(&self, name: &str) -> Result<(), ClientError> {
-        self.send(&ClientRequest::once(Method::DELETE, role_target(name), ""))
-            .await
-            .map(drop)
+        self.remove(role_target(name)).await
     }
 
     /// Lists the tokens visible to the caller.
@@ -230,8 +213,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn tokens(&self) -> Result<Vec<Token>, ClientError> {
-        let lists: Lists = self.fetch(&self.reading(Target::new("/v1/auth/tokens"))).await?;
-        Ok(lists.tokens)
+        let Tokens { tokens } = self.fetch(&self.reading(Target::new("/v1/auth/tokens"))).await?;
+        Ok(tokens)
     }
 
     /// Creates a token for a user (by default the caller).
@@ -249,13 +232,11 @@ impl Client {
         label: &str,
         ttl: Option<Duration>,
     ) -> Result<(NewToken, Option<Duration>), ClientError> {
-        let mut body = json!({"label": label});
-        if let Some(user) = user {
-            body["user"] = user.into();
-        }
-        if let Some(ttl) = ttl {
-            body["ttl"] = ttl.as_secs_f64().into();
-        }
+        let body = TokenRequest {
+            user: user.map(str::to_owned),
+            label: label.to_owned(),
+            ttl: ttl.map(|ttl| ttl.as_secs_f64()),
+        };
         let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/tokens"), json::to_bytes(&body)?);
         let CreatedToken { token, ttl } = self.fetch(&call).await?;
         Ok((token, ttl.and_then(|seconds| Duration::try_from_secs_f64(seconds.as_f64()?).ok())))
@@ -267,6 +248,11 @@ impl Client {
     /// See [`ClientError`]. Fails with `token_not_found` for an unknown ID.
     pub async fn remove_token(&self, id: &str) -> Result<(), ClientError> {
         let target = Target::new(&format!("/v1/auth/tokens/{}", percent_encode(id.as_bytes())));
+        self.remove(target).await
+    }
+
+    /// Sends a DELETE without an idempotency key.
+    pub(super) async fn remove(&self, target: Target) -> Result<(), ClientError> {
         self.send(&ClientRequest::once(Method::DELETE, target, "")).await.map(drop)
     }
 
@@ -280,12 +266,12 @@ impl Client {
     }
 
     /// Performs a read-modify-write with `If-Match` and retries on conflicts.
-    async fn edit<T: DeserializeOwned, B: Serialize>(&self, target: &Target, edit: impl Fn(&mut T) -> B) -> Result<T, ClientError> {
+    async fn edit<T: DeserializeOwned, B: Serialize>(&self, target: &Target, edit: impl Fn(T) -> B) -> Result<T, ClientError> {
         for left in (0..EDITS).rev() {
             let found = self.send(&self.reading(target.clone())).await?;
             let tag = found.headers.get(header::ETAG).cloned();
             let tag = tag.ok_or_else(|| ClientError::Protocol("no ETag".to_owned()))?;
-            let body = edit(&mut found.json()?);
+            let body = edit(found.json()?);
             let call = ClientRequest::once(Method::PUT, target.clone(), json::to_bytes(&body)?).header(header::IF_MATCH, tag)?;
             match self.send(&call).await {
                 Err(error) if is_changed(&error) && left > 0 => {}

@@ -40,8 +40,7 @@ impl Client {
     pub async fn remove_member(&self, id: u64, force: bool) -> Result<(), ClientError> {
         let mut target = Target::new(&format!("/members/{id}"));
         target.set_flag("force", force);
-        self.send(&ClientRequest::once(Method::DELETE, target, "")).await?;
-        Ok(())
+        self.remove(target).await
     }
 
     /// Makes a learner a voter.

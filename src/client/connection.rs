@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, Method, Request, StatusCode};
+use http::{HeaderMap, Method, Request, Response};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
+use crate::text::root_cause;
 use crate::tls::{Connector, Trust, verdict_of};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,13 +37,6 @@ pub(super) enum Failure {
     Malformed(String),
 }
 
-/// An HTTP response.
-pub(super) struct Received<B> {
-    pub(super) status: StatusCode,
-    pub(super) headers: HeaderMap,
-    pub(super) body: B,
-}
-
 impl Connections {
     /// Creates a pool that verifies `https` servers with `trust`.
     pub(super) fn new(trust: Trust) -> Connections {
@@ -57,14 +51,14 @@ impl Connections {
     }
 
     /// Sends a request and returns when the response headers have arrived.
-    pub(super) async fn open(&self, url: &str, method: &Method, headers: HeaderMap, body: Bytes) -> Result<Received<Incoming>, Failure> {
+    pub(super) async fn open(&self, url: &str, method: &Method, headers: HeaderMap, body: Bytes) -> Result<Response<Incoming>, Failure> {
         let mut request = Request::builder()
             .method(method)
             .uri(url)
             .body(Full::new(body))
             .map_err(|error| Failure::Malformed(error.to_string()))?;
         *request.headers_mut() = headers;
-        let response = self.pool.request(request).await.map_err(|error| {
+        self.pool.request(request).await.map_err(|error| {
             let cause = root_cause(&error);
             if error.is_connect() {
                 Failure::NotConnected(cause)
@@ -73,12 +67,6 @@ impl Connections {
             } else {
                 Failure::Broken(cause)
             }
-        })?;
-        let (head, body) = response.into_parts();
-        Ok(Received {
-            status: head.status,
-            headers: head.headers,
-            body,
         })
     }
 }
@@ -88,13 +76,4 @@ pub(super) async fn read_whole(body: Incoming) -> Result<Bytes, Failure> {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) => Err(Failure::Broken(error.to_string())),
     }
-}
-
-/// The innermost error: "connection refused" rather than "client error (Connect)".
-pub(super) fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
 }

@@ -245,6 +245,16 @@ impl Client {
         self.fetch(&self.list_call(range, options)).await
     }
 
+    /// Returns a page that contains only the number of keys and the revision.
+    pub(crate) async fn count(&self, range: &Range, revision: Option<u64>) -> Result<Page, ClientError> {
+        let options = ListOptions {
+            count_only: true,
+            revision,
+            ..ListOptions::default()
+        };
+        self.list(range, &options).await
+    }
+
     pub(super) fn list_call(&self, range: &Range, options: &ListOptions) -> ClientRequest {
         let mut target = Target::new("/v1/kv");
         range.set(&mut target);

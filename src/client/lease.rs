@@ -4,18 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use serde::Deserialize;
 
 use super::encode::Target;
 use super::kv::millis;
 use super::request::ClientRequest;
 use super::{Client, ClientError, json};
-use crate::v1::{Grant, Lease, LeaseDetail, LeaseId};
-
-#[derive(Deserialize)]
-struct Leases {
-    leases: Vec<LeaseDetail>,
-}
+use crate::v1::{Grant, Lease, LeaseDetail, LeaseId, LeaseList};
 
 impl Client {
     /// Grants a lease.
@@ -46,8 +40,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn leases(&self) -> Result<Vec<LeaseDetail>, ClientError> {
-        let leases: Leases = self.fetch(&self.reading(Target::new("/v1/leases"))).await?;
-        Ok(leases.leases)
+        let LeaseList { leases, .. } = self.fetch(&self.reading(Target::new("/v1/leases"))).await?;
+        Ok(leases)
     }
 
     /// Returns a lease with its attached keys.

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header};
 use hyper::body::Incoming;
 use rand::RngExt as _;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::connection::{Failure, Received, read_whole};
+use super::connection::{Failure, read_whole};
 use super::encode::Target;
 use super::error::{ClientError, Outcome, Problem};
 use super::kv::millis;
@@ -196,36 +196,39 @@ impl Client {
     /// Sends a request and buffers the response. Any status except 2xx and 304 is an error.
     pub(super) async fn send(&self, call: &ClientRequest) -> Result<RawResponse, ClientError> {
         self.repeat(call, async |client, call, endpoint, until| {
-            let received = client.attempt(call, endpoint, until).await?;
-            let Received { status, headers, body } = received;
-            let body = match timeout_at(until, read_whole(body)).await {
-                Ok(Ok(body)) => body,
-                Ok(Err(failure)) => return Err(client.attempt_error(call, endpoint, failure)),
-                Err(_elapsed) => return Err(client.deadline_error(call)),
-            };
-            classify(call, status, headers, body)
+            let response = client.attempt(call, endpoint, until).await?;
+            client.receive(call, endpoint, until, response).await
         })
         .await
     }
 
     /// Sends a request and returns after the headers of a 2xx response, without reading the body.
-    pub(super) async fn stream(&self, call: &ClientRequest) -> Result<Received<Incoming>, ClientError> {
+    pub(super) async fn stream(&self, call: &ClientRequest) -> Result<Response<Incoming>, ClientError> {
         self.repeat(call, async |client, call, endpoint, until| {
-            let received = client.attempt(call, endpoint, until).await?;
-            if received.status.is_success() {
-                return Ok(received);
+            let response = client.attempt(call, endpoint, until).await?;
+            if response.status().is_success() {
+                return Ok(response);
             }
-            let body = match timeout_at(until, read_whole(received.body)).await {
-                Ok(Ok(body)) => body,
-                Ok(Err(failure)) => return Err(client.attempt_error(call, endpoint, failure)),
-                Err(_elapsed) => return Err(client.deadline_error(call)),
-            };
-            match classify(call, received.status, received.headers, body) {
-                Err(attempt_error) => Err(attempt_error),
-                Ok(response) => Err(AttemptError::fatal(ClientError::Protocol(format!("status {}", response.status)))),
-            }
+            let status = client.receive(call, endpoint, until, response).await?.status;
+            Err(AttemptError::fatal(ClientError::Protocol(format!("status {status}"))))
         })
         .await
+    }
+
+    /// Reads the entire body. Fails if the response is an error.
+    async fn receive(
+        &self,
+        call: &ClientRequest,
+        endpoint: usize,
+        until: Instant,
+        response: Response<Incoming>,
+    ) -> Result<RawResponse, AttemptError> {
+        let (head, body) = response.into_parts();
+        let body = timeout_at(until, read_whole(body))
+            .await
+            .map_err(|_elapsed| self.deadline_error(call))?;
+        let body = body.map_err(|failure| self.attempt_error(call, endpoint, failure))?;
+        classify(call, head.status, head.headers, body)
     }
 
     async fn repeat<T>(
@@ -302,7 +305,7 @@ impl Client {
     }
 
     /// Sends one attempt and waits for the response headers.
-    async fn attempt(&self, call: &ClientRequest, endpoint: usize, until: Instant) -> Result<Received<Incoming>, AttemptError> {
+    async fn attempt(&self, call: &ClientRequest, endpoint: usize, until: Instant) -> Result<Response<Incoming>, AttemptError> {
         let left = until.saturating_duration_since(Instant::now());
         let url = call.url(
             self.endpoints.url(endpoint),
@@ -331,29 +334,19 @@ impl Client {
                 not_connected: true,
             },
             Failure::Malformed(cause) => AttemptError::fatal(ClientError::Invalid(cause)),
-            Failure::Broken(cause) => AttemptError {
-                error: ClientError::Lost {
-                    endpoint: self.endpoints.url(endpoint).to_owned(),
-                    cause,
-                    outcome: call.outcome_in_doubt(),
-                },
-                harmless: false,
-                is_final: false,
-                not_connected: false,
-            },
+            Failure::Broken(cause) => AttemptError::in_doubt(ClientError::Lost {
+                endpoint: self.endpoints.url(endpoint).to_owned(),
+                cause,
+                outcome: call.outcome_in_doubt(),
+            }),
         }
     }
 
     fn deadline_error(&self, call: &ClientRequest) -> AttemptError {
-        AttemptError {
-            error: ClientError::Deadline {
-                timeout: self.timeout + call.wait,
-                outcome: call.outcome_in_doubt(),
-            },
-            harmless: false,
-            is_final: false,
-            not_connected: false,
-        }
+        AttemptError::in_doubt(ClientError::Deadline {
+            timeout: self.timeout + call.wait,
+            outcome: call.outcome_in_doubt(),
+        })
     }
 }
 
@@ -377,6 +370,16 @@ impl AttemptError {
             error,
             harmless: true,
             is_final: true,
+            not_connected: false,
+        }
+    }
+
+    /// The request may have reached the server.
+    fn in_doubt(error: ClientError) -> AttemptError {
+        AttemptError {
+            error,
+            harmless: false,
+            is_final: false,
             not_connected: false,
         }
     }

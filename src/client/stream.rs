@@ -6,9 +6,9 @@ use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
 
 use super::ClientError;
-use super::connection::{Received, root_cause};
 use super::error::Outcome;
 use super::request::number;
+use crate::text::root_cause;
 
 /// A streaming response body.
 #[derive(Debug)]
@@ -18,11 +18,9 @@ pub struct ByteStream {
 }
 
 impl ByteStream {
-    pub(super) fn new(received: Received<Incoming>) -> ByteStream {
-        ByteStream {
-            headers: received.headers,
-            body: received.body,
-        }
+    pub(super) fn new(response: http::Response<Incoming>) -> ByteStream {
+        let (http::response::Parts { headers, .. }, body) = response.into_parts();
+        ByteStream { headers, body }
     }
 
     /// Returns the revision of the response, if any.

@@ -226,10 +226,8 @@ impl Watch {
             WatchTarget::Range(range) => range.set(&mut target),
         }
         target.set_flag("prev", self.options.prev);
-        match self.options.only {
-            Some(EventKind::Put) => target.set("only", "put"),
-            Some(EventKind::Delete) => target.set("only", "delete"),
-            None => {}
+        if let Some(kind) = self.options.only {
+            target.set("only", kind.name());
         }
         if self.seen.is_none() {
             target.set_number("from_revision", self.options.from_revision);

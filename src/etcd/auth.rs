@@ -19,8 +19,8 @@ use super::services::{Requests, one};
 use super::status::{Code, Status};
 use super::{Front, error, range};
 use crate::api::{
-    ANONYMOUS, AuthError, Authenticated, Caller, CommandError, Conditions, Credentials, DeleteNamed, FailedRequest, KeyAccess, KeySpan,
-    LoginLifetime, NewPassword, Permission, PutRole, PutUser, RequestError,
+    ANONYMOUS, AuthError, Authenticated, Caller, Conditions, Credentials, DeleteNamed, KeyAccess, KeySpan, LoginLifetime, NewPassword,
+    Permission, PutRole, PutUser,
 };
 
 /// Name of the user and the role that etcd requires while authentication is enabled.
@@ -64,7 +64,9 @@ impl Front {
             match self.api.user(&context, ROOT).await {
                 Ok(root) if root.roles.iter().any(|role| role == ROOT) => {}
                 Ok(_) => return Err(unmet("root user does not have root role")),
-                Err(rejected) if is_no_such_user(&rejected) => return Err(unmet("root user does not exist")),
+                Err(rejected) if matches!(rejected.auth_error(), Some(AuthError::NoSuchUser(_))) => {
+                    return Err(unmet("root user does not exist"));
+                }
                 Err(rejected) => return Err(error::refused(rejected)),
             }
         }
@@ -140,15 +142,9 @@ impl Front {
             ..PutUser::default()
         };
         let added = self.api.put_user(&call.context(), put, password).await;
-        let is_there = |rejected: &FailedRequest| {
-            matches!(
-                rejected.rejection,
-                RequestError::State(CommandError::Auth(AuthError::Changed { .. }))
-            )
-        };
-        added.map_err(|rejected| match is_there(&rejected) {
-            true => unmet("user name already exists"),
-            false => error::rejected_change(rejected),
+        added.map_err(|rejected| match rejected.auth_error() {
+            Some(AuthError::Changed { .. }) => unmet("user name already exists"),
+            _ => error::rejected_change(rejected),
         })?;
         let header = self.header_now();
         Ok(AuthUserAddResponse { header })
@@ -252,15 +248,9 @@ impl Front {
         };
         let added = self.api.put_role(&call.context(), put).await;
         // `Invalid` is the error for a built-in role.
-        let is_there = |rejected: &FailedRequest| {
-            matches!(
-                rejected.rejection,
-                RequestError::State(CommandError::Auth(AuthError::Changed { .. } | AuthError::Invalid(_)))
-            )
-        };
-        added.map_err(|rejected| match is_there(&rejected) {
-            true => unmet("role name already exists"),
-            false => error::rejected_change(rejected),
+        added.map_err(|rejected| match rejected.auth_error() {
+            Some(AuthError::Changed { .. } | AuthError::Invalid(_)) => unmet("role name already exists"),
+            _ => error::rejected_change(rejected),
         })?;
         let header = self.header_now();
         Ok(AuthRoleAddResponse { header })
@@ -363,13 +353,6 @@ fn unmet(message: &str) -> Status {
     error::known(Code::FailedPrecondition, message)
 }
 
-fn is_no_such_user(rejected: &FailedRequest) -> bool {
-    matches!(
-        rejected.rejection,
-        RequestError::State(CommandError::Auth(AuthError::NoSuchUser(_)))
-    )
-}
-
 fn is_new() -> Conditions {
     Conditions {
         if_none_match_any: true,
@@ -389,8 +372,7 @@ fn reject_hash(hash: &str) -> Result<(), Status> {
 fn permission(granted: authpb::Permission) -> Result<Permission, Status> {
     let access = KeyAccess::try_from(granted.perm_type).map_err(|_| error::invalid("invalid auth management"))?;
     let span = range::span(granted.key, granted.range_end);
-    let is_empty = span.end.as_ref().is_some_and(|end| *end <= span.start);
-    if span.start.is_empty() || is_empty {
+    if span.start.is_empty() || span.is_empty() {
         return Err(error::invalid("invalid auth management"));
     }
     Ok(Permission {

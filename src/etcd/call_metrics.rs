@@ -8,13 +8,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prost_reflect::DescriptorPool;
 
 use super::message::{ResponseFrames, Stream};
-use super::status::{CODES, Code, Status};
+use super::status::{Code, Status};
 use crate::api::Histogram;
 
 /// These calls wait for another client, so their duration is no latency of the server.
@@ -33,7 +33,7 @@ struct Method {
     kind: &'static str,
     is_timed: bool,
     started: AtomicU64,
-    handled: [AtomicU64; CODES.len()],
+    handled: [AtomicU64; Code::COUNT],
     durations: Histogram,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
@@ -58,14 +58,12 @@ impl CallMetrics {
                 (true, true) => "bidi_stream",
             };
             let is_timed = kind == "unary" && !WAITING.contains(&name.as_str());
-            (
-                name,
-                Arc::new(Method {
-                    kind,
-                    is_timed,
-                    ..Method::default()
-                }),
-            )
+            let method = Method {
+                kind,
+                is_timed,
+                ..Method::default()
+            };
+            (name, Arc::new(method))
         });
         CallMetrics {
             methods: methods.collect(),
@@ -79,7 +77,7 @@ impl CallMetrics {
         Some(Call {
             method,
             started: Instant::now(),
-            code: Code::Cancelled,
+            code: Code::Canceled,
         })
     }
 
@@ -99,10 +97,12 @@ impl CallMetrics {
         let help = "Completed calls of the etcd API, including the JSON gateway";
         let mut family = encoder.encode_descriptor("grpc_server_handled", help, None, MetricType::Counter)?;
         for ([name, service, kind], method) in methods.clone() {
-            let counts = CODES.iter().zip(method.handled.iter().map(|count| count.load(Relaxed)));
+            let counts = (0..)
+                .map_while(|code| Code::try_from(code).ok())
+                .zip(method.handled.iter().map(|count| count.load(Relaxed)));
             // etcd's dashboard subtracts this metric from the started calls, which needs a series for each method.
-            for (code, count) in counts.filter(|(code, count)| *count > 0 || **code == "OK") {
-                ConstCounter::new(count).encode(family.encode_family(&[("grpc_code", *code), name, service, kind])?)?;
+            for (code, count) in counts.filter(|(code, count)| *count > 0 || *code == Code::Ok) {
+                ConstCounter::new(count).encode(family.encode_family(&[("grpc_code", code.name().as_str()), name, service, kind])?)?;
             }
         }
         let help = "Duration of unary calls of the etcd API, except Lock and Campaign";
@@ -110,9 +110,7 @@ impl CallMetrics {
         for (labels, method) in methods {
             let view = method.durations.view();
             if view.count > 0 {
-                family
-                    .encode_family(&labels)?
-                    .encode_histogram::<NoLabelSet>(view.sum_seconds, view.count, &view.buckets, None)?;
+                view.encode(family.encode_family(&labels)?)?;
             }
         }
         let total = |bytes: fn(&Method) -> &AtomicU64| self.methods.values().map(|method| bytes(method).load(Relaxed)).sum::<u64>();
@@ -175,7 +173,7 @@ impl Call {
             match &item {
                 Some(Ok(frame)) => self.sent(frame),
                 Some(Err(status)) => self.code = status.code,
-                None if self.code == Code::Cancelled => self.code = Code::Ok,
+                None if self.code == Code::Canceled => self.code = Code::Ok,
                 None => {}
             }
             std::task::Poll::Ready(item)

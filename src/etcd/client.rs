@@ -60,11 +60,7 @@ impl fmt::Display for Trouble {
 }
 
 fn lost(error: &dyn std::error::Error) -> Trouble {
-    let mut cause = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    Trouble::Lost(cause.to_string())
+    Trouble::Lost(crate::text::root_cause(error))
 }
 
 /// A connection to one server. Clones share it.

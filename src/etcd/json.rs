@@ -92,13 +92,16 @@ const PATHS: &[(&str, &str, &str)] = &[
 
 /// Returns whether the JSON gateway serves this path.
 pub fn is_call(path: &str) -> bool {
-    let rest = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
-    rest.is_some_and(|rest| PATHS.iter().any(|(known, _, _)| *known == rest))
+    named(path).is_some()
+}
+
+fn without_version(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
 /// Returns the service and method for a gateway path.
 pub(super) fn named(path: &str) -> Option<(&'static str, &'static str)> {
-    let rest = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))?;
+    let rest = without_version(path)?;
     PATHS
         .iter()
         .find(|(known, _, _)| *known == rest)
@@ -166,9 +169,7 @@ impl Calls {
 impl Etcd {
     /// Serves a JSON request below `/v3/` or `/v3beta/`.
     pub async fn json(&self, parts: &Parts, mut body: Body) -> Response {
-        let path = parts.uri.path();
-        let rest = path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"));
-        let Some(call) = rest.and_then(|rest| self.json.0.get(rest)) else {
+        let Some(call) = without_version(parts.uri.path()).and_then(|rest| self.json.0.get(rest)) else {
             return refuse(StatusCode::NOT_FOUND, &Status::new(Code::NotFound, "Not Found"));
         };
         if parts.method != Method::POST {
@@ -200,7 +201,7 @@ impl Etcd {
         let message = async move {
             let body = read_body(body, max_bytes).await.map_err(|error| match error {
                 ReadBodyError::TooLarge => error::invalid("request is too large"),
-                ReadBodyError::Broken(_) => Status::new(Code::Cancelled, "the request body was aborted"),
+                ReadBodyError::Broken(_) => Status::new(Code::Canceled, "the request body was aborted"),
             })?;
             codec::read(&descriptor, &body)
         };
@@ -254,7 +255,7 @@ fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
         // nginx's status for a request that the client closed.
-        Code::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
+        Code::Canceled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
         Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
         Code::NotFound => StatusCode::NOT_FOUND,

@@ -46,27 +46,24 @@ impl Front {
         request: LeaseTimeToLiveRequest,
     ) -> Result<LeaseTimeToLiveResponse, Status> {
         let LeaseTimeToLiveRequest { id, keys } = request;
-        let gone = |revision| LeaseTimeToLiveResponse {
-            header: self.header(revision),
-            id,
-            ttl: -1,
-            granted_ttl: 0,
-            keys: Vec::new(),
-        };
-        let response = match self.api.lease(&call.context(), id.cast_unsigned(), keys).await {
-            Ok(lease) => LeaseTimeToLiveResponse {
+        match self.api.lease(&call.context(), id.cast_unsigned(), keys).await {
+            Ok(lease) => Ok(LeaseTimeToLiveResponse {
                 header: self.header(lease.revision),
                 id,
                 ttl: seconds(lease.remaining_ms.unwrap_or(0)),
                 granted_ttl: seconds(lease.info.ttl_ms),
                 keys: lease.keys,
-            },
+            }),
             Err(rejected) if matches!(rejected.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => {
-                gone(rejected.revision.unwrap_or_else(|| self.api.revision()))
+                Ok(LeaseTimeToLiveResponse {
+                    header: self.header(rejected.revision.unwrap_or_else(|| self.api.revision())),
+                    id,
+                    ttl: -1,
+                    ..LeaseTimeToLiveResponse::default()
+                })
             }
-            Err(rejected) => return Err(error::refused(rejected)),
-        };
-        Ok(response)
+            Err(rejected) => Err(error::refused(rejected)),
+        }
     }
 
     pub(super) async fn lease_leases(&self, call: &RpcCall, _request: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {

@@ -92,7 +92,7 @@ impl Frames {
             };
             match frame {
                 Some(Ok(frame)) => self.buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
-                Some(Err(_)) => return Err(Status::new(Code::Cancelled, "the request was aborted")),
+                Some(Err(_)) => return Err(Status::new(Code::Canceled, "the request was aborted")),
                 None if self.buffer.is_empty() => return Ok(None),
                 None => return Err(Status::internal("the request ends in the middle of a message")),
             }

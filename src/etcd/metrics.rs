@@ -4,14 +4,14 @@ use std::fmt;
 use std::sync::Arc;
 
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, MetricEncoder, NoLabelSet};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 
 use super::Etcd;
 use super::call_metrics::CallMetrics;
-use crate::api::{HistogramView, MemberMetrics, PeerMetrics, Role, Status};
+use crate::api::{MemberMetrics, PeerMetrics, Role, Status};
 
 /// One scrape.
 struct Scrape {
@@ -43,10 +43,6 @@ impl Collector for Scrape {
         self.encode_peers(&mut encoder)?;
         self.calls.encode(&mut encoder)
     }
-}
-
-fn encode_histogram(mut encoder: MetricEncoder<'_>, view: &HistogramView) -> fmt::Result {
-    encoder.encode_histogram::<NoLabelSet>(view.sum_seconds, view.count, &view.buckets, None)
 }
 
 impl Scrape {
@@ -84,7 +80,7 @@ impl Scrape {
             ("etcd_disk_backend_commit_duration_seconds", "Same as metcd_apply_duration_seconds", &metrics.applies),
         ];
         for (name, help, view) in histograms {
-            encode_histogram(encoder.encode_descriptor(name, help, None, MetricType::Histogram)?, view)?;
+            view.encode(encoder.encode_descriptor(name, help, None, MetricType::Histogram)?)?;
         }
         Ok(())
     }
@@ -112,7 +108,7 @@ impl Scrape {
         );
         let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
         for (id, peer) in peers {
-            encode_histogram(family.encode_family(&[("To", id)])?, &peer.round_trips)?;
+            peer.round_trips.encode(family.encode_family(&[("To", id)])?)?;
         }
         Ok(())
     }

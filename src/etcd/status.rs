@@ -8,11 +8,11 @@ static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 static GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
 /// A gRPC status code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(usize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
 pub(crate) enum Code {
     Ok = 0,
-    Cancelled = 1,
+    Canceled = 1,
     Unknown = 2,
     InvalidArgument = 3,
     DeadlineExceeded = 4,
@@ -30,51 +30,13 @@ pub(crate) enum Code {
     Unauthenticated = 16,
 }
 
-/// Codes indexed by number.
-const ALL: [Code; 17] = [
-    Code::Ok,
-    Code::Cancelled,
-    Code::Unknown,
-    Code::InvalidArgument,
-    Code::DeadlineExceeded,
-    Code::NotFound,
-    Code::AlreadyExists,
-    Code::PermissionDenied,
-    Code::ResourceExhausted,
-    Code::FailedPrecondition,
-    Code::Aborted,
-    Code::OutOfRange,
-    Code::Unimplemented,
-    Code::Internal,
-    Code::Unavailable,
-    Code::DataLoss,
-    Code::Unauthenticated,
-];
-
-/// Code names indexed by number.
-pub(super) const CODES: [&str; 17] = [
-    "OK",
-    "Canceled",
-    "Unknown",
-    "InvalidArgument",
-    "DeadlineExceeded",
-    "NotFound",
-    "AlreadyExists",
-    "PermissionDenied",
-    "ResourceExhausted",
-    "FailedPrecondition",
-    "Aborted",
-    "OutOfRange",
-    "Unimplemented",
-    "Internal",
-    "Unavailable",
-    "DataLoss",
-    "Unauthenticated",
-];
-
 impl Code {
-    pub(super) fn name(self) -> &'static str {
-        CODES[self as usize]
+    /// The number of codes. They are numbered from 0 without gaps.
+    pub(super) const COUNT: usize = Code::Unauthenticated as usize + 1;
+
+    /// Returns the name in the spelling of grpc-go.
+    pub(super) fn name(self) -> String {
+        if self == Code::Ok { "OK".to_owned() } else { format!("{self:?}") }
     }
 }
 
@@ -123,7 +85,7 @@ impl Status {
                 .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
         };
         let number = text(&GRPC_STATUS)?.parse().ok();
-        let code = number.and_then(|number: usize| ALL.get(number)).copied().unwrap_or(Code::Unknown);
+        let code = number.and_then(|number: i32| Code::try_from(number).ok()).unwrap_or(Code::Unknown);
         Some(Status::new(code, unescape(&text(&GRPC_MESSAGE).unwrap_or_default())))
     }
 }
@@ -177,6 +139,6 @@ mod tests {
         assert_eq!(headers["grpc-message"], "100 %25 of \"%C3%BC\"%0A");
         assert_eq!(Status::read(&headers), Some(Status::new(Code::NotFound, "100 % of \"ü\"\n")));
         assert_eq!(Status::read(&HeaderMap::new()), None);
-        assert!((0..).zip(ALL).all(|(number, code)| code as usize == number));
+        assert!((0..).take(Code::COUNT).all(Code::is_valid));
     }
 }

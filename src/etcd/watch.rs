@@ -317,7 +317,7 @@ pub(super) fn filter(request: WatchCreateRequest) -> Result<(WatchFilter, Option
         check_key_size(bound).map_err(|rejection| error::of(rejection).message)?;
     }
     let span = range::span(key, request.range_end);
-    if is_empty(&span) {
+    if span.is_empty() {
         return Err("mvcc: watcher range is empty".to_owned());
     }
     let leaves_out = |kind: FilterType| request.filters.contains(&(kind as i32));
@@ -328,8 +328,4 @@ pub(super) fn filter(request: WatchCreateRequest) -> Result<(WatchFilter, Option
         want_prev: request.prev_kv,
     };
     Ok((filter, range::revision(request.start_revision)))
-}
-
-fn is_empty(span: &KeySpan) -> bool {
-    span.end.as_ref().is_some_and(|end| *end <= span.start)
 }

@@ -5,7 +5,7 @@ use http::request::Parts;
 use tokio::time::Instant;
 
 use super::Frontend;
-use crate::api::{Caller, Consistency, Context, Stages};
+use crate::api::{Caller, Stages};
 use crate::etcd::{self, Kind};
 use crate::http::error::{ApiError, Problem};
 use crate::http::route::Route;
@@ -32,16 +32,10 @@ impl Frontend {
 
     /// Verifies credentials against the local state, because probes must work without a quorum.
     async fn has_valid_credentials(&self, route: Route, parts: &Parts) -> bool {
-        let context = Context {
-            caller: self.caller_at(route, parts),
-            address: parts.extensions.get::<Remote>().map(|remote| remote.addr.ip()),
-            deadline: self.api.deadline(Instant::now(), None),
-            consistency: Consistency {
-                serializable: true,
-                min_revision: 0,
-            },
-            stages: &Stages::default(),
-        };
+        let address = parts.extensions.get::<Remote>().map(|remote| remote.addr.ip());
+        let stages = Stages::default();
+        let mut context = self.api.context(self.caller_at(route, parts), address, Instant::now(), &stages);
+        context.consistency.serializable = true;
         self.api.authenticate_caller(&context).await.is_ok()
     }
 

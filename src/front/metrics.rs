@@ -9,16 +9,14 @@ use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
 use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, MetricEncoder, NoLabelSet, text};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric as _, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 use super::Frontend;
-use crate::api::{
-    BackupStatus, Histogram, HistogramView, MemberMetrics, PeerMetrics, PeerProgress, RequestError, Role, Status, StreamMetrics,
-};
+use crate::api::{BackupStatus, Histogram, MemberMetrics, PeerMetrics, PeerProgress, RequestError, Role, Status, StreamMetrics};
 use crate::http::call::{HttpCall, Reply};
 use crate::http::respond;
 use crate::http::route::Route;
@@ -188,14 +186,10 @@ fn encode_durations(metrics: &Metrics, encoder: &mut DescriptorEncoder<'_>) -> R
     for route in Route::ALL {
         let counted = metrics.0[route as usize].by_time.view();
         if counted.count > 0 {
-            encode_histogram(family.encode_family(&[("route", route.template())])?, &counted)?;
+            counted.encode(family.encode_family(&[("route", route.template())])?)?;
         }
     }
     Ok(())
-}
-
-fn encode_histogram(mut encoder: MetricEncoder<'_>, view: &HistogramView) -> Result<(), fmt::Error> {
-    encoder.encode_histogram::<NoLabelSet>(view.sum_seconds, view.count, &view.buckets, None)
 }
 
 /// Encodes the latency histograms of the log, apply and snapshots.
@@ -217,7 +211,7 @@ fn encode_node(metrics: &MemberMetrics, encoder: &mut DescriptorEncoder<'_>) -> 
             &metrics.applies,
         ),
     ] {
-        encode_histogram(encoder.encode_descriptor(name, help, None, MetricType::Histogram)?, histogram)?;
+        histogram.encode(encoder.encode_descriptor(name, help, None, MetricType::Histogram)?)?;
     }
     let help = "Time to write, send or install a snapshot";
     let mut family = encoder.encode_descriptor("snapshot_duration_seconds", help, None, MetricType::Histogram)?;
@@ -226,7 +220,7 @@ fn encode_node(metrics: &MemberMetrics, encoder: &mut DescriptorEncoder<'_>) -> 
         ("send", &metrics.snapshots_sent),
         ("install", &metrics.snapshots_installed),
     ] {
-        encode_histogram(family.encode_family(&[("kind", kind)])?, histogram)?;
+        histogram.encode(family.encode_family(&[("kind", kind)])?)?;
     }
     Ok(())
 }

@@ -18,16 +18,13 @@ mod trace;
 mod witness;
 
 use std::convert::Infallible;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, StatusCode, Version, header};
 use hyper::body::Body as HttpBody;
@@ -102,24 +99,15 @@ impl Service {
     }
 }
 
-impl<B> tower::Service<Request<B>> for Service
-where
-    B: HttpBody<Data = Bytes> + Send + 'static,
-    B::Error: Into<axum::BoxError>,
-{
-    type Response = Response;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
+/// The response to a request that is being served.
+type ResponseFuture = BoxFuture<'static, Result<Response, Infallible>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<B>) -> Self::Future {
+impl Service {
+    fn call(&self, request: Request<Body>) -> ResponseFuture {
         let front = self.0.clone();
         let (parts, body) = request.into_parts();
         let is_grpc = etcd::is_grpc(&parts);
-        let request = Request::from_parts(parts, Body::new(body));
+        let request = Request::from_parts(parts, body);
         if is_grpc {
             return Box::pin(async move { Ok(serve_grpc(&front, request).await) });
         }

@@ -5,7 +5,6 @@
 
 use std::convert::Infallible;
 use std::future::ready;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
@@ -19,11 +18,10 @@ use http::request::Parts;
 use http::{Method, Request, StatusCode};
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout};
-use tower::Service as _;
 
 use super::guard::{self, Guard};
 use super::{Arrived, Service};
-use crate::api::{RequestError, Unavailable};
+use crate::api::RequestError;
 use crate::config::Config;
 use crate::etcd;
 use crate::http::accept::{Form, negotiate};
@@ -154,7 +152,7 @@ impl Early {
             Err(_elapsed) => return Some((Ok(Early::comment()), Early::Waiting(inner, parts))),
             Ok(None) => not_started().into_response(false),
             Ok(Some(api)) => {
-                let Ok(response) = api.clone().call(Request::from_parts(*parts, Body::empty())).await;
+                let Ok(response) = api.call(Request::from_parts(*parts, Body::empty())).await;
                 if response.status() == StatusCode::OK {
                     let mut chunks = response.into_body().into_data_stream();
                     let chunk = chunks.next().await?;
@@ -179,13 +177,11 @@ fn is_event_source(parts: &Parts) -> bool {
 }
 
 fn not_ready() -> ApiError {
-    let reason = "this member is starting (joining the cluster, opening its log or loading its store)".to_owned();
-    RequestError::Unavailable(Unavailable::NotReady(reason)).into()
+    RequestError::not_ready("this member is starting (joining the cluster, opening its log or loading its store)").into()
 }
 
 fn not_started() -> ApiError {
-    let reason = "this member stopped during startup: see its log for the cause".to_owned();
-    RequestError::Unavailable(Unavailable::NotReady(reason)).into()
+    RequestError::not_ready("this member stopped during startup: see its log for the cause").into()
 }
 
 impl<B> tower::Service<Request<B>> for Starting
@@ -195,15 +191,16 @@ where
 {
     type Response = Response;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response, Infallible>> + Send>>;
+    type Future = super::ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
+        let request = request.map(Body::new);
         if let Some(Some(api)) = self.0.api.get() {
-            return api.clone().call(request);
+            return api.call(request);
         }
         let arrived = Arrived(Instant::now());
         let (parts, body) = request.into_parts();
@@ -211,10 +208,10 @@ where
         if etcd::is_grpc(&parts) {
             return Box::pin(async move {
                 if etcd::is_health_check(&parts) {
-                    return Ok(etcd::check_health(&parts.headers, Body::new(body), inner.request_timeout).await);
+                    return Ok(etcd::check_health(&parts.headers, body, inner.request_timeout).await);
                 }
                 match timeout(inner.request_timeout, inner.api.wait()).await {
-                    Ok(Some(api)) => api.clone().call(Request::from_parts(parts, body)).await,
+                    Ok(Some(api)) => api.call(Request::from_parts(parts, body)).await,
                     Ok(None) | Err(_) => Ok(etcd::unavailable()),
                 }
             });
@@ -237,7 +234,6 @@ where
         Box::pin(async move {
             match timeout(longest, inner.api.wait()).await {
                 Ok(Some(api)) => {
-                    let mut api = api.clone();
                     let mut request = Request::from_parts(parts, body);
                     // The wait counts toward the timeout.
                     request.extensions_mut().insert(arrived);
@@ -258,6 +254,7 @@ where
 mod tests {
     use futures_util::FutureExt as _;
     use http::header;
+    use tower::Service as _;
 
     use super::*;
 

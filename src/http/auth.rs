@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use super::call::{HttpCall, Reply};
 use super::conditions::ConditionHeaders;
 use super::error::ApiError;
-use super::json::{Object, bytes_of, invalid, parse};
+use super::json::{Object, each, invalid, optional_bytes, parse};
 use super::lease::ttl_ms;
 use super::params::decimal;
 use super::{respond, span};
@@ -17,13 +17,6 @@ use crate::api::{
     Permission, PutRole, PutUser, RoleInfo, RoleNames, UserInfo, check_key,
 };
 use crate::v1::{self, Access, seconds};
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RoleJson {
-    #[serde(default)]
-    permissions: Vec<Object<PermissionJson>>,
-}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -37,16 +30,6 @@ struct PermissionJson {
     start_base64: Option<String>,
     end: Option<String>,
     end_base64: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TokenJson {
-    user: Option<String>,
-    #[serde(default)]
-    label: String,
-    /// Seconds.
-    ttl: Option<f64>,
 }
 
 /// `GET /v1/auth`
@@ -119,7 +102,7 @@ pub(super) async fn check(call: &mut HttpCall<'_>) -> Reply {
     let user = match fields.remove("user") {
         None | Some(Value::Null) => None,
         Some(Value::String(user)) => Some(user),
-        Some(_) => return Err(invalid("`user` must be a string".to_owned())),
+        Some(_) => return Err(invalid("`user` must be a string")),
     };
     let wanted = permission(parse(Value::Object(fields).to_string().as_bytes())?)?;
     let missing = call.app.api.missing_permissions(&context, user, &wanted).await?;
@@ -136,7 +119,7 @@ pub(super) async fn check(call: &mut HttpCall<'_>) -> Reply {
 pub(super) async fn users(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_read_params()?;
     let users: Vec<_> = call.app.api.users(&context).await?.iter().map(describe_user).collect();
-    Ok(respond::json(StatusCode::OK, &json!({"users": users})))
+    Ok(respond::json(StatusCode::OK, &v1::Users { users }))
 }
 
 /// `GET /v1/auth/users/{name}`
@@ -167,11 +150,11 @@ pub(super) async fn put_user(call: &mut HttpCall<'_>) -> Reply {
     if let Some(old) = old_password {
         let is_alone = is_patch && roles.is_none() && certificate.is_none() && conditions.is_none();
         let NewPassword::Text(new) = password else {
-            return Err(invalid("`old_password` requires a new `password`".to_owned()));
+            return Err(invalid("`old_password` requires a new `password`"));
         };
         if !is_alone {
             return Err(invalid(
-                "`old_password` requires a PATCH with `password`, without other fields or conditions".to_owned(),
+                "`old_password` requires a PATCH with `password`, without other fields or conditions",
             ));
         }
         call.app.api.change_password(&context, &name, &old, new).await?;
@@ -218,7 +201,7 @@ fn describe_user(user: &UserInfo) -> v1::User {
 pub(super) async fn roles(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_read_params()?;
     let roles: Vec<_> = call.app.api.roles(&context).await?.iter().map(describe_role).collect();
-    Ok(respond::json(StatusCode::OK, &json!({"roles": roles})))
+    Ok(respond::json(StatusCode::OK, &v1::Roles { roles }))
 }
 
 /// `GET /v1/auth/roles/{name}`
@@ -234,12 +217,10 @@ pub(super) async fn put_role(call: &mut HttpCall<'_>) -> Reply {
     let name = name(call)?;
     let context = call.finish_params()?;
     let conditions = ConditionHeaders::parse(call.headers())?.to_command();
-    let role: RoleJson = call.read_json(context.deadline).await?;
-    let numbered = role.permissions.into_iter().enumerate();
-    let permissions = numbered.map(|(at, Object(json))| permission(json).map_err(|error| error.within(&format!("permissions[{at}]"))));
+    let role: v1::RoleUpdate<Object<PermissionJson>> = call.read_json(context.deadline).await?;
     let put = PutRole {
         name: name.clone(),
-        permissions: permissions.collect::<Result<_, _>>()?,
+        permissions: each("permissions", role.permissions, permission)?,
         conditions,
     };
     let created = call.app.api.put_role(&context, put).await?.created;
@@ -256,27 +237,21 @@ pub(super) async fn delete_role(call: &mut HttpCall<'_>) -> Reply {
 }
 
 fn permission(json: PermissionJson) -> Result<Permission, ApiError> {
-    let optional = |name, text: Option<String>, base64: Option<String>| match (text, base64) {
-        (None, None) => Ok(None),
-        (text, base64) => bytes_of(name, text, base64).map(Some),
-    };
-    let key = optional("key", json.key, json.key_base64)?;
-    let prefix = optional("prefix", json.prefix, json.prefix_base64)?;
-    let start = optional("start", json.start, json.start_base64)?;
-    let end = optional("end", json.end, json.end_base64)?;
+    let key = optional_bytes("key", json.key, json.key_base64)?;
+    let prefix = optional_bytes("prefix", json.prefix, json.prefix_base64)?;
+    let start = optional_bytes("start", json.start, json.start_base64)?;
+    let end = optional_bytes("end", json.end, json.end_base64)?;
     let span = match (key, span::from_bounds(prefix, start, end)?) {
         (Some(key), None) => {
             check_key(&key)?;
             KeySpan::single(&key)
         }
-        (None, Some(span)) if span.end.as_ref().is_some_and(|end| *end <= span.start) => {
-            return Err(invalid("`end` must be greater than `start`".to_owned()));
+        (None, Some(span)) if span.is_empty() => {
+            return Err(invalid("`end` must be greater than `start`"));
         }
         (None, Some(span)) => span,
         (Some(_), Some(_)) | (None, None) => {
-            return Err(invalid(
-                "exactly one of `key`, `prefix`, and `start` with `end` is required".to_owned(),
-            ));
+            return Err(invalid("exactly one of `key`, `prefix`, and `start` with `end` is required"));
         }
     };
     let access = match json.access {
@@ -340,14 +315,14 @@ pub(super) async fn tokens(call: &mut HttpCall<'_>) -> Reply {
         }
         described
     });
-    Ok(respond::json(StatusCode::OK, &json!({"tokens": tokens.collect::<Vec<_>>()})))
+    Ok(respond::json(StatusCode::OK, &v1::Tokens { tokens: tokens.collect() }))
 }
 
 /// `POST /v1/auth/tokens`
 pub(super) async fn create_token(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_params()?;
     call.reject_conditions()?;
-    let TokenJson { user, label, ttl } = call.read_json(context.deadline).await?;
+    let v1::TokenRequest { user, label, ttl } = call.read_json(context.deadline).await?;
     let ttl_ms = ttl.map(ttl_ms).transpose()?;
     let created = call.app.api.create_token(&context, user, label, ttl_ms).await?;
     Ok(describe_new(&created))
@@ -366,7 +341,7 @@ fn describe_new(created: &NewToken) -> Response {
 
 /// `DELETE /v1/auth/tokens/{id}`
 pub(super) async fn delete_token(call: &mut HttpCall<'_>) -> Reply {
-    let id = decimal(&call.argument).ok_or_else(|| invalid("a token ID must be a decimal number: the digits after `mct_`".to_owned()))?;
+    let id = decimal(&call.argument).ok_or_else(|| invalid("a token ID must be a decimal number: the digits after `mct_`"))?;
     let context = call.finish_params()?;
     call.reject_conditions()?;
     call.read_nothing(context.deadline).await?;
@@ -377,7 +352,7 @@ pub(super) async fn delete_token(call: &mut HttpCall<'_>) -> Reply {
 // ---- helpers
 
 fn name(call: &HttpCall<'_>) -> Result<String, ApiError> {
-    String::from_utf8(call.argument.to_vec()).map_err(|_| invalid("the name is not valid UTF-8".to_owned()))
+    String::from_utf8(call.argument.to_vec()).map_err(|_| invalid("the name is not valid UTF-8"))
 }
 
 fn deletion<'a>(call: &mut HttpCall<'a>) -> Result<(Context<'a>, DeleteNamed), ApiError> {

@@ -55,13 +55,15 @@ impl<'a> HttpCall<'a> {
     /// Returns the context of a write: the caller, and the deadline from `?timeout=`.
     pub(crate) fn context(&mut self) -> Result<Context<'a>, ApiError> {
         let timeout = self.params.duration("timeout", false, self.app.config.limits.max_timeout)?;
+        let deadline = self.app.api.deadline(self.arrived, timeout);
         Ok(Context {
-            caller: self.caller.clone(),
-            address: self.address(),
-            deadline: self.app.api.deadline(self.arrived, timeout),
-            consistency: Consistency::default(),
-            stages: self.stages,
+            deadline,
+            ..self.default_context()
         })
+    }
+
+    fn default_context(&self) -> Context<'a> {
+        self.app.api.context(self.caller.clone(), self.address(), self.arrived, self.stages)
     }
 
     /// Authenticates the caller. Runs before the handler, so unauthenticated requests are not parsed further.
@@ -69,13 +71,7 @@ impl<'a> HttpCall<'a> {
         if self.app.api.knows_token(&self.caller) {
             return Ok(());
         }
-        let mut context = Context {
-            caller: self.caller.clone(),
-            address: self.address(),
-            deadline: self.app.api.deadline(self.arrived, None),
-            consistency: Consistency::default(),
-            stages: self.stages,
-        };
+        let mut context = self.default_context();
         context.consistency.serializable = self.params.is("consistency", b"serializable");
         let authenticated = self.app.api.authenticate_caller(&context).await;
         let is_wrong = |failed: &FailedRequest| failed.rejection == RequestError::State(CommandError::Auth(AuthError::WrongCredentials));
@@ -122,7 +118,7 @@ impl<'a> HttpCall<'a> {
         let serializable = match self.params.bytes("consistency").as_deref() {
             None | Some(b"linearizable") => false,
             Some(b"serializable") => true,
-            Some(_) => return Err(invalid("`consistency` must be `linearizable` or `serializable`".to_owned())),
+            Some(_) => return Err(invalid("`consistency` must be `linearizable` or `serializable`")),
         };
         let min_revision = self.params.number("min_revision")?.unwrap_or(0);
         Ok(Consistency {
@@ -167,7 +163,7 @@ impl<'a> HttpCall<'a> {
     pub(super) fn reject_conditions(&self) -> Result<(), ApiError> {
         if self.headers().contains_key(IF_MATCH) || self.headers().contains_key(IF_NONE_MATCH) {
             return Err(invalid(
-                "`If-Match` and `If-None-Match` apply to one key only: use the comparisons of `POST /v1/txn`".to_owned(),
+                "`If-Match` and `If-None-Match` apply to one key only: use the comparisons of `POST /v1/txn`",
             ));
         }
         Ok(())

@@ -24,7 +24,7 @@ pub(super) async fn changes(call: &mut HttpCall<'_>) -> Reply {
     let with_values = match call.params.bytes("values").as_deref() {
         None | Some(b"true") => true,
         Some(b"false") => false,
-        Some(_) => return Err(invalid("`values` must be `true` or `false`".to_owned())),
+        Some(_) => return Err(invalid("`values` must be `true` or `false`")),
     };
     call.params.finish()?;
     if !(1..=MAX_LIMIT).contains(&limit) {
@@ -45,26 +45,25 @@ pub(super) async fn changes(call: &mut HttpCall<'_>) -> Reply {
 }
 
 fn respond_with_page(page: &HistoryPage, with_values: bool) -> axum::response::Response {
-    let mut body = b"{\"changes\":[".to_vec();
-    for (at, PastChange { time_ms, user, change }) in page.changes.iter().enumerate() {
-        body.extend_from_slice(if at > 0 { b"," } else { b"" });
-        json::write_number(&mut body, "{\"revision\":", change.revision);
-        if let Some(time) = time_ms.and_then(rfc_3339) {
-            body.extend_from_slice(b",\"time\":");
-            json::write_text(&mut body, &time);
-        }
-        if let Some(user) = user {
-            body.extend_from_slice(b",\"user\":");
-            json::write_text(&mut body, user);
-        }
-        body.extend_from_slice(b",\"events\":[");
-        for (at, event) in change.events.iter().enumerate() {
-            body.extend_from_slice(if at > 0 { b"," } else { b"" });
-            watch::write_event(&mut body, event, with_values);
-        }
-        body.extend_from_slice(b"]}");
-    }
-    body.push(b']');
+    let mut body = Vec::new();
+    json::write_list(
+        &mut body,
+        "{\"changes\":",
+        &page.changes,
+        |body, PastChange { time_ms, user, change }| {
+            json::write_number(body, "{\"revision\":", change.revision);
+            for (name, text) in [(",\"time\":", &time_ms.and_then(rfc_3339)), (",\"user\":", user)] {
+                if let Some(text) = text {
+                    body.extend_from_slice(name.as_bytes());
+                    json::write_text(body, text);
+                }
+            }
+            json::write_list(body, ",\"events\":", change.events.iter(), |body, event| {
+                watch::write_event(body, event, with_values)
+            });
+            body.push(b'}');
+        },
+    );
     if let Some(next) = page.next {
         json::write_number(&mut body, ",\"next\":", next);
     }

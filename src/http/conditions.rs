@@ -38,25 +38,23 @@ impl fmt::Display for Tag {
 impl Tags {
     /// Evaluates `If-Match` for an existing key.
     pub(super) fn matches_strongly(&self, mod_revision: u64) -> bool {
-        match self {
-            Tags::Any => true,
-            Tags::List(tags) => tags.iter().any(|tag| tag.revision == mod_revision && !tag.weak),
-        }
+        self.any(|tag| tag.revision == mod_revision && !tag.weak)
     }
 
     /// Evaluates `If-None-Match` for a read. Returns whether the client has this representation.
     pub(super) fn matches_form(&self, mod_revision: u64, json: bool) -> bool {
-        match self {
-            Tags::Any => true,
-            Tags::List(tags) => tags.iter().any(|tag| tag.revision == mod_revision && tag.json == json),
-        }
+        self.any(|tag| tag.revision == mod_revision && tag.json == json)
     }
 
     /// Returns whether a tag of either representation matches the revision. Used by long polls.
     pub(super) fn names(&self, mod_revision: u64) -> bool {
+        self.any(|tag| tag.revision == mod_revision)
+    }
+
+    fn any(&self, is_match: impl Fn(&Tag) -> bool) -> bool {
         match self {
             Tags::Any => true,
-            Tags::List(tags) => tags.iter().any(|tag| tag.revision == mod_revision),
+            Tags::List(tags) => tags.iter().any(is_match),
         }
     }
 }

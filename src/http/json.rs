@@ -64,6 +64,24 @@ pub(super) fn write_number(out: &mut Vec<u8>, before: &str, number: u64) {
     out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
 }
 
+/// Appends `before` and a JSON array of the elements.
+pub(super) fn write_list<T>(out: &mut Vec<u8>, before: &str, elements: impl IntoIterator<Item = T>, write: impl Fn(&mut Vec<u8>, T)) {
+    out.extend_from_slice(before.as_bytes());
+    out.push(b'[');
+    for (at, element) in elements.into_iter().enumerate() {
+        if at > 0 {
+            out.push(b',');
+        }
+        write(out, element);
+    }
+    out.push(b']');
+}
+
+/// Appends `before` and a JSON array of the key-values.
+pub(super) fn write_kvs(out: &mut Vec<u8>, before: &str, kvs: &[KeyValue], with_values: bool) {
+    write_list(out, before, kvs, |out, kv| write_kv(out, kv, with_values));
+}
+
 /// Parses a body. Rejects unknown and repeated fields, trailing data and wrong types, and reports the path of the field. Accepts a
 /// byte-order mark and UTF-16.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
@@ -130,8 +148,23 @@ pub(super) fn bytes_of(name: &str, text: Option<String>, base64: Option<String>)
 }
 
 /// Returns a `400 invalid_request` error.
-pub(super) fn invalid(detail: String) -> ApiError {
-    Problem::InvalidRequest(detail).into()
+pub(super) fn invalid(detail: impl Into<String>) -> ApiError {
+    Problem::InvalidRequest(detail.into()).into()
+}
+
+/// Like [`bytes_of`], but both fields can be absent.
+pub(super) fn optional_bytes(name: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Vec<u8>>, ApiError> {
+    (text.is_some() || base64.is_some())
+        .then(|| bytes_of(name, text, base64))
+        .transpose()
+}
+
+/// Converts the elements of the array `name`. An error names the position of its element.
+pub(super) fn each<T, U>(name: &str, elements: Vec<Object<T>>, convert: impl Fn(T) -> Result<U, ApiError>) -> Result<Vec<U>, ApiError> {
+    let numbered = elements.into_iter().enumerate();
+    numbered
+        .map(|(at, Object(element))| convert(element).map_err(|error| error.within(&format!("{name}[{at}]"))))
+        .collect()
 }
 
 #[cfg(test)]

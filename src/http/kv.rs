@@ -26,13 +26,13 @@ pub(super) async fn put(call: &mut HttpCall<'_>) -> Reply {
     let want_prev = call.params.flag("prev")?;
     call.params.finish()?;
     match (lease, ttl) {
-        (Some(_), Some(_)) => return Err(invalid("`ttl` and `lease` exclude each other".to_owned())),
-        (Some(0), None) => return Err(invalid("`lease` must be a lease ID; omit it for a key without a lease".to_owned())),
+        (Some(_), Some(_)) => return Err(invalid("`ttl` and `lease` exclude each other")),
+        (Some(0), None) => return Err(invalid("`lease` must be a lease ID; omit it for a key without a lease")),
         _ => {}
     }
     if call.headers().contains_key(header::CONTENT_RANGE) {
         // RFC 9110 §14.5: ignoring the header would replace the value with a fragment.
-        return Err(invalid("`Content-Range` is not supported: send the complete value".to_owned()));
+        return Err(invalid("`Content-Range` is not supported: send the complete value"));
     }
     let given = ConditionHeaders::parse(call.headers())?;
     let conditions = given.to_command();
@@ -108,10 +108,10 @@ pub(super) async fn get(call: &mut HttpCall<'_>) -> Reply {
     let raw = call.params.flag("raw")?;
     call.params.finish()?;
     if wait.is_some() && revision.is_some() {
-        return Err(invalid("`wait` and `revision` exclude each other".to_owned()));
+        return Err(invalid("`wait` and `revision` exclude each other"));
     }
     if wait.is_none() && after.is_some() {
-        return Err(invalid("`after` requires `wait`".to_owned()));
+        return Err(invalid("`after` requires `wait`"));
     }
     let conditions = ConditionHeaders::parse(call.headers())?;
     let form = if raw {

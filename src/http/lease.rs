@@ -9,7 +9,7 @@ use super::json::{invalid, parse};
 use super::params::decimal;
 use super::respond;
 use crate::api::{LeaseGrant, LeaseInfo, Leases, MAX_TTL};
-use crate::v1::{Deleted, Grant, Lease, LeaseId, seconds};
+use crate::v1::{Deleted, Grant, Lease, LeaseId, LeaseList, seconds};
 
 /// Returns the requested ID, or 0 if the cluster assigns it.
 fn requested_id(grant: &Grant) -> Result<u64, ApiError> {
@@ -19,7 +19,7 @@ fn requested_id(grant: &Grant) -> Result<u64, ApiError> {
         Some(LeaseId::Text(text)) => decimal(text.as_bytes()),
     };
     id.filter(|&id| id > 0)
-        .ok_or_else(|| invalid("`id` must be a positive decimal number; omit it to let the cluster assign an ID".to_owned()))
+        .ok_or_else(|| invalid("`id` must be a positive decimal number; omit it to let the cluster assign an ID"))
 }
 
 /// `POST /v1/leases`
@@ -52,11 +52,9 @@ pub(super) fn ttl_ms(ttl_seconds: f64) -> Result<u64, ApiError> {
 pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_read_params()?;
     let Leases { revision, leases } = call.app.api.leases(&context).await?;
-    let leases: Vec<Value> = leases.iter().map(describe).collect();
-    Ok(respond::at_revision(
-        respond::json(StatusCode::OK, &json!({"revision": revision, "leases": leases})),
-        revision,
-    ))
+    let leases = leases.iter().map(describe).collect();
+    let response = respond::json(StatusCode::OK, &LeaseList { revision, leases });
+    Ok(respond::at_revision(response, revision))
 }
 
 fn describe(lease: &LeaseInfo) -> Value {
@@ -120,7 +118,7 @@ pub(super) async fn revoke(call: &mut HttpCall<'_>) -> Reply {
 fn lease_id(call: &HttpCall<'_>) -> Result<u64, ApiError> {
     decimal(&call.argument)
         .filter(|&id| id > 0)
-        .ok_or_else(|| invalid("a lease ID must be a positive decimal number".to_owned()))
+        .ok_or_else(|| invalid("a lease ID must be a positive decimal number"))
 }
 
 #[cfg(test)]

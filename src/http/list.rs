@@ -63,9 +63,7 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
         .transpose()?;
     let form = negotiate(call.headers(), Form::Json, Form::Ndjson);
     if form == Form::Ndjson && folders.is_some() {
-        return Err(invalid(
-            "`delimiter` is not supported with NDJSON: request `application/json`".to_owned(),
-        ));
+        return Err(invalid("`delimiter` is not supported with NDJSON: request `application/json`"));
     }
     if form == Form::Ndjson {
         query.with_count = query.count_only || (limit.is_some() && counted.is_none());
@@ -98,7 +96,7 @@ fn descending(order: Option<&[u8]>) -> Result<bool, ApiError> {
     match order {
         None | Some(b"asc") => Ok(false),
         Some(b"desc") => Ok(true),
-        Some(_) => Err(invalid("`order` must be `asc` or `desc`".to_owned())),
+        Some(_) => Err(invalid("`order` must be `asc` or `desc`")),
     }
 }
 
@@ -106,7 +104,7 @@ fn descending(order: Option<&[u8]>) -> Result<bool, ApiError> {
 fn continue_after(query: &mut RangeQuery, after: &[u8]) -> Result<Option<u64>, ApiError> {
     let token = PageToken::decode(after, &query.span, query.descending)?;
     if query.revision.is_some_and(|revision| revision != token.revision) {
-        return Err(invalid("`revision` differs from the revision of the previous page".to_owned()));
+        return Err(invalid("`revision` differs from the revision of the previous page"));
     }
     query.revision = Some(token.revision);
     query.after = Some(token.last_key);
@@ -132,12 +130,13 @@ impl Links {
 
 fn next_token(query: &RangeQuery, page: &RangePage, count: u64) -> Option<String> {
     let last = page.kvs.last().filter(|_| page.more)?;
-    let token = PageToken {
-        revision: page.revision,
-        count,
-        last_key: last.key.to_vec(),
-    };
-    Some(token.encode(&query.span, query.descending))
+    Some(token_after(query, &last.key, page.revision, count))
+}
+
+/// Returns the token of the page that starts after `last_key`.
+pub(super) fn token_after(query: &RangeQuery, last_key: &[u8], revision: u64, count: u64) -> String {
+    let last_key = last_key.to_vec();
+    PageToken { revision, count, last_key }.encode(&query.span, query.descending)
 }
 
 fn respond_with_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>, links: &Links) -> Response {
@@ -146,27 +145,19 @@ fn respond_with_page(query: &RangeQuery, page: &RangePage, counted: Option<u64>,
     let bytes: usize = page.kvs.iter().map(|kv| kv.key.len() + kv.value.len() + 120).sum();
     let mut body = Vec::with_capacity(bytes + 128);
     json::write_number(&mut body, "{\"revision\":", page.revision);
-    body.extend_from_slice(b",\"kvs\":[");
-    for (at, kv) in page.kvs.iter().enumerate() {
-        if at > 0 {
-            body.push(b',');
-        }
-        json::write_kv(&mut body, kv, !query.keys_only);
-    }
+    json::write_kvs(&mut body, ",\"kvs\":", &page.kvs, !query.keys_only);
     finish_page(body, page.revision, count, next, links)
 }
 
 /// Closes the array `kvs`, appends the pagination fields and builds the response.
 pub(super) fn finish_page(mut body: Vec<u8>, revision: u64, count: u64, next: Option<String>, links: &Links) -> Response {
-    json::write_number(&mut body, "],\"count\":", count);
-    body.extend_from_slice(if next.is_some() {
-        b",\"more\":true,\"next\":"
-    } else {
-        b",\"more\":false,\"next\":"
-    });
+    json::write_number(&mut body, ",\"count\":", count);
     match &next {
-        Some(token) => json::write_text(&mut body, token),
-        None => body.extend_from_slice(b"null"),
+        Some(token) => {
+            body.extend_from_slice(b",\"more\":true,\"next\":");
+            json::write_text(&mut body, token);
+        }
+        None => body.extend_from_slice(b",\"more\":false,\"next\":null"),
     }
     body.push(b'}');
     let mut response = respond::at_revision(respond::with_body(StatusCode::OK, respond::JSON, body), revision);
@@ -249,13 +240,11 @@ pub(super) async fn delete_range(call: &mut HttpCall<'_>) -> Reply {
     let (start, end) = (call.params.bytes("start"), call.params.bytes("end"));
     span::reject_bare_start(start.as_deref(), end.as_deref())?;
     if call.params.is_bare("prefix") {
-        return Err(invalid("`prefix` has no value; to delete all keys, use `prefix=`".to_owned()));
+        return Err(invalid("`prefix` has no value; to delete all keys, use `prefix=`"));
     }
     call.params.finish()?;
     let Some(span) = span else {
-        return Err(invalid(
-            "`prefix`, `start` or `end` is required; `prefix=` deletes all keys".to_owned(),
-        ));
+        return Err(invalid("`prefix`, `start` or `end` is required; `prefix=` deletes all keys"));
     };
     call.reject_conditions()?;
     let idempotency = call.idempotency(None, b"")?;

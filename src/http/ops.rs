@@ -8,8 +8,7 @@ use super::error::{ApiError, Problem};
 use super::json::invalid;
 use super::member::cluster_id;
 use super::respond;
-use crate::api::Role;
-use crate::config::{StoreBackend, Ui};
+use crate::config::Ui;
 use crate::telemetry::LogHandle;
 use crate::v1::Compact;
 
@@ -47,7 +46,7 @@ pub(super) fn status(call: &mut HttpCall<'_>) -> Reply {
         "name": status.name,
         "version": VERSION,
         "cluster_id": cluster_id(status.cluster_id),
-        "role": role(node.role),
+        "role": node.role,
         "witness": call.app.config.node.witness,
         "term": node.term,
         "leader": node.leader,
@@ -55,7 +54,7 @@ pub(super) fn status(call: &mut HttpCall<'_>) -> Reply {
         "applied_index": node.applied_index,
         "revision": status.revision,
         "compacted_revision": status.compacted_revision,
-        "store": {"backend": backend(call.app.config.store.backend), "bytes": status.store_bytes},
+        "store": {"backend": call.app.config.store.backend.name(), "bytes": status.store_bytes},
         "wal": {
             "engine": node.wal_engine,
             "bytes": node.wal_bytes,
@@ -80,23 +79,6 @@ pub(super) fn status(call: &mut HttpCall<'_>) -> Reply {
     Ok(respond::json(StatusCode::OK, &body))
 }
 
-fn role(role: Role) -> &'static str {
-    match role {
-        Role::Leader => "leader",
-        Role::Follower => "follower",
-        Role::Candidate => "candidate",
-        Role::Learner => "learner",
-    }
-}
-
-fn backend(backend: StoreBackend) -> &'static str {
-    match backend {
-        StoreBackend::Memory => "memory",
-        StoreBackend::Sled => "sled",
-        StoreBackend::RocksDb => "rocksdb",
-    }
-}
-
 /// `GET /openapi.json`
 pub(super) fn openapi(call: &mut HttpCall<'_>) -> Reply {
     call.finish_params()?;
@@ -114,7 +96,7 @@ pub(super) async fn compact(call: &mut HttpCall<'_>) -> Reply {
     let idempotency = call.idempotency(None, &body)?;
     let Compact { revision, leap } = super::json::parse(&body)?;
     if revision == 0 {
-        return Err(invalid("`revision` must be at least 1".to_owned()));
+        return Err(invalid("`revision` must be at least 1"));
     }
     if leap && revision > MAX_LEAP {
         return Err(invalid(format!("`revision` must be at most {MAX_LEAP} with `leap`")));
@@ -142,11 +124,11 @@ pub(super) async fn set_log_filter(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_params()?;
     let body = call.read_body(context.deadline).await?;
     let filter = std::str::from_utf8(&body)
-        .map_err(|_| invalid("the log filter is not valid UTF-8".to_owned()))?
+        .map_err(|_| invalid("the log filter is not valid UTF-8"))?
         .trim();
     if filter.is_empty() {
         return Err(invalid(
-            "the log filter is empty: use, for example, `info` or `info,metcd::http=debug`".to_owned(),
+            "the log filter is empty: use, for example, `info` or `info,metcd::http=debug`",
         ));
     }
     call.app.api.authorize_log_filter(&call.caller)?;

@@ -40,7 +40,7 @@ impl PageToken {
     /// Decodes a token. Fails if it is corrupted or belongs to another range or order.
     pub(super) fn decode(text: &[u8], span: &KeySpan, descending: bool) -> Result<PageToken, ApiError> {
         Self::try_decode(text, span, descending)
-            .ok_or_else(|| invalid("`after` must be the `next` token of the previous page, with the same range and order".to_owned()))
+            .ok_or_else(|| invalid("`after` must be the `next` token of the previous page, with the same range and order"))
     }
 
     fn try_decode(text: &[u8], span: &KeySpan, descending: bool) -> Option<PageToken> {

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::error::{ApiError, Problem};
-use crate::config::units::read_duration;
+use super::json::invalid;
+use crate::config::units::read_duration_or_seconds;
 use crate::v1::percent;
 
 /// The only parameter that can be repeated, as in etcd's probes.
@@ -125,7 +126,7 @@ impl Params {
     /// Released clients match the start of the message for a value above `max`.
     pub(crate) fn duration(&mut self, name: &'static str, zero: bool, max: Duration) -> Result<Option<Duration>, ApiError> {
         let Some(value) = self.text(name)? else { return Ok(None) };
-        let Some(duration) = parse_duration(&value) else {
+        let Some(duration) = read_duration_or_seconds(&value) else {
             return Err(invalid(format!("`{name}` must be a duration such as `2s`, `500ms` or `1m`")));
         };
         if duration.is_zero() && !zero {
@@ -197,25 +198,12 @@ fn shown(name: &[u8]) -> String {
         .collect()
 }
 
-fn invalid(detail: String) -> ApiError {
-    Problem::InvalidRequest(detail).into()
-}
-
 /// Parses a u64 without sign or spaces.
 pub(super) fn decimal(digits: &[u8]) -> Option<u64> {
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
     std::str::from_utf8(digits).ok()?.parse().ok()
-}
-
-/// `2s`, `500ms`, `1m`, `1h30m`, `0.5s`; a bare number is in seconds, as in the JSON bodies. Rounded down to milliseconds.
-fn parse_duration(text: &str) -> Option<Duration> {
-    if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
-        read_duration(&format!("{text}s"))
-    } else {
-        read_duration(text)
-    }
 }
 
 #[cfg(test)]
@@ -309,10 +297,10 @@ mod tests {
             ("1h 30min", 5_400_000),
         ];
         for (text, ms) in cases {
-            assert_eq!(parse_duration(text), Some(Duration::from_millis(ms)), "{text}");
+            assert_eq!(read_duration_or_seconds(text), Some(Duration::from_millis(ms)), "{text}");
         }
         for bad in ["", ".", "s", "2x", "-2s", "1e3s", "2s3", "5M", "99999999999999999999h"] {
-            assert_eq!(parse_duration(bad), None, "{bad:?}");
+            assert_eq!(read_duration_or_seconds(bad), None, "{bad:?}");
         }
         let minute = Duration::from_secs(60);
         assert!(Params::parse(Some("t=61s")).unwrap().duration("t", false, minute).is_err());

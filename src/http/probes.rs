@@ -43,9 +43,7 @@ impl Check {
                 .map_or(Ok(()), |reason| Err(RequestError::Unavailable(Unavailable::Quarantined(reason)))),
             Check::SerializableRead => api.ready_for_local_reads(),
             Check::LinearizableRead => api.ready(status).await,
-            Check::NonLearner if status.role == Role::Learner => Err(RequestError::Unavailable(Unavailable::NotReady(
-                "this member is a learner".to_owned(),
-            ))),
+            Check::NonLearner if status.role == Role::Learner => Err(RequestError::not_ready("this member is a learner")),
             Check::NonLearner => Ok(()),
         }
     }
@@ -113,7 +111,7 @@ pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
             Ok(()) => {}
             Err(RequestError::Unavailable(Unavailable::NotReady(reason))) if options.verbose => {
                 let detail = format!("{reason} (leader: {leader}, applied: {applied}, committed: {committed})");
-                return Err(RequestError::Unavailable(Unavailable::NotReady(detail)).into());
+                return Err(RequestError::not_ready(detail).into());
             }
             Err(rejection) => return Err(rejection.into()),
         }
@@ -160,9 +158,7 @@ pub(super) async fn health(call: &mut HttpCall<'_>) -> Reply {
     let rejection = match checked {
         Ok(()) => return Ok(healthy(api.quota_error())),
         // 504 would suggest a gateway problem to a probe.
-        Err(timeout @ RequestError::Unavailable(Unavailable::Timeout(_))) => {
-            RequestError::Unavailable(Unavailable::NotReady(Problem::Refused(timeout).detail()))
-        }
+        Err(timeout @ RequestError::Unavailable(Unavailable::Timeout(_))) => RequestError::not_ready(Problem::Refused(timeout).detail()),
         Err(rejection) => rejection,
     };
     Err(ApiError {

@@ -145,137 +145,46 @@ pub(crate) fn resolve(raw_path: &str) -> Result<Target, ApiError> {
     let Some(path) = percent::decode(raw.as_bytes()) else {
         return Err(Problem::InvalidKey("invalid percent escape in the path: use `%25` for a percent sign".to_owned()).into());
     };
+    const KEY_PATH: &[u8] = b"v1/kv/";
     let path = Bytes::from(path);
     let first = path.split(|&byte| byte == b'/').next().unwrap_or_default();
-    let whole = Target::whole;
-    Ok(match first {
-        b"" if path.is_empty() => whole(Route::Root),
-        b"v1" => resolve_v1(path),
-        b"members" => resolve_members(path),
-        b"leader" if first.len() == path.len() => whole(Route::Leader),
-        b"health" if first.len() == path.len() => whole(Route::Health),
-        b"livez" if first.len() == path.len() => whole(Route::Livez),
-        b"readyz" if first.len() == path.len() => whole(Route::Readyz),
-        b"livez" if &path[..] == b"livez/serializable_read" => whole(Route::LivezCheck),
-        b"readyz" if path.strip_prefix(b"readyz/").and_then(Check::named).is_some() => Target {
-            route: Route::ReadyzCheck,
-            argument: path.slice(b"readyz/".len()..),
-        },
-        b"status" if first.len() == path.len() => whole(Route::Status),
-        b"version" if first.len() == path.len() => whole(Route::Version),
-        b"metrics" if first.len() == path.len() => whole(Route::Metrics),
-        b"openapi.json" if first.len() == path.len() => whole(Route::OpenApi),
-        b"debug" if &path[..] == b"debug/log" => whole(Route::DebugLog),
-        b"ui" if first.len() == path.len() => whole(Route::Ui),
-        b"ui" if !path[3..].contains(&b'/') => Target {
-            route: Route::UiFile,
-            argument: path.slice(3..),
-        },
-        b"v2" | b"v3" | b"leader" | b"health" | b"livez" | b"readyz" | b"metrics" | b"status" | b"version" | b"ui" | b"openapi.json"
-        | b"debug" | b"favicon.ico" => Target {
-            route: Route::Unknown,
-            argument: path,
-        },
-        _ => Target {
-            route: Route::ShortKey,
-            argument: path,
-        },
-    })
-}
-
-fn resolve_v1(path: Bytes) -> Target {
-    const KEY: &[u8] = b"v1/kv/";
-    const LEASE: &[u8] = b"v1/leases/";
-    const AUTH: &[u8] = b"v1/auth/";
-    let route = match &path[..] {
-        b"v1/kv" => Route::Range,
-        b"v1/txn" => Route::Txn,
-        b"v1/watch" => Route::Watch,
-        b"v1/leases" => Route::Leases,
-        b"v1/compact" => Route::Compact,
-        b"v1/changes" => Route::Changes,
-        b"v1/hash" => Route::Hash,
-        b"v1/snapshot" => Route::Snapshot,
-        b"v1/auth" => Route::Auth,
-        b"v1/auth/me" => Route::Identity,
-        b"v1/auth/login" => Route::Login,
-        b"v1/auth/check" => Route::Check,
-        b"v1/auth/users" => Route::Users,
-        b"v1/auth/roles" => Route::Roles,
-        b"v1/auth/tokens" => Route::Tokens,
-        auth if auth.starts_with(AUTH) => return resolve_auth(path),
-        key if key.starts_with(KEY) => {
-            return Target {
-                route: Route::Key,
-                argument: path.slice(KEY.len()..),
-            };
+    let (route, argument) = match first {
+        b"" if path.is_empty() => (Route::Root, path),
+        // Keys do not pay for the search of the templates.
+        b"v1" if path.starts_with(KEY_PATH) => (Route::Key, path.slice(KEY_PATH.len()..)),
+        b"v1" | b"v2" | b"v3" | b"members" | b"leader" | b"health" | b"livez" | b"readyz" | b"metrics" | b"status" | b"version" | b"ui"
+        | b"openapi.json" | b"debug" | b"favicon.ico" => {
+            let found = Route::ALL
+                .into_iter()
+                .find_map(|route| Some((route, path.slice_ref(argument_of(route, &path)?))));
+            found.unwrap_or((Route::Unknown, path))
         }
-        lease if lease.starts_with(LEASE) => {
-            let rest = path.slice(LEASE.len()..);
-            return by_id(&rest, b"/keepalive", Route::Lease, Route::KeepAlive).unwrap_or(Target {
-                route: Route::Unknown,
-                argument: path,
-            });
-        }
-        _ => {
-            return Target {
-                route: Route::Unknown,
-                argument: path,
-            };
-        }
+        _ => (Route::ShortKey, path),
     };
-    Target {
-        route,
-        argument: Bytes::new(),
-    }
+    Ok(Target { route, argument })
 }
 
-/// Resolves the path of a user, role or token. The name is the rest of the path.
-fn resolve_auth(path: Bytes) -> Target {
-    for (before, route) in [
-        (&b"v1/auth/users/"[..], Route::User),
-        (b"v1/auth/roles/", Route::Role),
-        (b"v1/auth/tokens/", Route::Token),
-    ] {
-        if let Some(name) = path.strip_prefix(before).filter(|name| !name.is_empty()) {
-            let argument = path.slice_ref(name);
-            return Target { route, argument };
-        }
-    }
-    Target {
-        route: Route::Unknown,
-        argument: path,
-    }
-}
-
-fn resolve_members(path: Bytes) -> Target {
-    let route = match &path[..] {
-        b"members" => Route::Members,
-        b"members/replace" => Route::Replace,
-        _ => {
-            let rest = path.strip_prefix(b"members/").map_or_else(Bytes::new, |rest| path.slice_ref(rest));
-            return by_id(&rest, b"/promote", Route::Member, Route::Promote).unwrap_or(Target {
-                route: Route::Unknown,
-                argument: path,
-            });
-        }
+/// If `path` matches the template of a route, returns the value of its placeholder. The value is empty for a template without one.
+fn argument_of(route: Route, path: &[u8]) -> Option<&[u8]> {
+    let template = route.template().strip_prefix('/')?;
+    let Some((before, rest)) = template.split_once('{') else {
+        return (template.as_bytes() == path).then_some(b"");
     };
-    Target {
-        route,
-        argument: Bytes::new(),
-    }
-}
-
-/// `{id}` or `{id}<suffix>`.
-fn by_id(rest: &Bytes, suffix: &[u8], plain: Route, suffixed: Route) -> Option<Target> {
-    let (id, route) = match rest.strip_suffix(suffix) {
-        Some(id) => (id, suffixed),
-        None => (&rest[..], plain),
+    let argument = path
+        .strip_prefix(before.as_bytes())?
+        .strip_suffix(rest.split_once('}')?.1.as_bytes())?;
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other placeholders match one path segment")]
+    let is_valid = match route {
+        // Resolved before the templates.
+        Route::ShortKey | Route::Key | Route::Etcd => false,
+        // A name can contain slashes.
+        Route::User | Route::Role | Route::Token => !argument.is_empty(),
+        Route::LivezCheck => Check::named(argument) == Some(Check::SerializableRead),
+        Route::ReadyzCheck => Check::named(argument).is_some(),
+        Route::UiFile => !argument.contains(&b'/'),
+        _ => !argument.is_empty() && !argument.contains(&b'/'),
     };
-    (!id.is_empty() && !id.contains(&b'/')).then(|| Target {
-        route,
-        argument: rest.slice_ref(id),
-    })
+    is_valid.then_some(argument)
 }
 
 /// Returns the error for an unsupported method, with the `Allow` list and the correct URL if one exists.

@@ -23,9 +23,9 @@ pub(super) fn from_bounds(prefix: Option<Vec<u8>>, start: Option<Vec<u8>>, end: 
     match (prefix, start, end) {
         (None, None, None) => Ok(None),
         (Some(prefix), None, None) => Ok(Some(KeySpan::prefix(&prefix))),
-        (Some(_), _, _) => Err(invalid("`prefix` and `start` or `end` exclude each other".to_owned())),
+        (Some(_), _, _) => Err(invalid("`prefix` and `start` or `end` exclude each other")),
         // This range would be empty. The likely cause is an unset shell variable.
-        (None, _, Some(end)) if end.is_empty() => Err(invalid("`end` is empty; omit it for a range without an upper bound".to_owned())),
+        (None, _, Some(end)) if end.is_empty() => Err(invalid("`end` is empty; omit it for a range without an upper bound")),
         (None, start, end) => Ok(Some(KeySpan {
             start: start.unwrap_or_default().into(),
             end: end.map(Into::into),
@@ -41,15 +41,15 @@ pub(super) fn of_key_or_range(key: Option<Vec<u8>>, range: Option<KeySpan>) -> R
             Ok(KeySpan::single(&key))
         }
         (None, Some(span)) => Ok(span),
-        (None, None) => Err(invalid("`key` or `prefix` is required; `prefix=` matches all keys".to_owned())),
-        (Some(_), Some(_)) => Err(invalid("`key` and a range exclude each other".to_owned())),
+        (None, None) => Err(invalid("`key` or `prefix` is required; `prefix=` matches all keys")),
+        (Some(_), Some(_)) => Err(invalid("`key` and a range exclude each other")),
     }
 }
 
 /// Rejects an empty `start` without `end` in a delete. An unset shell variable must not delete all keys.
 pub(super) fn reject_bare_start(start: Option<&[u8]>, end: Option<&[u8]>) -> Result<(), ApiError> {
     match (start, end) {
-        (Some(b""), None) => Err(invalid("`start` is empty; to delete all keys, use an empty `prefix`".to_owned())),
+        (Some(b""), None) => Err(invalid("`start` is empty; to delete all keys, use an empty `prefix`")),
         _ => Ok(()),
     }
 }

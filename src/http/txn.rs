@@ -8,7 +8,7 @@ use serde::Deserialize;
 use self::response::Shape;
 use super::call::{HttpCall, Reply};
 use super::error::ApiError;
-use super::json::{self, Object, bytes_of, invalid};
+use super::json::{self, Object, bytes_of, each, invalid, optional_bytes};
 use super::list::{DEFAULT_LIMIT, MAX_LIMIT};
 use super::params::decimal;
 use super::respond;
@@ -37,32 +37,10 @@ struct CompareJson {
     start_base64: Option<String>,
     end: Option<String>,
     end_base64: Option<String>,
-    target: TargetJson,
-    op: OperatorJson,
+    target: CompareTarget,
+    op: CompareOp,
     value: Option<ScalarJson>,
     value_base64: Option<String>,
-}
-
-#[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum TargetJson {
-    Value,
-    Version,
-    CreateRevision,
-    ModRevision,
-    Lease,
-}
-
-#[derive(Clone, Copy, Deserialize)]
-enum OperatorJson {
-    #[serde(rename = "=")]
-    Equal,
-    #[serde(rename = "!=")]
-    NotEqual,
-    #[serde(rename = "<")]
-    Less,
-    #[serde(rename = ">")]
-    Greater,
 }
 
 /// Revisions are numbers, values are strings, and lease IDs can be either.
@@ -108,7 +86,7 @@ struct GetJson {
     end_base64: Option<String>,
     limit: Option<u64>,
     order: Option<OrderJson>,
-    sort_by: Option<SortJson>,
+    sort_by: Option<SortBy>,
     revision: Option<u64>,
     #[serde(default)]
     keys_only: bool,
@@ -138,16 +116,6 @@ enum OrderJson {
     Desc,
 }
 
-#[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum SortJson {
-    Key,
-    Version,
-    CreateRevision,
-    ModRevision,
-    Value,
-}
-
 /// `POST /v1/txn`
 pub(super) async fn txn(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_params()?;
@@ -173,14 +141,6 @@ pub(super) fn into_command(txn: TxnJson) -> Result<Txn, ApiError> {
     })
 }
 
-/// Converts the elements of an array and adds the index to errors.
-fn each<T, U>(name: &str, elements: Vec<Object<T>>, convert: impl Fn(T) -> Result<U, ApiError>) -> Result<Vec<U>, ApiError> {
-    let numbered = elements.into_iter().enumerate();
-    numbered
-        .map(|(at, Object(element))| convert(element).map_err(|error| error.within(&format!("{name}[{at}]"))))
-        .collect()
-}
-
 fn key_of(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {
     let key = bytes_of("key", text, base64)?;
     api::check_key(&key)?;
@@ -188,44 +148,28 @@ fn key_of(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiEr
 }
 
 fn compare(compare: CompareJson) -> Result<Compare, ApiError> {
-    let bounds = Bounds {
-        prefix: optional("prefix", compare.prefix, compare.prefix_base64)?,
-        start: optional("start", compare.start, compare.start_base64)?,
-        end: optional("end", compare.end, compare.end_base64)?,
-    };
-    let (key, span) = match span::from_bounds(bounds.prefix, bounds.start, bounds.end)? {
+    let prefix = optional_bytes("prefix", compare.prefix, compare.prefix_base64)?;
+    let start = optional_bytes("start", compare.start, compare.start_base64)?;
+    let end = optional_bytes("end", compare.end, compare.end_base64)?;
+    let (key, span) = match span::from_bounds(prefix, start, end)? {
         None => (key_of(compare.key, compare.key_base64)?, None),
         Some(_) if compare.key.is_some() || compare.key_base64.is_some() => return Err(key_and_range()),
         Some(span) => (Vec::new(), Some(span)),
     };
-    let (target, lease) = match compare.target {
-        TargetJson::Value => (CompareTarget::Value, false),
-        TargetJson::Version => (CompareTarget::Version, false),
-        TargetJson::CreateRevision => (CompareTarget::CreateRevision, false),
-        TargetJson::ModRevision => (CompareTarget::ModRevision, false),
-        TargetJson::Lease => (CompareTarget::Lease, true),
-    };
+    let (target, lease) = (compare.target, compare.target == CompareTarget::Lease);
     let (number, value) = match (target, compare.value, compare.value_base64) {
         (CompareTarget::Value, Some(ScalarJson::Text(text)), None) => (0, text.into_bytes()),
         (CompareTarget::Value, None, base64 @ Some(_)) => (0, bytes_of("value", None, base64)?),
         (CompareTarget::Value, _, _) => {
-            return Err(invalid(
-                "exactly one of `value` (a string) and `value_base64` is required".to_owned(),
-            ));
+            return Err(invalid("exactly one of `value` (a string) and `value_base64` is required"));
         }
         (_, Some(scalar), None) => (number_of("value", &scalar, lease)?, Vec::new()),
-        _ => return Err(invalid("`value` must be a number".to_owned())),
-    };
-    let op = match compare.op {
-        OperatorJson::Equal => CompareOp::Equal,
-        OperatorJson::NotEqual => CompareOp::NotEqual,
-        OperatorJson::Less => CompareOp::Less,
-        OperatorJson::Greater => CompareOp::Greater,
+        _ => return Err(invalid("`value` must be a number")),
     };
     Ok(Compare {
         key: key.into(),
         target: target as i32,
-        op: op as i32,
+        op: compare.op as i32,
         number,
         value: value.into(),
         span,
@@ -248,7 +192,7 @@ fn operation(op: OpJson) -> Result<TxnOp, ApiError> {
         (None, Some(Object(op)), None, None) => TxnOpBody::Get(get(op).map_err(|error| error.within("get"))?),
         (None, None, Some(Object(op)), None) => TxnOpBody::Delete(delete(op).map_err(|error| error.within("delete"))?),
         (None, None, None, Some(Object(op))) => TxnOpBody::Txn(into_command(op).map_err(|error| error.within("txn"))?),
-        _ => return Err(invalid("exactly one of `put`, `get`, `delete` and `txn` is required".to_owned())),
+        _ => return Err(invalid("exactly one of `put`, `get`, `delete` and `txn` is required")),
     };
     Ok(TxnOp { body: Some(body) })
 }
@@ -258,7 +202,7 @@ fn put(put: PutJson) -> Result<Put, ApiError> {
     let lease = match put.lease {
         None => 0,
         Some(lease) => match number_of("lease", &lease, true)? {
-            0 => return Err(invalid("`lease` must be a lease ID; omit it for a key without a lease".to_owned())),
+            0 => return Err(invalid("`lease` must be a lease ID; omit it for a key without a lease")),
             id => id,
         },
     };
@@ -276,19 +220,11 @@ fn get(get: GetJson) -> Result<TxnGet, ApiError> {
     if get.limit.is_some_and(|limit| !(1..=MAX_LIMIT).contains(&limit)) {
         return Err(invalid(format!("`limit` must be 1 to {MAX_LIMIT}")));
     }
-    let bounds = Bounds {
-        prefix: optional("prefix", get.prefix, get.prefix_base64)?,
-        start: optional("start", get.start, get.start_base64)?,
-        end: optional("end", get.end, get.end_base64)?,
-    };
-    let sort_by = match get.sort_by {
-        None | Some(SortJson::Key) => SortBy::Key,
-        Some(SortJson::Version) => SortBy::Version,
-        Some(SortJson::CreateRevision) => SortBy::CreateRevision,
-        Some(SortJson::ModRevision) => SortBy::ModRevision,
-        Some(SortJson::Value) => SortBy::Value,
-    };
-    let (span, single) = key_or_range(optional("key", get.key, get.key_base64)?, bounds)?;
+    let prefix = optional_bytes("prefix", get.prefix, get.prefix_base64)?;
+    let start = optional_bytes("start", get.start, get.start_base64)?;
+    let end = optional_bytes("end", get.end, get.end_base64)?;
+    let key = optional_bytes("key", get.key, get.key_base64)?;
+    let (span, single) = key_or_range(key, span::from_bounds(prefix, start, end)?)?;
     Ok(TxnGet {
         span,
         limit: get.limit.unwrap_or(DEFAULT_LIMIT),
@@ -296,20 +232,19 @@ fn get(get: GetJson) -> Result<TxnGet, ApiError> {
         keys_only: get.keys_only,
         count_only: get.count_only,
         single,
-        sort_by: sort_by as i32,
+        sort_by: get.sort_by.unwrap_or(SortBy::Key) as i32,
         revision: get.revision,
         ..TxnGet::default()
     })
 }
 
 fn delete(delete: DeleteJson) -> Result<DeleteRange, ApiError> {
-    let bounds = Bounds {
-        prefix: optional("prefix", delete.prefix, delete.prefix_base64)?,
-        start: optional("start", delete.start, delete.start_base64)?,
-        end: optional("end", delete.end, delete.end_base64)?,
-    };
-    span::reject_bare_start(bounds.start.as_deref(), bounds.end.as_deref())?;
-    let (span, _single) = key_or_range(optional("key", delete.key, delete.key_base64)?, bounds)?;
+    let prefix = optional_bytes("prefix", delete.prefix, delete.prefix_base64)?;
+    let start = optional_bytes("start", delete.start, delete.start_base64)?;
+    let end = optional_bytes("end", delete.end, delete.end_base64)?;
+    span::reject_bare_start(start.as_deref(), end.as_deref())?;
+    let key = optional_bytes("key", delete.key, delete.key_base64)?;
+    let (span, _single) = key_or_range(key, span::from_bounds(prefix, start, end)?)?;
     Ok(DeleteRange {
         span,
         want_prev: delete.prev,
@@ -317,34 +252,21 @@ fn delete(delete: DeleteJson) -> Result<DeleteRange, ApiError> {
     })
 }
 
-struct Bounds {
-    prefix: Option<Vec<u8>>,
-    start: Option<Vec<u8>>,
-    end: Option<Vec<u8>>,
-}
-
-fn optional(name: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Vec<u8>>, ApiError> {
-    if text.is_none() && base64.is_none() {
-        return Ok(None);
-    }
-    bytes_of(name, text, base64).map(Some)
-}
-
 /// Returns the key range and whether it is a single key.
-fn key_or_range(key: Option<Vec<u8>>, bounds: Bounds) -> Result<(KeySpan, bool), ApiError> {
-    match (key, span::from_bounds(bounds.prefix, bounds.start, bounds.end)?) {
+fn key_or_range(key: Option<Vec<u8>>, range: Option<KeySpan>) -> Result<(KeySpan, bool), ApiError> {
+    match (key, range) {
         (Some(key), None) => {
             api::check_key(&key)?;
             Ok((KeySpan::single(&key), true))
         }
         (None, Some(span)) => Ok((span, false)),
         (Some(_), Some(_)) => Err(key_and_range()),
-        (None, None) => Err(invalid("`key`, `prefix`, `start` or `end` is required".to_owned())),
+        (None, None) => Err(invalid("`key`, `prefix`, `start` or `end` is required")),
     }
 }
 
 fn key_and_range() -> ApiError {
-    invalid("`key` and a range exclude each other".to_owned())
+    invalid("`key` and a range exclude each other")
 }
 
 #[cfg(test)]

@@ -101,7 +101,7 @@ fn filter(call: &mut HttpCall<'_>) -> Result<(WatchFilter, bool), ApiError> {
         None => (true, true),
         Some(b"put") => (true, false),
         Some(b"delete") => (false, true),
-        Some(_) => return Err(invalid("`only` must be `put` or `delete`".to_owned())),
+        Some(_) => return Err(invalid("`only` must be `put` or `delete`")),
     };
     let want_prev = call.params.flag("prev")?;
     let keys_only = call.params.flag("keys_only")?;
@@ -120,12 +120,11 @@ fn filter(call: &mut HttpCall<'_>) -> Result<(WatchFilter, bool), ApiError> {
 /// URL.
 pub(super) fn resume_point(headers: &HeaderMap, from_revision: Option<u64>) -> Result<Option<u64>, ApiError> {
     if headers.get_all(&LAST_EVENT_ID).iter().count() > 1 {
-        return Err(invalid("`Last-Event-ID` is given twice".to_owned()));
+        return Err(invalid("`Last-Event-ID` is given twice"));
     }
     match headers.get(&LAST_EVENT_ID) {
         Some(id) => {
-            let id =
-                decimal(id.as_bytes()).ok_or_else(|| invalid("`Last-Event-ID` must be the `id` of an event: a revision".to_owned()))?;
+            let id = decimal(id.as_bytes()).ok_or_else(|| invalid("`Last-Event-ID` must be the `id` of an event: a revision"))?;
             Ok(Some(id))
         }
         None => Ok(from_revision.map(|revision| revision - 1)),

@@ -1,5 +1,6 @@
 //! A latency histogram for hot paths. An observation costs two relaxed atomic additions.
 
+use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -24,6 +25,13 @@ pub struct HistogramView {
     pub count: u64,
     /// Sum of all observations in seconds.
     pub sum_seconds: f64,
+}
+
+impl HistogramView {
+    /// Writes the histogram as one metric.
+    pub fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
+        encoder.encode_histogram::<NoLabelSet>(self.sum_seconds, self.count, &self.buckets, None)
+    }
 }
 
 impl Histogram {

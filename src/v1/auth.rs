@@ -129,3 +129,46 @@ pub(crate) struct UserUpdate {
 fn nullable<'de, D: Deserializer<'de>>(json: D) -> Result<Option<Option<String>>, D::Error> {
     Option::deserialize(json).map(Some)
 }
+
+/// The response of `GET /v1/auth/users`.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Users {
+    #[serde(default)]
+    pub(crate) users: Vec<User>,
+}
+
+/// The response of `GET /v1/auth/roles`.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Roles {
+    #[serde(default)]
+    pub(crate) roles: Vec<Role>,
+}
+
+/// The response of `GET /v1/auth/tokens`. The server adds `ttl` to each [`Token`] that expires.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Tokens<T> {
+    #[serde(default = "Vec::new")]
+    pub(crate) tokens: Vec<T>,
+}
+
+/// The body of `PUT /v1/auth/roles/{name}`. The client passes the permissions as JSON values, and the server validates them.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RoleUpdate<P> {
+    #[serde(default = "Vec::new")]
+    pub(crate) permissions: Vec<P>,
+}
+
+/// The body of `POST /v1/auth/tokens`.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TokenRequest {
+    /// Defaults to the caller.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) user: Option<String>,
+    #[serde(default)]
+    pub(crate) label: String,
+    /// In seconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) ttl: Option<f64>,
+}

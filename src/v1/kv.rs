@@ -123,6 +123,15 @@ pub enum EventKind {
     Delete,
 }
 
+impl EventKind {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            EventKind::Put => "put",
+            EventKind::Delete => "delete",
+        }
+    }
+}
+
 /// A change of one key.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Event {

@@ -59,3 +59,11 @@ pub(crate) enum LeaseId {
     Number(u64),
     Text(String),
 }
+
+/// The response of `GET /v1/leases`. The server omits the keys of each lease.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct LeaseList<T> {
+    #[serde(default)]
+    pub(crate) revision: u64,
+    pub(crate) leases: Vec<T>,
+}

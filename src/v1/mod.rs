@@ -19,11 +19,13 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Serializer;
 use serde_json::{Number, Value};
 
-pub(crate) use self::auth::{Access, AuthStatus, CreatedToken, EnableAuth, Login, UserUpdate};
+pub(crate) use self::auth::{
+    Access, AuthStatus, CreatedToken, EnableAuth, Login, RoleUpdate, Roles, TokenRequest, Tokens, UserUpdate, Users,
+};
 pub use self::auth::{NewToken, Role, Token, User};
 pub(crate) use self::kv::Compact;
 pub use self::kv::{Changes, Deleted, Event, EventKind, KeyValue, Page, PastChange};
-pub(crate) use self::lease::{Grant, LeaseId};
+pub(crate) use self::lease::{Grant, LeaseId, LeaseList};
 pub use self::lease::{Lease, LeaseDetail};
 pub(crate) use self::member::Transfer;
 pub use self::member::{Leader, Member, Members, NewMember};

@@ -11,7 +11,7 @@ use super::output::{Format, argument, warn};
 use super::{Session, local};
 use crate::cli::CliError;
 use crate::client::{Client, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Range, spelled_out_as};
-use crate::config::units::{parse_size, read_duration};
+use crate::config::units::{parse_size, read_duration_or_seconds};
 use crate::member_url::MemberUrl;
 use crate::tls::Trust;
 
@@ -86,7 +86,7 @@ pub struct ClientArgs {
     serializable: bool,
 }
 
-fn file_or_variable(flag: Option<&PathBuf>, variable: &str) -> Option<PathBuf> {
+pub(super) fn file_or_variable(flag: Option<&PathBuf>, variable: &str) -> Option<PathBuf> {
     let variable = || std::env::var_os(variable).filter(|path| !path.is_empty());
     flag.cloned().or_else(|| variable().map(PathBuf::from))
 }
@@ -270,13 +270,7 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
 
 /// Like [`duration`], but accepts zero.
 pub(super) fn duration_or_none(text: &str) -> Result<Duration, String> {
-    let is_bare = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    let read = if is_bare {
-        read_duration(&format!("{text}s"))
-    } else {
-        read_duration(text)
-    };
-    read.ok_or_else(|| "expected a duration such as 500ms, 30s, 5m, 1h30m or 7d".to_owned())
+    read_duration_or_seconds(text).ok_or_else(|| "expected a duration such as 500ms, 30s, 5m, 1h30m or 7d".to_owned())
 }
 
 /// Parses a lease ID in decimal, or in the 16-digit hexadecimal format of etcdctl.

@@ -10,7 +10,6 @@ use super::kv::{shortened, similar_key_hint};
 use super::output::{self, Format, Table, visible};
 use super::{Session, print};
 use crate::cli::CliError;
-use crate::client::watch::EventKind;
 use crate::client::{Changes, Condition, GetOptions, HistoryOptions, KeyValue, PastChange, PutOptions};
 
 /// `metcd log`
@@ -103,15 +102,11 @@ fn show(session: &Session, changes: Vec<PastChange>, next: Option<u64>) -> Resul
     } in &changes
     {
         for event in events {
-            let what = match event.kind {
-                EventKind::Put => "put",
-                EventKind::Delete => "delete",
-            };
             let cells = [
                 revision.to_string(),
                 or_dash(time),
                 or_dash(user).escape_debug().to_string(),
-                what.to_owned(),
+                event.kind.name().to_owned(),
                 visible(&event.kv.key, false),
                 shortened(&event.kv.value),
             ];

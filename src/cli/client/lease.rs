@@ -5,9 +5,8 @@ use std::time::Duration;
 use clap::Subcommand;
 use tokio::time::sleep;
 
+use super::Session;
 use super::args::{duration, lease_id};
-use super::output::{self, Format};
-use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::{Lease, LeaseDetail};
 
@@ -84,22 +83,14 @@ fn list(session: &Session, leases: &[LeaseDetail]) -> Result<(), CliError> {
 }
 
 fn show(session: &Session, lease: &LeaseDetail) -> Result<(), CliError> {
-    if session.format == Format::Json {
-        return output::json(lease);
-    }
     let remaining = lease.remaining.map_or_else(|| "?".to_owned(), seconds);
     let keys: Vec<&str> = lease.keys.iter().chain(&lease.keys_base64).map(String::as_str).collect();
-    if session.format == Format::Plain {
-        let keys: String = keys.iter().map(|key| format!("{key}\n")).collect();
-        return print(&format!(
-            "lease {}, remaining TTL {remaining} of {}\n{keys}",
-            lease.id,
-            seconds(lease.ttl)
-        ));
-    }
-    output::row(
-        ["ID", "TTL", "REMAINING", "KEYS"],
-        [lease.id.clone(), seconds(lease.ttl), remaining, keys.join(" ")],
+    let (id, ttl) = (&lease.id, seconds(lease.ttl));
+    let lines: String = keys.iter().map(|key| format!("\n{key}")).collect();
+    session.show(
+        lease,
+        &format!("lease {id}, remaining TTL {remaining} of {ttl}{lines}"),
+        [("ID", id), ("TTL", &ttl), ("REMAINING", &remaining), ("KEYS", &keys.join(" "))],
     )
 }
 

@@ -4,7 +4,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use crate::cli::CliError;
-use crate::config::{self, Sources};
 use crate::datadir::ADMIN_TOKEN;
 
 /// Path of the packaged configuration file.
@@ -22,12 +21,7 @@ pub(super) struct Local {
 /// Loads the configuration like `metcd serve`, from `file` or the packaged file, and the environment.
 pub(super) fn find(file: Option<&Path>) -> Result<Local, CliError> {
     let installed = || Some(Path::new(INSTALLED)).filter(|path| path.exists());
-    let sources = Sources {
-        file: file.or_else(installed).map(Path::to_owned),
-        env: std::env::vars_os().collect(),
-        flags: Vec::new(),
-    };
-    let config = config::load(&sources).map_err(|error| CliError::Failed(error.to_string()))?.config;
+    let config = crate::cli::config::load(file.or_else(installed))?;
     let data_dir = &config.node.data_dir;
     let token_file = data_dir.join(ADMIN_TOKEN);
     let token = crate::text::read_file(&token_file).map_err(|error| {

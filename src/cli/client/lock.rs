@@ -4,7 +4,8 @@
 //! its predecessor, so a release wakes only one candidate. The create revision of the key is the **fencing token**. It increases with each
 //! holder, so a protected resource can reject a former holder.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt as _;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -12,12 +13,12 @@ use clap::Args;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::Session;
 use super::args::{bytes, duration, duration_or_none, key};
 use super::holder::{self, DETAIL_TIMEOUT};
 use super::lease::renewal;
 use super::output::{self, Format};
 use super::process::{Command, Ended, interrupted};
-use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::watch::{EventKind, Message, WatchOptions};
 use crate::client::{Client, ClientError, Condition, KeyValue, Lease, ListOptions, PutOptions, Range};
@@ -165,10 +166,7 @@ async fn hold(
     let mut command = Command::new(&args.command)?;
     command.env("METCD_FENCING_TOKEN", claim.token.to_string());
     command.env("METCD_LEASE_ID", &claim.lease);
-    command.env("METCD_LOCK_KEY", {
-        use std::os::unix::ffi::OsStringExt as _;
-        OsString::from_vec(claim.key.clone())
-    });
+    command.env("METCD_LOCK_KEY", OsStr::from_bytes(&claim.key));
     let mut running = command.spawn()?;
     let ended = tokio::select! {
         ended = running.wait() => return passed_on(ended?),
@@ -203,16 +201,12 @@ fn deleted(claim: &Claim) -> CliError {
 }
 
 fn announce(format: Format, claim: &Claim) -> Result<(), CliError> {
-    match format {
-        Format::Json => output::json(&serde_json::json!({
-            "key": output::visible(&claim.key, false), "fencing_token": claim.token, "lease": claim.lease,
-        })),
-        Format::Plain => print(&format!("acquired, fencing token {}\n", claim.token)),
-        Format::Table => output::row(
-            ["KEY", "FENCING TOKEN", "LEASE"],
-            [output::visible(&claim.key, false), claim.token.to_string(), claim.lease.clone()],
-        ),
-    }
+    let (key, Claim { token, lease, .. }) = (output::visible(&claim.key, false), claim);
+    format.show(
+        &serde_json::json!({"key": key, "fencing_token": token, "lease": lease}),
+        &format!("acquired, fencing token {token}"),
+        [("KEY", &key), ("FENCING TOKEN", token), ("LEASE", lease)],
+    )
 }
 
 /// Joins the queue and waits for all predecessors. The first attempt always completes, even if `wait` is zero.

@@ -164,11 +164,7 @@ struct Session {
 impl Session {
     /// Prints a result in the selected format: as JSON, as one line, or as a table with one row of named cells.
     fn show<const N: usize>(&self, json: &impl Serialize, line: &str, row: [(&'static str, &dyn Display); N]) -> Result<(), CliError> {
-        match self.format {
-            Format::Json => output::json(json),
-            Format::Plain => super::print(&format!("{line}\n")),
-            Format::Table => output::row(row.map(|(column, _)| column), row.map(|(_, cell)| cell.to_string())),
-        }
+        self.format.show(json, line, row)
     }
 
     /// Prints a list in the selected format. `line` formats an item for the plain format, and `cells` for the table.

@@ -1,8 +1,10 @@
 //! Output formats: plain, JSON and table.
 
+use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
 
 use clap::ValueEnum;
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 
 use crate::cli::{CliError, print, print_bytes};
@@ -16,6 +18,22 @@ pub enum Format {
     Json,
     /// Aligned columns.
     Table,
+}
+
+impl Format {
+    /// Prints one result as JSON, as `text` and a newline, or as a table with one row of headings and cells.
+    pub fn show<const N: usize>(
+        self,
+        value: &impl Serialize,
+        text: &str,
+        cells: [(&'static str, &dyn Display); N],
+    ) -> Result<(), CliError> {
+        match self {
+            Format::Json => json(value),
+            Format::Plain => print(&format!("{text}\n")),
+            Format::Table => row(cells.map(|(column, _)| column), cells.map(|(_, cell)| cell.to_string())),
+        }
+    }
 }
 
 /// Prints JSON on one line.
@@ -45,14 +63,35 @@ pub(super) fn push_key(out: &mut Vec<u8>, key: &[u8]) {
 
 /// Escapes control characters and invalid UTF-8, so that the text is safe to print on a terminal.
 pub(super) fn visible(bytes: &[u8], keep_lines: bool) -> String {
+    escaped(bytes, |c| match c {
+        '\n' | '\t' if keep_lines => Escape::None,
+        c if c.is_control() => Escape::Bytes,
+        _ => Escape::None,
+    })
+}
+
+/// The notation of a character in [`escaped`].
+pub(super) enum Escape {
+    None,
+    /// A backslash before the character.
+    Backslash,
+    /// `\n`, `\t`, `\r`, or `\xNN` for each byte.
+    Bytes,
+    /// `\u{NNNN}`.
+    Unicode,
+}
+
+/// Writes each character in the notation that `escape` selects, and invalid UTF-8 as `\xNN`.
+pub(super) fn escaped(bytes: &[u8], escape: impl Fn(char) -> Escape) -> String {
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for c in chunk.valid().chars() {
-            match c {
-                '\n' | '\t' if keep_lines => out.push(c),
-                '\n' | '\t' | '\r' => out.extend(c.escape_default()),
-                c if c.is_control() => c.encode_utf8(&mut [0; 4]).bytes().for_each(|byte| push_byte(&mut out, byte)),
-                c => out.push(c),
+            match escape(c) {
+                Escape::None => out.push(c),
+                Escape::Backslash => out.extend(['\\', c]),
+                Escape::Bytes if matches!(c, '\n' | '\t' | '\r') => out.extend(c.escape_default()),
+                Escape::Bytes => c.encode_utf8(&mut [0; 4]).bytes().for_each(|byte| push_byte(&mut out, byte)),
+                Escape::Unicode => out.extend(c.escape_unicode()),
             }
         }
         chunk.invalid().iter().for_each(|&byte| push_byte(&mut out, byte));
@@ -69,20 +108,12 @@ pub(in crate::cli) fn argument(bytes: &[u8]) -> String {
         Ok(text) if text.chars().all(is_seen) => return format!("'{}'", text.replace('\'', r"'\''")),
         Ok(_) | Err(_) => {}
     }
-    let mut out = String::from("$'");
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '\'' | '\\' => out.extend(['\\', c]),
-                '\n' | '\t' | '\r' => out.extend(c.escape_default()),
-                c if !is_seen(c) => c.encode_utf8(&mut [0; 4]).bytes().for_each(|byte| push_byte(&mut out, byte)),
-                c => out.push(c),
-            }
-        }
-        chunk.invalid().iter().for_each(|&byte| push_byte(&mut out, byte));
-    }
-    out.push('\'');
-    out
+    let text = escaped(bytes, |c| match c {
+        '\'' | '\\' => Escape::Backslash,
+        c if !is_seen(c) => Escape::Bytes,
+        _ => Escape::None,
+    });
+    format!("$'{text}'")
 }
 
 /// Returns whether the character is invisible or looks like an ASCII space.
@@ -121,6 +152,20 @@ pub(super) fn hint(text: &str) {
     if io::stderr().is_terminal() {
         warn(text);
     }
+}
+
+/// Returns a progress bar on stderr. It is hidden unless stderr is a terminal.
+pub(super) fn progress_bar(name: &str, length: Option<u64>, template: &str) -> ProgressBar {
+    let target = if io::stderr().is_terminal() {
+        ProgressDrawTarget::stderr()
+    } else {
+        ProgressDrawTarget::hidden()
+    };
+    let bar = ProgressBar::with_draw_target(length, target);
+    if let Ok(style) = ProgressStyle::with_template(template) {
+        bar.set_style(style);
+    }
+    bar.with_prefix(name.to_owned())
 }
 
 /// Prints a table with one row.

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 
+use super::Session;
 use super::atomic_file::AtomicFile;
 use super::output::{self, Format};
 use super::process::unless_interrupted;
 use super::transfer::{Unit, progress};
-use super::{Session, print};
 use crate::cli::backup::SnapshotInput;
 use crate::cli::{CliError, backup};
 use crate::client::ByteStream;
@@ -50,16 +50,10 @@ pub(super) async fn save(session: &Session, args: &SaveArgs) -> Result<(), CliEr
         ));
     }
     let meta = unless_interrupted(write(session, &args.file)).await?;
-    match session.format {
-        Format::Json => output::json(&serde_json::json!({
-            "file": args.file.display().to_string(), "revision": meta.revision, "bytes": meta.bytes,
-        })),
-        Format::Plain => print(&format!("saved revision {}, {}\n", meta.revision, output::size(meta.bytes))),
-        Format::Table => output::row(
-            ["FILE", "REVISION", "SIZE"],
-            [args.file.display().to_string(), meta.revision.to_string(), output::size(meta.bytes)],
-        ),
-    }
+    let (file, revision, size) = (args.file.display().to_string(), meta.revision, output::size(meta.bytes));
+    let json = serde_json::json!({"file": file, "revision": revision, "bytes": meta.bytes});
+    let text = format!("saved revision {revision}, {size}");
+    session.show(&json, &text, [("FILE", &file), ("REVISION", &revision), ("SIZE", &size)])
 }
 
 async fn write(session: &Session, file: &Path) -> Result<SnapshotMeta, CliError> {
@@ -112,43 +106,40 @@ pub(super) fn status(file: &Path, format: Format) -> Result<(), CliError> {
     let digest: String = meta.digest.iter().map(|byte| format!("{byte:02x}")).collect();
     let cluster = format!("{:016x}", meta.cluster_id);
     let (index, voters) = (meta.applied.index, &meta.applied.conf_state.voters);
-    match format {
-        Format::Json => output::json(&serde_json::json!({
-            "cluster_id": cluster, "revision": meta.revision, "compacted_revision": meta.compacted_revision,
-            "keys": keys, "hash": hash, "applied_index": index, "voters": voters, "records": meta.records, "bytes": meta.bytes, "blake3": digest,
-        })),
-        Format::Plain => print(&format!(
-            "OK\ncluster   {cluster}\nrevision  {}, history from {}\nkeys      {keys}, hash {hash}\n\
-             index     {index}, members {voters:?}\nrecords   {} in {} bytes\nblake3    {digest}\n",
-            meta.revision, meta.compacted_revision, meta.records, meta.bytes,
-        )),
-        Format::Table => output::row(
-            [
-                "CLUSTER",
-                "REVISION",
-                "COMPACTED",
-                "KEYS",
-                "HASH",
-                "INDEX",
-                "MEMBERS",
-                "RECORDS",
-                "BYTES",
-                "BLAKE3",
-            ],
-            [
-                cluster,
-                meta.revision.to_string(),
-                meta.compacted_revision.to_string(),
-                keys.to_string(),
-                hash,
-                index.to_string(),
-                voters.iter().map(u64::to_string).collect::<Vec<_>>().join(","),
-                meta.records.to_string(),
-                meta.bytes.to_string(),
-                digest,
-            ],
-        ),
-    }
+    let (revision, compacted, records, bytes) = (meta.revision, meta.compacted_revision, meta.records, meta.bytes);
+    let json = serde_json::json!({
+        "cluster_id": cluster,
+        "revision": revision,
+        "compacted_revision": compacted,
+        "keys": keys,
+        "hash": hash,
+        "applied_index": index,
+        "voters": voters,
+        "records": records,
+        "bytes": bytes,
+        "blake3": digest,
+    });
+    let text = format!(
+        "OK\ncluster   {cluster}\nrevision  {revision}, history from {compacted}\nkeys      {keys}, hash {hash}\n\
+         index     {index}, members {voters:?}\nrecords   {records} in {bytes} bytes\nblake3    {digest}"
+    );
+    let members = voters.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
+    format.show(
+        &json,
+        &text,
+        [
+            ("CLUSTER", &cluster),
+            ("REVISION", &revision),
+            ("COMPACTED", &compacted),
+            ("KEYS", &keys),
+            ("HASH", &hash),
+            ("INDEX", &index),
+            ("MEMBERS", &members),
+            ("RECORDS", &records),
+            ("BYTES", &bytes),
+            ("BLAKE3", &digest),
+        ],
+    )
 }
 
 /// Verifies a file of etcd as a restore does, and prints its content.
@@ -163,69 +154,55 @@ fn status_of_etcd_file(input: &SnapshotInput, format: Format) -> Result<(), CliE
     let (revision, compacted, keys, bytes) = (summary.revision, summary.compacted_revision, summary.keys, summary.bytes);
     let (leases, users, roles, hash) = (summary.leases, summary.users, summary.roles, format!("{:032x}", summary.hash));
     let auth = if summary.is_auth_enabled { "enabled" } else { "disabled" };
-    match format {
-        Format::Json => output::json(&serde_json::json!({
-            "format": kind, "revision": revision, "compacted_revision": compacted, "keys": keys, "hash": hash,
-            "leases": leases, "users": users, "roles": roles, "auth_enabled": summary.is_auth_enabled, "bytes": bytes,
-        })),
-        Format::Plain => print(&format!(
-            "OK\nformat    {kind}, {bytes} bytes\nrevision  {revision}, history from {compacted}\nkeys      {keys}, hash {hash}\n\
-             leases    {leases}\nusers     {users}, roles {roles}, authentication {auth}\n"
-        )),
-        Format::Table => output::row(
-            [
-                "FORMAT",
-                "REVISION",
-                "COMPACTED",
-                "KEYS",
-                "HASH",
-                "LEASES",
-                "USERS",
-                "ROLES",
-                "AUTH",
-                "BYTES",
-            ],
-            [
-                &kind as &dyn ToString,
-                &revision,
-                &compacted,
-                &keys,
-                &hash,
-                &leases,
-                &users,
-                &roles,
-                &auth,
-                &bytes,
-            ]
-            .map(ToString::to_string),
-        ),
-    }
+    let json = serde_json::json!({
+        "format": kind,
+        "revision": revision,
+        "compacted_revision": compacted,
+        "keys": keys,
+        "hash": hash,
+        "leases": leases,
+        "users": users,
+        "roles": roles,
+        "auth_enabled": summary.is_auth_enabled,
+        "bytes": bytes,
+    });
+    let text = format!(
+        "OK\nformat    {kind}, {bytes} bytes\nrevision  {revision}, history from {compacted}\nkeys      {keys}, hash {hash}\n\
+         leases    {leases}\nusers     {users}, roles {roles}, authentication {auth}"
+    );
+    format.show(
+        &json,
+        &text,
+        [
+            ("FORMAT", &kind),
+            ("REVISION", &revision),
+            ("COMPACTED", &compacted),
+            ("KEYS", &keys),
+            ("HASH", &hash),
+            ("LEASES", &leases),
+            ("USERS", &users),
+            ("ROLES", &roles),
+            ("AUTH", &auth),
+            ("BYTES", &bytes),
+        ],
+    )
 }
 
 /// Restores a backup and prints the identity of the new member.
 pub(super) fn restore(args: &backup::RestoreArgs, format: Format) -> Result<(), CliError> {
     let (dir, restored) = backup::restore(args)?;
     let cluster = format!("{:016x}", restored.cluster_id);
-    match format {
-        Format::Json => output::json(&serde_json::json!({
-            "data_dir": dir.display().to_string(), "id": restored.id, "cluster_id": cluster, "revision": restored.revision,
-        })),
-        Format::Plain => print(&format!(
-            "{} is member {} of {}\n",
-            dir.display(),
-            restored.id,
-            backup::described(&restored)
-        )),
-        Format::Table => output::row(
-            ["DATA DIRECTORY", "ID", "CLUSTER", "REVISION"],
-            [
-                dir.display().to_string(),
-                restored.id.to_string(),
-                cluster,
-                restored.revision.to_string(),
-            ],
-        ),
-    }
+    let (dir, id, revision) = (dir.display().to_string(), restored.id, restored.revision);
+    format.show(
+        &serde_json::json!({"data_dir": dir, "id": id, "cluster_id": cluster, "revision": revision}),
+        &format!("{dir} is member {id} of {}", backup::described(&restored)),
+        [
+            ("DATA DIRECTORY", &dir),
+            ("ID", &id),
+            ("CLUSTER", &cluster),
+            ("REVISION", &revision),
+        ],
+    )
 }
 
 #[cfg(test)]

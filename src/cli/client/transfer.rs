@@ -4,18 +4,18 @@
 //! that truncation can be detected.
 
 use std::ffi::OsString;
-use std::io::{self, BufWriter, IsTerminal as _, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressBar;
 use serde_json::json;
 
+use super::Session;
 use super::args::{PrefixFlag, warn_of_unmatched_wildcard};
 use super::atomic_file::AtomicFile;
-use super::output::{Format, json as print_json, row};
+use super::output::progress_bar;
 use super::process::unless_interrupted;
-use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::ListOptions;
 use crate::config::expand_home;
@@ -41,22 +41,20 @@ pub struct ExportArgs {
 
 pub(super) async fn export(session: &Session, args: &ExportArgs) -> Result<(), CliError> {
     let Some(file) = args.file.as_deref().filter(|file| *file != Path::new("-")) else {
-        let mut stdout = BufWriter::new(io::stdout().lock());
-        let done = write_all(session, args, &mut stdout).await;
-        return match done {
+        let unwritable = |error: io::Error| match error.kind() == io::ErrorKind::BrokenPipe {
             // A closed pipe (`metcd export | head`) is not an error.
-            Err(Trouble::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            other => other.map(|_| ()).map_err(|trouble| trouble.into_error(Path::new("stdout"))),
+            true => CliError::ReaderGone,
+            false => CliError::Failed(format!("cannot write stdout: {error}")),
         };
+        let mut stdout = BufWriter::new(io::stdout().lock());
+        return write_all(session, args, &mut stdout, unwritable).await.map(drop);
     };
     // Shells do not expand `~` after `--file=`.
     let file = &expand_home(file).map_err(CliError::Usage)?;
     let Exported { count, revision } = unless_interrupted(write_file(session, args, file)).await?;
-    match session.format {
-        Format::Json => print_json(&json!({"exported": count, "revision": revision, "file": file.display().to_string()})),
-        Format::Plain => print(&format!("exported {count} keys\n")),
-        Format::Table => row(["FILE", "EXPORTED"], [file.display().to_string(), count.to_string()]),
-    }
+    let file = file.display().to_string();
+    let json = json!({"exported": count, "revision": revision, "file": file});
+    session.show(&json, &format!("exported {count} keys"), [("FILE", &file), ("EXPORTED", &count)])
 }
 
 struct Exported {
@@ -66,53 +64,19 @@ struct Exported {
 
 async fn write_file(session: &Session, args: &ExportArgs, file: &Path) -> Result<Exported, CliError> {
     let output = AtomicFile::create(file, "specify a regular file, or - for standard output")?;
-    let written = write_all(session, args, &mut BufWriter::new(output.file())).await;
-    let exported = written.map_err(|trouble| trouble.into_error(file))?;
+    let exported = write_all(session, args, &mut BufWriter::new(output.file()), |error| output.unwritable(&error)).await?;
     output.keep().await?;
     Ok(exported)
 }
 
-/// Separates output errors from other errors.
-enum Trouble {
-    Output(io::Error),
-    Other(CliError),
-}
-
-impl From<io::Error> for Trouble {
-    fn from(error: io::Error) -> Trouble {
-        Trouble::Output(error)
-    }
-}
-
-impl From<CliError> for Trouble {
-    fn from(error: CliError) -> Trouble {
-        Trouble::Other(error)
-    }
-}
-
-impl From<crate::client::ClientError> for Trouble {
-    fn from(error: crate::client::ClientError) -> Trouble {
-        Trouble::Other(error.into())
-    }
-}
-
-impl Trouble {
-    fn into_error(self, file: &Path) -> CliError {
-        match self {
-            Self::Output(error) => CliError::Failed(format!("cannot write {}: {error}", file.display())),
-            Self::Other(error) => error,
-        }
-    }
-}
-
-async fn write_all(session: &Session, args: &ExportArgs, out: &mut impl Write) -> Result<Exported, Trouble> {
+async fn write_all(
+    session: &Session,
+    args: &ExportArgs,
+    out: &mut impl Write,
+    unwritable: impl Fn(io::Error) -> CliError,
+) -> Result<Exported, CliError> {
     let range = args.prefix.or_all(args.begins.as_ref())?;
-    let counted = ListOptions {
-        count_only: true,
-        revision: args.revision,
-        ..ListOptions::default()
-    };
-    let page = session.client.list(&range, &counted).await?;
+    let page = session.client.count(&range, args.revision).await?;
     warn_of_unmatched_wildcard(&range, page.count);
     let revision = args.revision.unwrap_or(page.revision);
     let options = ListOptions {
@@ -123,13 +87,13 @@ async fn write_all(session: &Session, args: &ExportArgs, out: &mut impl Write) -
     let mut scan = session.client.scan(&range, &options).await?;
     let mut count = 0;
     while let Some(kv) = scan.next().await? {
-        serde_json::to_writer(&mut *out, &kv).map_err(io::Error::from)?;
-        out.write_all(b"\n")?;
+        serde_json::to_writer(&mut *out, &kv).map_err(|error| unwritable(error.into()))?;
+        out.write_all(b"\n").map_err(&unwritable)?;
         count += 1;
         bar.inc(1);
     }
-    writeln!(out, "{}", json!({"end": true, "count": count}))?;
-    out.flush()?;
+    writeln!(out, "{}", json!({"end": true, "count": count})).map_err(&unwritable)?;
+    out.flush().map_err(&unwritable)?;
     bar.finish_and_clear();
     Ok(Exported { count, revision })
 }
@@ -159,16 +123,7 @@ impl Unit {
 
 /// Creates a progress bar that is shown if stderr is a terminal. A total of 0 gives a spinner.
 pub(super) fn progress(name: &str, unit: Unit, total: u64) -> ProgressBar {
-    let target = if io::stderr().is_terminal() {
-        ProgressDrawTarget::stderr()
-    } else {
-        ProgressDrawTarget::hidden()
-    };
-    let bar = ProgressBar::with_draw_target((total > 0).then_some(total), target);
-    if let Ok(style) = ProgressStyle::with_template(unit.template(total > 0)) {
-        bar.set_style(style);
-    }
-    bar.with_prefix(name.to_owned())
+    progress_bar(name, (total > 0).then_some(total), unit.template(total > 0))
 }
 
 #[cfg(test)]
@@ -187,7 +142,7 @@ mod tests {
         ] {
             let template = unit.template(known);
             assert!(template.contains(needed), "{template}");
-            assert!(ProgressStyle::with_template(template).is_ok(), "{template}");
+            assert!(indicatif::ProgressStyle::with_template(template).is_ok(), "{template}");
         }
     }
 }

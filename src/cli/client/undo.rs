@@ -9,7 +9,7 @@ use rustyline::{Behavior, Config, Editor};
 use super::Session;
 use super::output::{argument, hint, warn};
 use crate::cli::CliError;
-use crate::client::{ListOptions, Range};
+use crate::client::Range;
 
 /// Prompts for confirmation at a terminal if the range contains all keys.
 ///
@@ -20,9 +20,9 @@ pub(super) async fn confirm(session: &Session, range: &Range) -> Result<(), CliE
         return Ok(());
     }
     let everything = Range::Prefix(Vec::new());
-    let count = count(session, range).await?;
+    let count = session.client.count(range, None).await?.count;
     // A non-empty prefix that matches a single key needs no confirmation.
-    let is_all = range == &everything || count > 1 && count == self::count(session, &everything).await?;
+    let is_all = range == &everything || count > 1 && count == session.client.count(&everything, None).await?.count;
     if count == 0 || !is_all {
         return Ok(());
     }
@@ -31,14 +31,6 @@ pub(super) async fn confirm(session: &Session, range: &Range) -> Result<(), CliE
         true => Ok(()),
         false => Err(CliError::Failed("nothing was deleted".to_owned())),
     }
-}
-
-async fn count(session: &Session, range: &Range) -> Result<u64, CliError> {
-    let options = ListOptions {
-        count_only: true,
-        ..ListOptions::default()
-    };
-    Ok(session.client.list(range, &options).await?.count)
 }
 
 /// Prompts for yes or no. Uses the line editor, so that Ctrl-C declines, including in `metcd shell`.

@@ -164,18 +164,11 @@ fn cells(revision: u64, event: &Event) -> [String; 5] {
     };
     [
         revision.to_string(),
-        name(event.kind).to_owned(),
+        event.kind.name().to_owned(),
         visible(&event.kv.key, false),
         value,
         event.prev.as_ref().map_or_else(String::new, |prev| shortened(&prev.value)),
     ]
-}
-
-fn name(kind: EventKind) -> &'static str {
-    match kind {
-        EventKind::Put => PUT,
-        EventKind::Delete => DELETE,
-    }
 }
 
 fn event_json(event: &Event) -> Value {
@@ -205,7 +198,7 @@ async fn run_for_each(
     let mut failed = 0;
     for event in events {
         let mut child = Command::new(command)?;
-        child.env("METCD_EVENT", name(event.kind));
+        child.env("METCD_EVENT", event.kind.name());
         child.env("METCD_REVISION", revision.to_string());
         // Environment variables cannot contain NUL, so such keys are percent-encoded.
         let key = match event.kv.key.contains(&0) {

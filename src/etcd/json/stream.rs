@@ -95,7 +95,7 @@ impl Documents {
                     self.is_over = true;
                     return self.take(true).transpose();
                 }
-                Some(Err(_)) => return Some(Err(Status::new(Code::Cancelled, "the request body was aborted"))),
+                Some(Err(_)) => return Some(Err(Status::new(Code::Canceled, "the request body was aborted"))),
                 Some(Ok(frame)) => self.buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| data)),
             }
         }

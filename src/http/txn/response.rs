@@ -1,7 +1,7 @@
 //! Encodes the result of a transaction as JSON.
 
 use super::super::json;
-use crate::api::{KeyValue, Txn, TxnOp, TxnOpBody, TxnResponse, TxnResult};
+use crate::api::{Txn, TxnOp, TxnOpBody, TxnResponse, TxnResult};
 
 /// The output options of each operation, which the results do not contain.
 pub(super) struct Shape {
@@ -52,9 +52,8 @@ pub(super) fn encode(revision: u64, result: &TxnResult, shape: &Shape) -> Vec<u8
 
 fn write_result(body: &mut Vec<u8>, succeeded: bool, responses: &[TxnResponse], shape: &Shape) {
     write_flag(body, "\"succeeded\":", succeeded);
-    body.extend_from_slice(b",\"responses\":");
     let wanted = if succeeded { &shape.then } else { &shape.or_else };
-    write_list(body, responses.iter().zip(wanted), |body, (response, wanted)| {
+    json::write_list(body, ",\"responses\":", responses.iter().zip(wanted), |body, (response, wanted)| {
         write_response(body, response, wanted);
     });
 }
@@ -73,16 +72,14 @@ fn write_response(body: &mut Vec<u8>, response: &TxnResponse, wanted: &Wanted) {
             }
         }
         TxnResponse::Get { kvs, count, more } => {
-            body.extend_from_slice(b"{\"get\":{\"kvs\":");
-            write_kvs(body, kvs, !wanted.is_set());
+            json::write_kvs(body, "{\"get\":{\"kvs\":", kvs, !wanted.is_set());
             json::write_number(body, ",\"count\":", *count);
             write_flag(body, ",\"more\":", *more);
         }
         TxnResponse::Delete { deleted, prev } => {
             json::write_number(body, "{\"delete\":{\"deleted\":", *deleted);
             if wanted.is_set() {
-                body.extend_from_slice(b",\"prev\":");
-                write_kvs(body, prev, true);
+                json::write_kvs(body, ",\"prev\":", prev, true);
             }
         }
         TxnResponse::Txn { succeeded, responses } => {
@@ -95,21 +92,6 @@ fn write_response(body: &mut Vec<u8>, response: &TxnResponse, wanted: &Wanted) {
     body.extend_from_slice(b"}}");
 }
 
-fn write_kvs(body: &mut Vec<u8>, kvs: &[KeyValue], with_values: bool) {
-    write_list(body, kvs.iter(), |body, kv| json::write_kv(body, kv, with_values));
-}
-
-fn write_list<T>(body: &mut Vec<u8>, elements: impl Iterator<Item = T>, write: impl Fn(&mut Vec<u8>, T)) {
-    body.push(b'[');
-    for (at, element) in elements.enumerate() {
-        if at > 0 {
-            body.push(b',');
-        }
-        write(body, element);
-    }
-    body.push(b']');
-}
-
 fn write_flag(body: &mut Vec<u8>, name: &str, flag: bool) {
     body.extend_from_slice(name.as_bytes());
     body.extend_from_slice(if flag { b"true" } else { b"false" });
@@ -120,6 +102,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::api::KeyValue;
 
     #[test]
     fn one_response_per_operation() {

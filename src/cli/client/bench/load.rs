@@ -16,6 +16,7 @@ use tokio::task::LocalSet;
 use tokio::time::{sleep, sleep_until};
 
 use super::super::process::interrupted;
+use super::args::LoadArgs;
 use super::conn::Connection;
 use super::keys::{Distribution, Random, push_key};
 use super::report::{Kind, Tally};
@@ -52,25 +53,16 @@ impl Base {
 /// One run of the generator.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
+    pub(super) args: LoadArgs,
     pub(super) bases: Vec<Base>,
-    pub(super) connections: u32,
-    pub(super) threads: u32,
     /// Percentage of reads.
     pub(super) reads: u8,
     /// Writes each key once, in order.
     pub(super) fill: bool,
     pub(super) distribution: Distribution,
-    pub(super) prefix: String,
-    pub(super) key_size: usize,
-    pub(super) value_size: usize,
     pub(super) get_query: &'static str,
-    pub(super) rate: Option<f64>,
-    pub(super) warm_up: Duration,
-    pub(super) duration: Duration,
     /// Time to wait for requests in flight at the end.
     pub(super) timeout: Duration,
-    pub(super) requests: Option<u64>,
-    pub(super) seed: u64,
 }
 
 /// Counters shared by the workers and the progress bar.
@@ -98,9 +90,9 @@ impl Live {
 /// Runs the plan until it completes or a signal arrives. Returns the combined statistics of all threads.
 pub(super) fn run(plan: &Plan, live: &Arc<Live>) -> io::Result<Tally> {
     let start = Instant::now();
-    let mut total = Tally::new();
+    let mut total = Tally::default();
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..plan.threads)
+        let threads: Vec<_> = (0..plan.args.threads)
             .map(|thread| scope.spawn(move || run_thread(plan, live, thread, start)))
             .collect();
         for thread in threads {
@@ -114,14 +106,14 @@ pub(super) fn run(plan: &Plan, live: &Arc<Live>) -> io::Result<Tally> {
 
 fn run_thread(plan: &Plan, live: &Arc<Live>, thread: u32, start: Instant) -> io::Result<Tally> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let tally = Rc::new(RefCell::new(Tally::new()));
+    let tally = Rc::new(RefCell::new(Tally::default()));
     let local = LocalSet::new();
     let plan = Rc::new(plan.clone());
-    for number in (thread..plan.connections).step_by(plan.threads as usize) {
+    for number in (thread..plan.args.connections).step_by(plan.args.threads as usize) {
         let worker = Worker::new(plan.clone(), live.clone(), tally.clone(), number, start);
         local.spawn_local(worker.run());
     }
-    let limit = tokio::time::Instant::from_std(start + plan.warm_up + plan.duration + plan.timeout);
+    let limit = tokio::time::Instant::from_std(start + plan.args.warm_up + plan.args.duration + plan.timeout);
     runtime.block_on(async {
         // Requests still in flight at the limit are dropped and not counted.
         tokio::select! {
@@ -130,9 +122,7 @@ fn run_thread(plan: &Plan, live: &Arc<Live>, thread: u32, start: Instant) -> io:
         }
     });
     drop(runtime);
-    let mut total = Tally::new();
-    total.add(&tally.borrow());
-    Ok(total)
+    Ok(tally.take())
 }
 
 struct Worker {
@@ -151,20 +141,12 @@ struct Worker {
 
 impl Worker {
     fn new(plan: Rc<Plan>, live: Arc<Live>, tally: Rc<RefCell<Tally>>, number: u32, start: Instant) -> Worker {
-        let base = plan.bases.get(number as usize % plan.bases.len().max(1)).cloned();
-        let base = base.unwrap_or_else(|| Base {
-            url: String::new(),
-            uri: Uri::default(),
-            trust: Trust::system(),
-            address: String::new(),
-            path: String::new(),
-            token: None,
-        });
-        let mut random = Random::new(plan.seed.wrapping_add(u64::from(number) << 32));
-        let value = (0..plan.value_size).map(|_| b'a' + random.below(26) as u8).collect();
-        let measure_from = start + plan.warm_up;
+        let base = plan.bases[number as usize % plan.bases.len()].clone();
+        let mut random = Random::new(plan.args.seed.wrapping_add(u64::from(number) << 32));
+        let value = (0..plan.args.value_size).map(|_| b'a' + random.below(26) as u8).collect();
+        let measure_from = start + plan.args.warm_up;
         Worker {
-            end: measure_from + plan.duration,
+            end: measure_from + plan.args.duration,
             plan,
             live,
             tally,
@@ -215,10 +197,10 @@ impl Worker {
     /// Waits until the next request is due. Returns its scheduled time and the start of its latency, or `None` at the end of the run.
     async fn due(&self, turn: u64) -> Option<(Instant, Instant)> {
         let now = Instant::now();
-        let due = match self.plan.rate {
+        let due = match self.plan.args.rate {
             None => now,
             Some(rate) => {
-                let number = turn * u64::from(self.plan.connections) + u64::from(self.number);
+                let number = turn * u64::from(self.plan.args.connections) + u64::from(self.number);
                 self.start + Duration::from_secs_f64(number as f64 / rate)
             }
         };
@@ -238,7 +220,7 @@ impl Worker {
             return Some(0);
         }
         let ordinal = self.live.begun.fetch_add(1, Ordering::Relaxed);
-        self.plan.requests.is_none_or(|requests| ordinal < requests).then_some(ordinal)
+        self.plan.args.requests.is_none_or(|requests| ordinal < requests).then_some(ordinal)
     }
 
     fn next_request(&mut self, ordinal: u64) -> Kind {
@@ -253,7 +235,7 @@ impl Worker {
         out.extend_from_slice(if reads { b"GET " } else { b"PUT " });
         out.extend_from_slice(self.base.path.as_bytes());
         out.push(b'/');
-        push_key(out, &self.plan.prefix, key, self.plan.key_size);
+        push_key(out, &self.plan.args.prefix, key, self.plan.args.key_size.into());
         if reads {
             out.extend_from_slice(self.plan.get_query.as_bytes());
         }

@@ -7,13 +7,13 @@ mod load;
 mod report;
 mod watch;
 
-use std::io::{self, IsTerminal as _};
+use std::io::{self};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use http::Uri;
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressBar;
 
 pub use args::BenchCommand;
 
@@ -47,13 +47,13 @@ fn run_load(args: &ClientArgs, name: &str, load: &LoadArgs, reads: u8) -> Result
         fill(&plan, load)?;
     }
     let live = Arc::new(Live::default());
-    let total = plan.warm_up + plan.duration;
+    let total = load.warm_up + load.duration;
     let (tally, took) = with_progress(name, total, &live, || load::run(&plan, &live))?;
-    let measured = took.saturating_sub(plan.warm_up).max(Duration::from_millis(1));
+    let measured = took.saturating_sub(load.warm_up).max(Duration::from_millis(1));
     let title = format!(
         "{name}: {}, {} connections, {} keys of {} bytes, values of {} bytes{}",
         plan.bases.iter().map(|base| base.url.as_str()).collect::<Vec<_>>().join(","),
-        plan.connections,
+        load.connections,
         load.keys,
         load.key_size,
         load.value_size,
@@ -66,12 +66,10 @@ fn plan(args: &ClientArgs, load: &LoadArgs, reads: u8) -> Result<Plan, CliError>
     let trust = args.trust()?;
     let bases = args.endpoints();
     let token = args.token();
-    let bases = bases.iter().map(|url| {
-        let base = base(url, &trust)?;
-        let token = token.clone();
-        Ok::<_, CliError>(Base { token, ..base })
-    });
-    let bases = bases.collect::<Result<Vec<_>, _>>()?;
+    let bases = bases
+        .iter()
+        .map(|url| base(url, &trust, token.clone()))
+        .collect::<Result<Vec<_>, _>>()?;
     if usize::from(load.key_size) < load.prefix.len() + 1 {
         return Err(CliError::Usage(format!(
             "--key-size {} is too small for the prefix {:?}",
@@ -80,29 +78,23 @@ fn plan(args: &ClientArgs, load: &LoadArgs, reads: u8) -> Result<Plan, CliError>
     }
     Ok(Plan {
         bases,
-        connections: load.connections,
-        threads: load.threads.min(load.connections),
+        args: LoadArgs {
+            threads: load.threads.min(load.connections),
+            ..load.clone()
+        },
         reads,
         fill: false,
         distribution: match load.distribution {
             Choice::Zipf if load.theta > 0.0 => Distribution::Zipf(Zipf::new(load.keys, load.theta)),
             Choice::Zipf | Choice::Uniform => Distribution::Uniform { keys: load.keys },
         },
-        prefix: load.prefix.clone(),
-        key_size: usize::from(load.key_size),
-        value_size: load.value_size as usize,
         get_query: if args.serializable() { "?consistency=serializable" } else { "" },
-        rate: load.rate,
-        warm_up: load.warm_up,
-        duration: load.duration,
         timeout: args.timeout().unwrap_or(load::TIMEOUT),
-        requests: load.requests,
-        seed: load.seed,
     })
 }
 
 /// Parses a base URL. Keys are appended to its path.
-fn base(url: &str, trust: &Trust) -> Result<Base, CliError> {
+fn base(url: &str, trust: &Trust, token: Option<String>) -> Result<Base, CliError> {
     let wrong = || CliError::Usage(format!("{:?} is not a base URL: expected http://host:port", without_password(url)));
     let uri: Uri = url.parse().map_err(|_| wrong())?;
     let default_port = match uri.scheme_str() {
@@ -118,7 +110,7 @@ fn base(url: &str, trust: &Trust) -> Result<Base, CliError> {
         address: format!("{}:{port}", authority.host()),
         path: uri.path().trim_end_matches('/').to_owned(),
         uri,
-        token: None,
+        token,
     })
 }
 
@@ -127,11 +119,14 @@ fn fill(plan: &Plan, load: &LoadArgs) -> Result<(), CliError> {
     let plan = Plan {
         reads: 0,
         fill: true,
-        rate: None,
-        connections: plan.connections.max(16),
-        warm_up: Duration::ZERO,
-        duration: FILL_LIMIT,
-        requests: Some(load.keys),
+        args: LoadArgs {
+            rate: None,
+            connections: load.connections.max(16),
+            warm_up: Duration::ZERO,
+            duration: FILL_LIMIT,
+            requests: Some(load.keys),
+            ..plan.args.clone()
+        },
         ..plan.clone()
     };
     let live = Arc::new(Live::default());
@@ -172,21 +167,12 @@ fn with_progress(
 }
 
 fn bar(name: &str, total: Duration) -> ProgressBar {
-    let target = if io::stderr().is_terminal() {
-        ProgressDrawTarget::stderr()
-    } else {
-        ProgressDrawTarget::hidden()
-    };
-    let bar = ProgressBar::with_draw_target(Some(total.as_millis() as u64), target);
     let template = if total.is_zero() {
         "{prefix} {spinner} {msg}"
     } else {
         "{prefix} {wide_bar} {msg}"
     };
-    if let Ok(style) = ProgressStyle::with_template(template) {
-        bar.set_style(style);
-    }
-    bar.with_prefix(name.to_owned())
+    output::progress_bar(name, Some(total.as_millis() as u64), template)
 }
 
 fn draw(bar: &ProgressBar, live: &Live, start: Instant, finished: &std::sync::mpsc::Receiver<()>) {

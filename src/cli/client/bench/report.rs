@@ -106,10 +106,6 @@ impl Latencies {
 }
 
 impl Tally {
-    pub(super) fn new() -> Tally {
-        Tally::default()
-    }
-
     /// Records a request. The latency of a failed request is ignored.
     pub(super) fn note(&mut self, kind: Kind, result: Result<u16, String>, ok: bool, latency: Duration) {
         match result {
@@ -157,13 +153,14 @@ impl Tally {
 
     /// Returns the most frequent failure.
     pub(super) fn failure(&self) -> Option<String> {
-        let statuses = self
-            .statuses
-            .iter()
-            .filter(|(status, _)| **status >= 400)
-            .map(|(status, count)| (count, format!("status {status}")));
-        let causes = self.results.iter().map(|(cause, count)| (count, cause.clone()));
-        statuses.chain(causes).max_by_key(|(count, _)| **count).map(|(_, what)| what)
+        self.failures().max_by_key(|(_, count)| *count).map(|(what, _)| what)
+    }
+
+    /// Returns each cause of failures with its count.
+    fn failures(&self) -> impl Iterator<Item = (String, u64)> {
+        let rejected = self.statuses.iter().filter(|(status, _)| **status >= 400);
+        let rejected = rejected.map(|(status, count)| (format!("status {status}"), *count));
+        rejected.chain(self.results.iter().map(|(cause, count)| (cause.clone(), *count)))
     }
 
     pub(super) fn to_json(&self, seconds: f64) -> Value {
@@ -178,17 +175,12 @@ impl Tally {
                 (kind.name().to_owned(), of_kind)
             })
             .collect();
-        let statuses: serde_json::Map<String, Value> = self
-            .statuses
-            .iter()
-            .map(|(status, count)| (status.to_string(), (*count).into()))
-            .collect();
         let mut report = json!({
             "seconds": round(seconds),
             "requests": self.succeeded,
             "failed": self.failed,
             "per_second": round(self.succeeded as f64 / seconds),
-            "statuses": statuses,
+            "statuses": self.statuses,
             "connection_failures": self.results,
             "latency_us": latencies,
         });
@@ -227,10 +219,7 @@ impl Tally {
 
     /// Returns the failures and delays with their counts.
     fn troubles(&self) -> Vec<(String, u64)> {
-        let rejected = self.statuses.iter().filter(|(status, _)| **status >= 400);
-        let rejected = rejected.map(|(status, count)| (format!("status {status}"), *count));
-        let broken = self.results.iter().map(|(cause, count)| (cause.clone(), *count));
-        let mut troubles: Vec<_> = rejected.chain(broken).collect();
+        let mut troubles: Vec<_> = self.failures().collect();
         if let Some(Lateness { late, most, never_begun }) = self.lateness {
             let most = time(most.as_micros() as f64);
             troubles.push((
@@ -316,7 +305,7 @@ mod tests {
     use super::*;
 
     fn tally() -> Tally {
-        let mut tally = Tally::new();
+        let mut tally = Tally::default();
         for micros in 1..=10_000 {
             tally.note(Kind::Put, Ok(204), true, Duration::from_micros(micros));
         }
@@ -327,7 +316,7 @@ mod tests {
 
     #[test]
     fn percentiles_exclude_failures() {
-        let mut sum = Tally::new();
+        let mut sum = Tally::default();
         sum.add(&tally());
         let report = sum.to_json(2.0);
         assert_eq!((&report["requests"], &report["failed"]), (&10_000.into(), &2.into()));
@@ -352,7 +341,7 @@ mod tests {
 
     #[test]
     fn an_empty_measurement_has_a_report() {
-        assert!(Tally::new().to_text(1.0, str::to_owned).starts_with("0 requests"));
+        assert!(Tally::default().to_text(1.0, str::to_owned).starts_with("0 requests"));
         assert_eq!(tally().failure().unwrap(), "connection refused");
     }
 

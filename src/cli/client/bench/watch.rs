@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{Mutex, oneshot};
-use tokio::task::{JoinError, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::{sleep_until, timeout};
 
 use super::super::process::interrupted;
@@ -33,7 +33,7 @@ pub(super) struct Measured {
 
 /// Runs the load until it completes or a signal arrives. Records the latency of each put and of each delivered event.
 pub(super) async fn run(client: &Client, args: &WatchArgs) -> Result<Measured, CliError> {
-    let tally = Arc::new(Mutex::new(Tally::new()));
+    let tally = Arc::new(Mutex::new(Tally::default()));
     let start = OnceCell::new();
     let ended = tokio::select! {
         ended = measure(client, args, &tally, &start) => ended,
@@ -71,13 +71,9 @@ async fn measure(client: &Client, args: &WatchArgs, tally: &Arc<Mutex<Tally>>, s
         let _ = stop.send(last);
     }
     while let Some(ended) = watchers.join_next().await {
-        ended.map_err(failed)??;
+        ended.map_err(CliError::failed)??;
     }
     Ok(())
-}
-
-fn failed(error: JoinError) -> CliError {
-    CliError::Failed(error.to_string())
 }
 
 /// Sends the puts on schedule, at most `in_flight` at a time. Waits for all responses and returns the last revision.
@@ -91,12 +87,12 @@ async fn write(client: &Client, args: &WatchArgs, in_flight: usize, tally: &Arc<
         let due = start + Duration::from_secs_f64(number as f64 / args.rate);
         sleep_until(due.into()).await;
         while let Some(revision) = puts.try_join_next() {
-            last = last.max(revision.map_err(failed)?);
+            last = last.max(revision.map_err(CliError::failed)?);
         }
         while puts.len() >= in_flight
             && let Some(revision) = puts.join_next().await
         {
-            last = last.max(revision.map_err(failed)?);
+            last = last.max(revision.map_err(CliError::failed)?);
         }
         let now = Instant::now();
         if now >= start + args.duration + TIMEOUT {
@@ -112,7 +108,7 @@ async fn write(client: &Client, args: &WatchArgs, in_flight: usize, tally: &Arc<
         puts.spawn(put(client.clone(), args.key.clone(), value, from, tally.clone()));
     }
     while let Some(revision) = puts.join_next().await {
-        last = last.max(revision.map_err(failed)?);
+        last = last.max(revision.map_err(CliError::failed)?);
     }
     Ok(last)
 }
@@ -245,7 +241,7 @@ mod tests {
     /// Runs a load against a slow server. Returns the report, the elapsed time and the timestamps in the values.
     async fn load(pause: Duration, rate: f64, in_flight: usize) -> (serde_json::Value, Duration, Vec<u64>) {
         let (url, moments) = slow_server(pause).await;
-        let tally = Arc::new(Mutex::new(Tally::new()));
+        let tally = Arc::new(Mutex::new(Tally::default()));
         let client = Client::new([url]).unwrap().with_timeout(Duration::from_secs(60));
         let args = args(rate, Duration::from_millis(400));
         let start = Instant::now();

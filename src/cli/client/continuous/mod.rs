@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::ClientArgs;
 use crate::backup::{BackupError, Destination};
 use crate::cli::CliError;
-use crate::config::{self, BackupConfig, BackupUrl, Sources};
+use crate::config::{BackupConfig, BackupUrl};
 
 /// `metcd backup …`
 #[derive(Debug, Subcommand)]
@@ -52,13 +52,7 @@ impl SourceArgs {
 
     /// Like [`open`](Self::open), with the settings of a configuration file and of the environment.
     fn open_with_file(&self, file: Option<&Path>) -> Result<Destination, CliError> {
-        let sources = Sources {
-            file: file.map(Path::to_owned),
-            env: std::env::vars_os().collect(),
-            flags: Vec::new(),
-        };
-        let loaded = config::load(&sources).map_err(|error| CliError::Failed(error.to_string()))?;
-        self.open(&loaded.config.backup)
+        self.open(&crate::cli::config::load(file)?.backup)
     }
 }
 

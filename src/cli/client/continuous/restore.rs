@@ -11,12 +11,12 @@ use time::format_description::well_known::Rfc3339;
 
 use super::{Interrupt, SourceArgs, temporary_directory, undo};
 use crate::backup::{self, BackupError, Catalog, Destination, Rebuilt, Target, format_time};
+use crate::cli::CliError;
 use crate::cli::backup::{described, report_effects};
 use crate::cli::client::atomic_file::AtomicFile;
-use crate::cli::client::output::{self, Format, warn};
+use crate::cli::client::output::{Format, warn};
 use crate::cli::client::{ClientArgs, runtime};
 use crate::cli::serve::ConfigArgs;
-use crate::cli::{CliError, print};
 use crate::config::Config;
 use crate::recovery;
 use crate::snapshot::{self, SnapshotWriter};
@@ -143,11 +143,11 @@ fn to_file(source: &mut Source<'_>, file: &Path, format: Format) -> Result<(), C
     runtime()?.block_on(output.keep())?;
     let (file, point) = (file.display().to_string(), rebuilt.point);
     let (time, hash) = (format_time(point.time_ms), format!("{:032x}", rebuilt.hash));
-    match format {
-        Format::Json => output::json(&json!({"file": file, "restored_revision": point.revision, "time": time, "hash": hash})),
-        Format::Plain => print(&format!("{file} contains {point}, hash {hash}\n")),
-        Format::Table => output::row(["FILE", "REVISION", "TIME", "HASH"], [file, point.revision.to_string(), time, hash]),
-    }
+    format.show(
+        &json!({"file": file, "restored_revision": point.revision, "time": time, "hash": hash}),
+        &format!("{file} contains {point}, hash {hash}"),
+        [("FILE", &file), ("REVISION", &point.revision), ("TIME", &time), ("HASH", &hash)],
+    )
 }
 
 fn to_data_directory(source: &mut Source<'_>, config: &Config, drops_tokens: bool, format: Format) -> Result<(), CliError> {
@@ -176,21 +176,23 @@ fn to_data_directory(source: &mut Source<'_>, config: &Config, drops_tokens: boo
     }
     let (dir, cluster) = (config.node.data_dir.display().to_string(), format!("{:016x}", restored.cluster_id));
     let (time, hash) = (format_time(point.time_ms), format!("{hash:032x}"));
-    match format {
-        Format::Json => output::json(&json!({
-            "data_dir": dir, "id": restored.id, "cluster_id": cluster, "revision": restored.revision,
-            "restored_revision": point.revision, "time": time, "hash": hash,
-        })),
-        Format::Plain => print(&format!(
-            "restored {point}, hash {hash}\n{dir} is member {} of {}\n",
-            restored.id,
-            described(&restored)
-        )),
-        Format::Table => output::row(
-            ["DATA DIRECTORY", "ID", "CLUSTER", "RESTORED REVISION", "TIME"],
-            [dir, restored.id.to_string(), cluster, point.revision.to_string(), time],
-        ),
-    }
+    let (id, revision) = (restored.id, point.revision);
+    let json = json!({
+        "data_dir": dir, "id": id, "cluster_id": cluster, "revision": restored.revision,
+        "restored_revision": revision, "time": time, "hash": hash,
+    });
+    let text = format!("restored {point}, hash {hash}\n{dir} is member {id} of {}", described(&restored));
+    format.show(
+        &json,
+        &text,
+        [
+            ("DATA DIRECTORY", &dir),
+            ("ID", &id),
+            ("CLUSTER", &cluster),
+            ("RESTORED REVISION", &revision),
+            ("TIME", &time),
+        ],
+    )
 }
 
 #[cfg(test)]

@@ -48,11 +48,7 @@ struct Summary {
 
 /// Fails early if the cluster is unreachable or the caller cannot read the prefix.
 pub(super) async fn check_access(session: &Session, options: &Options<'_>) -> Result<(), CliError> {
-    let count = ListOptions {
-        count_only: true,
-        ..ListOptions::default()
-    };
-    session.client.list(&Range::Prefix(options.prefix.to_vec()), &count).await?;
+    session.client.count(&Range::Prefix(options.prefix.to_vec()), None).await?;
     Ok(())
 }
 

@@ -26,6 +26,17 @@ pub(super) struct Entry {
     pub(super) had_namespace: bool,
 }
 
+impl Entry {
+    /// Returns an entry without a TTL or attributes.
+    pub(super) fn new(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Entry {
+        Entry {
+            key: key.into(),
+            value: Some(value.into()),
+            ..Entry::default()
+        }
+    }
+}
+
 /// The program that wrote an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Dialect {
@@ -151,10 +162,7 @@ fn etcd(fields: Fields) -> Result<Entry, String> {
 
 /// Reads the format of `consul kv export`, or of Consul's HTTP API with its capitalized names.
 fn consul(fields: Fields) -> Result<Entry, String> {
-    let mut entry = Entry {
-        value: Some(Vec::new()),
-        ..Entry::default()
-    };
+    let mut entry = Entry::new("", "");
     for (name, value) in fields {
         match name.to_ascii_lowercase().as_str() {
             "key" => entry.key = text(&name, value)?.into_bytes(),

@@ -258,12 +258,7 @@ impl<R: BufRead> JsonMap<R> {
                     return Err(InputError::new(line, why));
                 }
             };
-            let entry = Entry {
-                key: name.into_bytes(),
-                value: Some(value.into_bytes()),
-                ..Entry::default()
-            };
-            return Ok(Some((line, Item::Entry(entry))));
+            return Ok(Some((line, Item::Entry(Entry::new(name, value)))));
         }
     }
 }

@@ -140,14 +140,7 @@ impl<R: io::BufRead> Source<R> {
             Self::Lists(lists) => lists.next(),
             Self::Map(map) => map.next(),
             Self::Table(entries) => Ok(entries.next().map(|(line, entry)| (line, Item::Entry(entry)))),
-            Self::Flat(flat) => Ok(flat.next()?.map(|(line, name, value)| {
-                let entry = Entry {
-                    key: name.into_bytes(),
-                    value: Some(value.into_bytes()),
-                    ..Entry::default()
-                };
-                (line, Item::Entry(entry))
-            })),
+            Self::Flat(flat) => Ok(flat.next()?.map(|(line, name, value)| (line, Item::Entry(Entry::new(name, value))))),
         }
     }
 

@@ -248,10 +248,8 @@ fn entries(header: Option<&Row>, rows: &[Row], warnings: &mut Vec<String>) -> Re
             .map(str::trim)
             .filter(|ttl| !ttl.is_empty());
         let entry = Entry {
-            key: key.into(),
-            value: Some(value.into()),
             ttl: entry::ttl(&Value::from(ttl)).map_err(|why| invalid(&why))?,
-            ..Entry::default()
+            ..Entry::new(key, value)
         };
         entries.push((row.line, entry));
     }

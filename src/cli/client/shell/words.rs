@@ -9,7 +9,7 @@ use std::str::CharIndices;
 
 use serde::de::IgnoredAny;
 
-use crate::cli::client::output::is_unseen;
+use crate::cli::client::output::{self, Escape, is_unseen};
 
 /// Splits a line into words.
 ///
@@ -62,27 +62,13 @@ pub(in crate::cli::client) fn quoted(word: &[u8], always: bool) -> String {
     {
         return text.to_owned();
     }
-    let mut out = String::from("\"");
-    for chunk in word.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '"' | '\\' => out.extend(['\\', c]),
-                '\n' => out.push_str("\\n"),
-                '\t' => out.push_str("\\t"),
-                '\r' => out.push_str("\\r"),
-                c if is_unseen(c) => out.extend(c.escape_unicode()),
-                c if c.is_control() => c.encode_utf8(&mut [0; 4]).bytes().for_each(|byte| push_byte(&mut out, byte)),
-                c => out.push(c),
-            }
-        }
-        chunk.invalid().iter().for_each(|&byte| push_byte(&mut out, byte));
-    }
-    out.push('"');
-    out
-}
-
-fn push_byte(out: &mut String, byte: u8) {
-    out.push_str(&format!("\\x{byte:02x}"));
+    let text = output::escaped(word, |c| match c {
+        '"' | '\\' => Escape::Backslash,
+        c if is_unseen(c) => Escape::Unicode,
+        c if c.is_control() => Escape::Bytes,
+        _ => Escape::None,
+    });
+    format!("\"{text}\"")
 }
 
 struct Cut {

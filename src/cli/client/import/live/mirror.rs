@@ -435,16 +435,16 @@ async fn difference(target: &Target, range: &Range, page: &[KeyValue], ours: Our
 
 #[cfg(test)]
 mod tests {
-    use super::super::source::successor;
     use super::*;
+    use crate::state::command::KeySpan;
 
     #[test]
     fn event_is_applied_if_newer_than_its_page() {
         let mut pass = Pass::new(&Span::prefix(b""), None);
         assert!(!pass.lacks(b"a", 9, false), "it is read later");
-        pass.add(Some(successor(b"f")), 10);
-        pass.add(Some(successor(b"m")), 10);
-        pass.add(Some(successor(b"p")), 12);
+        pass.add(KeySpan::single(b"f").end, 10);
+        pass.add(KeySpan::single(b"m").end, 10);
+        pass.add(KeySpan::single(b"p").end, 12);
         for (key, revision, lacks) in [
             (&b"f"[..], 10, false),
             (b"f", 11, true),
@@ -467,7 +467,7 @@ mod tests {
     #[test]
     fn deletion_in_an_unread_page_is_applied_to_an_earlier_import() {
         let mut pass = Pass::new(&Span::prefix(b""), Some(Ours::None));
-        pass.add(Some(successor(b"f")), 10);
+        pass.add(KeySpan::single(b"f").end, 10);
         assert!(pass.lacks(b"g", 9, true) && !pass.lacks(b"g", 9, false));
         assert!(!pass.lacks(b"f", 9, true), "its page was read later");
     }

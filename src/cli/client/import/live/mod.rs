@@ -26,11 +26,11 @@ use self::report::Report;
 use self::source::{Login, Source, Span};
 use self::target::Target;
 use crate::cli::CliError;
-use crate::cli::client::args::bytes;
-use crate::cli::client::output::{Format, json as print_json, row};
+use crate::cli::client::Session;
+use crate::cli::client::args::{bytes, file_or_variable};
+use crate::cli::client::output::warn;
 use crate::cli::client::password;
 use crate::cli::client::process::{interrupted, unless_interrupted};
-use crate::cli::client::{Session, print};
 use crate::client::{ClientError, Range, etcd_spelled_out};
 use crate::config::expand_home;
 use crate::member_url::{MemberUrl, without_password};
@@ -236,30 +236,43 @@ impl End {
             is_written,
         } = self.last;
         let (leases, here) = (mirror.leases.count(), self.here);
-        match session.format {
-            Format::Json => print_json(&json!({
-                "keys": keys, "leases": leases, "revision": revision, "keys_here": here, "not_copied": mirror.refused.len(),
-                "was_written": is_written,
-            }))?,
-            Format::Table => row(
-                ["KEYS", "LEASES", "REVISION", "KEYS IN METCD"],
-                [keys.to_string(), leases.to_string(), revision.to_string(), here.to_string()],
-            )?,
-            Format::Plain => {
-                let urls: Vec<&str> = session.client.endpoints().collect();
-                print(&format!(
-                    "copied {keys} keys and {leases} leases, up to revision {revision} of etcd\nnext: switch the clients to metcd \
-                     ({}). etcd is unchanged and can be stopped afterwards\n",
-                    urls.join(",")
-                ))?;
-            }
-        }
-        for (is_so, what) in self.remarks(mirror) {
-            if is_so {
-                crate::cli::client::output::warn(&what);
-            }
-        }
         let missing = mirror.refused.len();
+        let json = json!({
+            "keys": keys,
+            "leases": leases,
+            "revision": revision,
+            "keys_here": here,
+            "not_copied": missing,
+            "was_written": is_written,
+        });
+        let urls = session.client.endpoints().collect::<Vec<_>>().join(",");
+        let text = format!(
+            "copied {keys} keys and {leases} leases, up to revision {revision} of etcd\nnext: switch the clients to metcd \
+             ({urls}). etcd is unchanged and can be stopped afterwards"
+        );
+        session.show(
+            &json,
+            &text,
+            [
+                ("KEYS", &keys),
+                ("LEASES", &leases),
+                ("REVISION", &revision),
+                ("KEYS IN METCD", &here),
+            ],
+        )?;
+        let extra = here.saturating_sub(keys.cast_unsigned());
+        if extra > 0 && missing == 0 {
+            warn(&format!(
+                "{extra} keys exist only in metcd. They existed before, or were deleted in etcd between imports. Use --delete to \
+                 remove them"
+            ));
+        }
+        if let Err(error) = &self.leap {
+            warn(&format!(
+                "the revision jump failed, so clients that store a revision (including all Kubernetes components) must be \
+                 restarted: {error}"
+            ));
+        }
         if missing > 0 {
             return Err(CliError::Failed(format!(
                 "{missing} keys are too large for this cluster and were not copied: raise limits.max_value_bytes on all its members and run the \
@@ -274,36 +287,13 @@ impl End {
         }
         Ok(())
     }
-
-    fn remarks(&self, mirror: &Mirror) -> [(bool, String); 2] {
-        let (keys, here) = (self.last.keys.cast_unsigned(), self.here);
-        let leap = self.leap.as_ref().err().map(ToString::to_string);
-        [
-            (
-                here > keys && mirror.refused.is_empty(),
-                format!(
-                    "{} keys exist only in metcd. They existed before, or were deleted in etcd between imports. Use --delete to \
-                     remove them",
-                    here.saturating_sub(keys)
-                ),
-            ),
-            (
-                leap.is_some(),
-                format!(
-                    "the revision jump failed, so clients that store a revision (including all Kubernetes components) must be \
-                     restarted: {}",
-                    leap.unwrap_or_default()
-                ),
-            ),
-        ]
-    }
 }
 
 impl LiveArgs {
     fn source(&self, urls: &str, report: &Report) -> Result<Source, CliError> {
-        let cacert = file(self.etcd_cacert.as_deref(), "ETCDCTL_CACERT")?;
-        let certificate = file(self.etcd_cert.as_deref(), "ETCDCTL_CERT")?;
-        let key = file(self.etcd_key.as_deref(), "ETCDCTL_KEY")?;
+        let cacert = file(self.etcd_cacert.as_ref(), "ETCDCTL_CACERT")?;
+        let certificate = file(self.etcd_cert.as_ref(), "ETCDCTL_CERT")?;
+        let key = file(self.etcd_key.as_ref(), "ETCDCTL_KEY")?;
         let wrong = |file: &Path, why: &dyn std::fmt::Display| CliError::Usage(format!("{}: {why}", file.display()));
         let trust = match &cacert {
             Some((file, pem)) => Trust::only(pem).map_err(|error| wrong(file, &error))?,
@@ -363,9 +353,8 @@ impl LiveArgs {
 }
 
 /// Returns the path and content of the file that a flag or an environment variable specifies.
-fn file(flag: Option<&Path>, variable: &str) -> Result<Option<(PathBuf, Vec<u8>)>, CliError> {
-    let named = || std::env::var_os(variable).filter(|path| !path.is_empty()).map(PathBuf::from);
-    let Some(file) = flag.map(Path::to_owned).or_else(named) else {
+fn file(flag: Option<&PathBuf>, variable: &str) -> Result<Option<(PathBuf, Vec<u8>)>, CliError> {
+    let Some(file) = file_or_variable(flag, variable) else {
         return Ok(None);
     };
     // Shells do not expand `~` after `--etcd-cert=`.

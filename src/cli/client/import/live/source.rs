@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -17,6 +17,7 @@ use crate::etcd::proto::etcdserverpb::{
 };
 use crate::etcd::proto::mvccpb::{Event, KeyValue};
 use crate::member_url::MemberUrl;
+use crate::state::command::KeySpan;
 use crate::tls::Trust;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,19 +48,12 @@ pub(super) struct Span {
 
 impl Span {
     pub(super) fn prefix(prefix: &[u8]) -> Span {
-        let mut end = prefix.to_vec();
-        while end.last() == Some(&0xff) {
-            end.pop();
-        }
-        match end.last_mut() {
-            Some(last) => *last += 1,
-            // `\0` means unbounded.
-            None => end.push(0),
-        }
+        // `\0` means unbounded.
+        let end = KeySpan::prefix(prefix).end.unwrap_or(Bytes::from_static(b"\0"));
         let start = if prefix.is_empty() { b"\0" } else { prefix };
         Span {
             start: Bytes::copy_from_slice(start),
-            end: end.into(),
+            end,
         }
     }
 
@@ -207,7 +201,7 @@ impl Source {
                         let shared = first.key.iter().zip(&last.key).take_while(|(a, b)| a == b).count();
                         self.shared = shared.max(self.shared + 1);
                     }
-                    Some(successor(&last.key))
+                    KeySpan::single(&last.key).end
                 }
                 _ => {
                     self.shared = self.shared.saturating_sub(1);
@@ -269,7 +263,7 @@ impl Source {
             fragment: true,
             ..WatchCreateRequest::default()
         };
-        let (watch, header) = self
+        let (requests, answers, header) = self
             .ask(async |connection| {
                 let first = WatchRequest {
                     request_union: Some(RequestUnion::CreateRequest(create.clone())),
@@ -281,19 +275,15 @@ impl Source {
                     let code = if is_gone { Code::OutOfRange } else { Code::PermissionDenied };
                     return Err(Trouble::Refused(Status::new(code, created.cancel_reason)));
                 }
-                let revision = 0;
-                Ok((
-                    Watch {
-                        requests,
-                        answers,
-                        revision,
-                    },
-                    created.header,
-                ))
+                Ok((requests, answers, created.header))
             })
             .await?;
         let revision = self.revision_of(header)?;
-        Ok(Watch { revision, ..watch })
+        Ok(Watch {
+            requests,
+            answers,
+            revision,
+        })
     }
 
     /// Returns the revision of a response. Fails if the cluster ID changed.
@@ -331,10 +321,7 @@ impl Source {
                 Err(trouble) => trouble,
             };
             tries += 1;
-            let is_over = match self.timeout {
-                Some(timeout) => begun.elapsed() >= timeout,
-                None => false,
-            };
+            let is_over = self.timeout.is_some_and(|timeout| begun.elapsed() >= timeout);
             // If no URL has ever responded, the URLs are probably wrong.
             let is_unknown = self.cluster.is_none() && tries >= self.urls.len();
             if !is_transient(&trouble) || is_over || is_unknown {
@@ -385,7 +372,7 @@ fn is_transient(trouble: &Trouble) -> bool {
         Trouble::Lost(_) => true,
         Trouble::TooLarge(_) => false,
         Trouble::Refused(status) => match status.code {
-            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal | Code::Aborted => true,
+            Code::Unavailable | Code::DeadlineExceeded | Code::Canceled | Code::Internal | Code::Aborted => true,
             // The token may have expired. Reconnecting gets a new token.
             Code::Unauthenticated => true,
             Code::ResourceExhausted => status.message.ends_with("too many requests"),
@@ -452,14 +439,6 @@ impl Watch {
         // If the queue is full, a request is already pending.
         let _ = self.requests.try_send(request);
     }
-}
-
-/// Returns the smallest key after `key`.
-pub(super) fn successor(key: &[u8]) -> Bytes {
-    let mut next = BytesMut::with_capacity(key.len() + 1);
-    next.put_slice(key);
-    next.put_u8(0);
-    next.freeze()
 }
 
 async fn next(responses: &mut ResponseStream) -> Result<WatchResponse, Trouble> {

@@ -76,11 +76,7 @@ impl Target {
 
     /// Returns the number of keys in the range and the current revision.
     pub(super) async fn count(&self, range: &Range) -> Result<(u64, u64), CliError> {
-        let options = ListOptions {
-            count_only: true,
-            ..ListOptions::default()
-        };
-        let page = self.persist(async || self.client.list(range, &options).await).await?;
+        let page = self.persist(async || self.client.count(range, None).await).await?;
         Ok((page.count, page.revision))
     }
 

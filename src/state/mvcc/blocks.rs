@@ -324,7 +324,7 @@ mod tests {
     #[test]
     fn scans_skip_empty_blocks() {
         let blocks = every_tenth(|n| u64::from(n == 5 || n == 900));
-        let border = |n| ScanSkip::From(key(n).into());
+        let border = |n| ScanSkip::From(key(n));
         for (at, up, down) in [
             (20, border(50), ScanSkip::Over),
             (55, ScanSkip::Here, ScanSkip::Here),

@@ -215,7 +215,8 @@ fn rule_5_shutdown_reports_a_failed_sync_of_the_durability_record() {
     };
     let serve = ["--wal", "raft-engine"];
     let mut traced = place.start(&serve, &fault.options(&place.data()));
-    let puts = put_until(&traced, "v", || fdatasyncs_of(&place, "wal/fence") + 1 >= FROM as usize);
+    // The first sync is on the starting thread, which strace counts separately.
+    let puts = put_until(&traced, "v", || fdatasyncs_of(&place, "wal/fence") >= FROM as usize);
     // The record of this put is synced at shutdown, or earlier on a slow machine.
     let last = traced.request(&format!("PUT /k{puts}?timeout=60s"), "v");
     let acknowledged = puts + usize::from(last.is_some_and(|response| response.starts_with("HTTP/1.1 2")));

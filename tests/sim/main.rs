@@ -168,5 +168,5 @@ fn explore() {
 #[test]
 #[ignore = "run by scripts/simulate --mutants"]
 fn mutants_are_found() {
-    report::find_mutants(400);
+    report::find_mutants(1_000);
 }

@@ -260,11 +260,15 @@ async fn members_restored_from_different_backups_report_the_cause() {
 
 #[tokio::test]
 async fn two_clusters_cannot_be_merged_by_a_common_member_list() {
-    let mut cluster = Cluster::prepare(Setup::of(4)).await;
+    let mut cluster = Cluster::prepare(Setup::of(4).set("log.level=info,metcd::server=debug")).await;
     for pair in [[1, 2], [3, 4]] {
         pair.iter().for_each(|&id| start_with(&mut cluster, id, &pair));
     }
     cluster.all_ready().await;
+    // Only a cluster that has passed its check blocks another member.
+    for id in [1, 2] {
+        logs(&mut cluster, id, "cluster check passed").await;
+    }
     start_with(&mut cluster, 3, &[1, 2, 3, 4]);
     is_blocked(&mut cluster, 3, "does not belong to the cluster").await;
     assert!(cluster.put(1, "k", "v").await.unwrap().is_success());

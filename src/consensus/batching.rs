@@ -32,7 +32,7 @@ pub(super) struct Batching {
     /// Term of the batches in flight.
     term: u64,
     in_flight: VecDeque<Batch>,
-    /// Proposals of followers that wait for the next batch. Each counts as one command, so a drain leaves less than [`FULL_BATCH`].
+    /// Proposals of followers that wait for the next batch. Each counts as one command, so a drain leaves fewer than [`FULL_BATCH`].
     forwarded: Vec<Message>,
     /// Highest number of concurrent commands since the last batch was proposed.
     concurrent: usize,

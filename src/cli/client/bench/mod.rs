@@ -7,7 +7,7 @@ mod load;
 mod report;
 mod watch;
 
-use std::io::{self};
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -16,12 +16,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use super::context::{Caller, Context, IdempotencyKey, WriteResult};
+use super::context::{Caller, Context, IdempotencyKey, WriteResult, Written};
 use super::error::{FailedRequest, RequestError};
 use super::node::Node;
 use super::passwords::{Algorithm, Passwords};
 use super::permits::{Permit, Permits};
-use super::{CommandError, TimeoutCause, Unavailable, permissions};
+use super::{Api, CommandError, TimeoutCause, Unavailable, blocking, permissions};
 use crate::replica::{LeaderReply, LeaderRequest};
 use crate::runtime::{ProposeError, WalShare};
 use crate::state::auth::command::CallerId;
@@ -30,6 +30,7 @@ use crate::state::auth::share::{Consumer, MIN_SHARE, Tier};
 use crate::state::auth::{AuthError, Credentials};
 use crate::state::command::{Body, Idempotency, KeySpan, Txn};
 use crate::state::outcome::{self, Success};
+use crate::state::reader::ReadError;
 use crate::state::{SnapshotView, StateReader, facts};
 
 /// The part of a request that determines the required permissions.
@@ -114,6 +115,50 @@ pub(super) struct AuthorizedNode {
     awaits_auth: Option<Arc<AtomicBool>>,
 }
 
+/// Properties of the member that need no permission.
+impl Api {
+    /// Returns the ID of this member.
+    pub fn id(&self) -> u64 {
+        self.0.access.node.id()
+    }
+
+    /// Returns the current term of this member.
+    pub fn term(&self) -> u64 {
+        self.0.access.node.shared().term()
+    }
+
+    /// Returns the revision that this member has applied.
+    pub fn revision(&self) -> u64 {
+        self.0.access.node.reader().revision()
+    }
+
+    /// Returns whether a request can skip [`wait_for_auth_state`](Self::wait_for_auth_state).
+    pub fn is_auth_state_current(&self) -> bool {
+        self.0.access.node.shared().is_auth_state_current()
+    }
+
+    /// Returns the reason if writes are rejected because of low disk space or the store quota.
+    pub fn quota_error(&self) -> Option<String> {
+        let node = &self.0.access.node;
+        node.shared().quota.error_for(node.reader().logical_bytes())
+    }
+
+    /// Returns the time spent in slow log appends during an interval, for the slow request log.
+    pub fn wal_share(&self, from: std::time::Instant, to: std::time::Instant) -> WalShare {
+        self.0.access.node.shared().metrics.wal.share_of(from, to)
+    }
+
+    /// Returns the cluster ID.
+    pub fn cluster_id(&self) -> u64 {
+        self.0.access.node.reader().cluster_id()
+    }
+
+    /// Returns the ID of the leader, if it is known.
+    pub fn leader_id(&self) -> Option<u64> {
+        self.0.access.node.shared().leader()
+    }
+}
+
 impl AuthorizedNode {
     pub(super) fn new(node: Node, max_idempotency_entries: u64, awaits_auth: Option<Arc<AtomicBool>>) -> AuthorizedNode {
         AuthorizedNode {
@@ -133,31 +178,6 @@ impl AuthorizedNode {
         self.failed_proposals.load(Ordering::Relaxed)
     }
 
-    pub(super) fn id(&self) -> u64 {
-        self.node.id()
-    }
-
-    pub(super) fn term(&self) -> u64 {
-        self.node.shared().term()
-    }
-
-    pub(super) fn revision(&self) -> u64 {
-        self.node.reader().revision()
-    }
-
-    pub(super) fn cluster_id(&self) -> u64 {
-        self.node.reader().cluster_id()
-    }
-
-    /// Returns the size that `limits.max_store_bytes` limits.
-    pub(super) fn logical_bytes(&self) -> u64 {
-        self.node.reader().logical_bytes()
-    }
-
-    pub(super) fn leader(&self) -> Option<u64> {
-        self.node.shared().leader()
-    }
-
     /// Subscribes to leader changes. Requires no permission.
     pub(super) fn leaderships(&self) -> watch::Receiver<(u64, u64)> {
         self.node.shared().leaderships()
@@ -172,10 +192,6 @@ impl AuthorizedNode {
     /// Returns whether authentication is enabled.
     pub(super) fn is_auth_enabled(&self) -> bool {
         self.node.reader().is_auth_enabled()
-    }
-
-    pub(super) fn is_auth_state_current(&self) -> bool {
-        self.node.shared().is_auth_state_current()
     }
 
     pub(super) async fn wait_for_auth_state(&self, deadline: Instant, needs_quorum: bool) -> Result<(), FailedRequest> {
@@ -195,24 +211,18 @@ impl AuthorizedNode {
             return;
         }
         let reader = self.node.reader();
-        let all_said = async {
-            loop {
-                let next = reader.applied_index() + 1;
-                let members = reader.members();
-                if !members.is_empty() && members.iter().all(|member| member.feature_level > 0) {
-                    return;
-                }
-                reader.wait_applied(next).await;
-            }
-        };
+        let all_said = reader.wait_until(|| {
+            let members = reader.members();
+            !members.is_empty() && members.iter().all(|member| member.feature_level > 0)
+        });
         // A member that is down must not block requests.
         let _ = timeout_at(self.started + SETTLES_WITHIN, all_said).await;
         self.is_settled.store(true, Ordering::Relaxed);
     }
 
     /// Returns the ID of the token if using it renews its TTL.
-    pub(super) fn renewed_token(&self, credentials: &Credentials) -> Option<u64> {
-        self.node.reader().renewed_token(credentials)
+    pub(super) fn renewed_token(&self, caller: &Caller) -> Option<u64> {
+        self.node.reader().renewed_token(caller.credentials()?)
     }
 
     /// Checks permissions against the local state. Returns the caller's IDs if authentication is enabled.
@@ -234,11 +244,7 @@ impl AuthorizedNode {
             };
         }
         if *caller == Caller::Local {
-            let is_local = true;
-            return Ok(Some(CallerId {
-                is_local,
-                ..CallerId::default()
-            }));
+            return Ok(Some(CallerId::local()));
         }
         let remembered = self.remembered(caller);
         let caller = remembered.as_ref().unwrap_or(caller);
@@ -268,28 +274,13 @@ impl AuthorizedNode {
         Ok(self.node.read_barrier(deadline).await?)
     }
 
-    /// Returns the reason if a quota currently rejects writes.
-    pub(super) fn quota_error(&self) -> Option<String> {
-        self.node.shared().quota.error_for(self.logical_bytes())
-    }
-
-    /// Returns the time spent in slow log appends during this interval.
-    pub(super) fn wal_share(&self, from: std::time::Instant, to: std::time::Instant) -> WalShare {
-        self.node.shared().metrics.wal.share_of(from, to)
-    }
-
     /// Resolves when graceful shutdown begins.
     pub(super) async fn shutting_down(&self) {
         self.node.shutting_down().await;
     }
 
     /// Proposes a command and waits for its result.
-    pub(super) async fn propose(
-        &self,
-        context: &Context<'_>,
-        body: Body,
-        idempotency: Option<IdempotencyKey>,
-    ) -> Result<WriteResult<Success>, FailedRequest> {
+    pub(super) async fn propose(&self, context: &Context<'_>, body: Body, idempotency: Option<IdempotencyKey>) -> Written<Success> {
         let mut caller = self.admit(context, Request::Command(&body)).await?;
         if caller.is_none() && facts::is_internal(&body) {
             // Without a caller, apply treats this command as internal. Authentication may already be enabled in an entry that this member
@@ -301,13 +292,10 @@ impl AuthorizedNode {
                 caller = Some(CallerId::default());
             }
         }
+        let reader = self.node.reader();
         let idempotency = idempotency.map(|named| Idempotency {
             // Authentication may have been disabled since the first attempt.
-            key: self
-                .node
-                .reader()
-                .stored_result_key(&named.key, &named.fingerprint)
-                .unwrap_or(named.key),
+            key: reader.stored_result_key(&named.key, &named.fingerprint).unwrap_or(named.key),
             fingerprint: named.fingerprint,
             max_entries: self.max_idempotency_entries,
             max_bytes: MAX_IDEMPOTENCY_BYTES,
@@ -400,7 +388,7 @@ impl AuthorizedNode {
     /// Forwards a request to the leader. The leader checks no permissions, so a change is authorized here after a read barrier. While
     /// authentication is disabled, the barrier is skipped for lease renewals (too expensive) and on the leader (not needed).
     pub(super) async fn ask_leader(&self, context: &Context<'_>, request: LeaderRequest) -> Result<LeaderReply, FailedRequest> {
-        let knows_enough = matches!(request, LeaderRequest::KeepAlive { .. }) || self.node.shared().leader() == Some(self.id());
+        let knows_enough = matches!(request, LeaderRequest::KeepAlive { .. }) || self.node.shared().leader() == Some(self.node.id());
         if context.caller != Caller::Local && is_change(&request) && (self.is_auth_enabled() || !knows_enough) {
             self.catch_up(context.deadline).await?;
         }
@@ -454,6 +442,21 @@ impl AuthorizedNode {
             self.confirm(&context.caller, request)?;
         }
         Ok(found)
+    }
+
+    /// Like [`find`](Self::find), for a read that can take long. It runs on a blocking thread unless `is_quick` is set.
+    pub(super) async fn scan<T: Send + 'static>(
+        &self,
+        context: &Context<'_>,
+        request: Request<'_>,
+        is_quick: bool,
+        scan: impl FnOnce(&StateReader) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, FailedRequest> {
+        let reader = self.read(context, request).await?.clone();
+        let scan = move || Ok(scan(&reader)?);
+        let found = if is_quick { scan() } else { blocking(scan).await };
+        self.confirm(&context.caller, request)?;
+        found
     }
 
     /// Checks permissions for the next chunk of a response that [`read`](Self::read) started.

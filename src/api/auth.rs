@@ -2,7 +2,7 @@
 
 use super::access::Request;
 use super::authentication::NewPassword;
-use super::context::{Caller, Context, WriteResult};
+use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
 use super::{Api, CommandError};
 use crate::runtime::Unavailable;
@@ -86,20 +86,16 @@ impl Api {
 
     /// Returns whether authentication is enabled and the caller is an administrator.
     pub fn is_administrator(&self, caller: &Caller) -> bool {
-        self.0.access.consumer(caller).is_some_and(|consumer| consumer.tier == Tier::Admin)
+        self.tier_of(caller) == Some(Tier::Admin)
     }
 
     /// Returns whether the caller is a user without any key permission.
     pub fn is_unprivileged(&self, caller: &Caller) -> bool {
-        self.0
-            .access
-            .consumer(caller)
-            .is_some_and(|consumer| consumer.tier == Tier::Unprivileged)
+        self.tier_of(caller) == Some(Tier::Unprivileged)
     }
 
-    /// Returns whether a request can skip [`wait_for_auth_state`](Self::wait_for_auth_state).
-    pub fn is_auth_state_current(&self) -> bool {
-        self.0.access.is_auth_state_current()
+    fn tier_of(&self, caller: &Caller) -> Option<Tier> {
+        Some(self.0.access.consumer(caller)?.tier)
     }
 
     /// Waits for pending authentication changes (rule 31). The API layer calls this before it authenticates a request.
@@ -124,15 +120,13 @@ impl Api {
 
     /// Enables or disables authentication.
     pub async fn enable_auth(&self, context: &Context<'_>, enabled: bool) -> Result<AuthStatus, FailedRequest> {
-        let done = self.change(context, AuthChange::Enable(enabled)).await?.result;
-        let revision = done.revision;
+        let AuthDone { revision, .. } = self.change(context, AuthChange::Enable(enabled)).await?;
         Ok(AuthStatus { enabled, revision })
     }
 
-    pub(super) async fn change(&self, context: &Context<'_>, change: AuthChange) -> Result<WriteResult<AuthDone>, FailedRequest> {
+    pub(super) async fn change(&self, context: &Context<'_>, change: AuthChange) -> Result<AuthDone, FailedRequest> {
         let command = Body::Auth(AuthCommand { change: Some(change) });
-        let applied = self.0.access.propose(context, command, None).await?;
-        applied.of_kind(Success::into_auth)
+        Ok(self.write(context, command, None, Success::into_auth).await?.result)
     }
 
     /// Returns the parts of `wanted` that the user lacks. The default user is the caller.
@@ -189,11 +183,8 @@ impl Api {
 
     /// Returns one user.
     pub async fn user(&self, context: &Context<'_>, name: &str) -> Result<UserInfo, FailedRequest> {
-        let user = self
-            .0
-            .access
-            .find(context, Request::Account(name), |reader| reader.user(name))
-            .await?;
+        let find = |reader: &StateReader| reader.user(name);
+        let user = self.0.access.find(context, Request::Account(name), find).await?;
         user.ok_or_else(|| CommandError::Auth(AuthError::NoSuchUser(name.to_owned())).into())
     }
 
@@ -211,7 +202,7 @@ impl Api {
                 Some(hash)
             }
         };
-        Ok(self.change(context, AuthChange::PutUser(put)).await?.result)
+        self.change(context, AuthChange::PutUser(put)).await
     }
 
     /// Edits the roles of a user, and retries after a concurrent change. Returns `None` if `edit` changes nothing.
@@ -237,14 +228,14 @@ impl Api {
             };
             match self.change(context, AuthChange::PutUser(put)).await {
                 Err(failed) if matches!(failed.auth_error(), Some(AuthError::Changed { .. })) => {}
-                done => return Ok(Some(done?.result)),
+                done => return done.map(Some),
             }
         }
     }
 
     /// Deletes a user and revokes its tokens.
     pub async fn delete_user(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, FailedRequest> {
-        Ok(self.change(context, AuthChange::DeleteUser(delete)).await?.result)
+        self.change(context, AuthChange::DeleteUser(delete)).await
     }
 
     // ---- roles
@@ -266,7 +257,7 @@ impl Api {
     /// Creates or updates a role.
     pub async fn put_role(&self, context: &Context<'_>, put: PutRole) -> Result<AuthDone, FailedRequest> {
         check_name("role", &put.name)?;
-        Ok(self.change(context, AuthChange::PutRole(put)).await?.result)
+        self.change(context, AuthChange::PutRole(put)).await
     }
 
     /// Edits the permissions of a role, and retries after a concurrent change. Returns `None` if `edit` changes nothing.
@@ -293,14 +284,14 @@ impl Api {
             };
             match self.change(context, AuthChange::PutRole(put)).await {
                 Err(failed) if matches!(failed.auth_error(), Some(AuthError::Changed { .. })) => {}
-                done => return Ok(Some(done?.result)),
+                done => return done.map(Some),
             }
         }
     }
 
     /// Deletes a role and revokes it from all users.
     pub async fn delete_role(&self, context: &Context<'_>, delete: DeleteNamed) -> Result<AuthDone, FailedRequest> {
-        Ok(self.change(context, AuthChange::DeleteRole(delete)).await?.result)
+        self.change(context, AuthChange::DeleteRole(delete)).await
     }
 
     // ---- tokens
@@ -332,16 +323,10 @@ impl Api {
         if label.len() > MAX_NAME_BYTES {
             return Err(RequestError::Invalid(format!("the `label` of a token must not exceed {MAX_NAME_BYTES} bytes")).into());
         }
+        let no_user = || RequestError::invalid("`user` is required, because the request is not authenticated as a user");
         let user = match user {
             Some(user) => user,
-            None => match self.oneself(context).await? {
-                Some(user) => user.name,
-                None => {
-                    return Err(
-                        RequestError::Invalid("`user` is required, because the request is not authenticated as a user".to_owned()).into(),
-                    );
-                }
-            },
+            None => self.oneself(context).await?.ok_or_else(no_user)?.name,
         };
         let create = CreateToken {
             user,
@@ -357,7 +342,7 @@ impl Api {
         let (secret, user) = (new_secret(rand::random()), create.user.clone());
         create.hash = hash_of(&secret).to_vec().into();
         let requested_ms = create.ttl_ms;
-        let done = self.change(context, AuthChange::CreateToken(create)).await?.result;
+        let done = self.change(context, AuthChange::CreateToken(create)).await?;
         let ttl_ms = self.0.access.token_ttl(done.token).unwrap_or(requested_ms);
         Ok(NewToken {
             id: done.token,
@@ -369,7 +354,7 @@ impl Api {
 
     /// Revokes a token.
     pub async fn delete_token(&self, context: &Context<'_>, id: u64) -> Result<AuthDone, FailedRequest> {
-        Ok(self.change(context, AuthChange::DeleteToken(id)).await?.result)
+        self.change(context, AuthChange::DeleteToken(id)).await
     }
 }
 

@@ -188,7 +188,7 @@ impl Api {
         access.admit(context, Request::Account(user)).await?;
         access.catch_up(context.deadline).await?;
         let Some(known) = access.check_password(context, user, old).await? else {
-            return Err(RequestError::Invalid("`old_password` is not this user's password".to_owned()).into());
+            return Err(RequestError::invalid("`old_password` is not this user's password").into());
         };
         let change = ChangePassword {
             user: user.to_owned(),
@@ -196,16 +196,14 @@ impl Api {
             password: self.hash_password(context, new).await?,
             bcrypt: self.bcrypt_hash(context, new).await?,
         };
-        Ok(self.change(context, AuthChange::ChangePassword(change)).await?.result)
+        self.change(context, AuthChange::ChangePassword(change)).await
     }
 
     // ---- token renewal
 
     /// Renews a renewable token in the background if the renewal is due.
     fn note_use(&self, caller: &Caller) {
-        let token = caller
-            .credentials()
-            .and_then(|credentials| self.0.access.renewed_token(credentials));
+        let token = self.0.access.renewed_token(caller);
         let Some(token) = token.filter(|token| self.0.renewals.is_due(*token, Instant::now())) else {
             return;
         };
@@ -215,7 +213,7 @@ impl Api {
             let context = api.context(caller, None, Instant::now(), &stages);
             // After a failure, a later use retries.
             if let Ok(done) = api.change(&context, AuthChange::RenewToken(token)).await
-                && done.result.token == token
+                && done.token == token
             {
                 api.0.renewals.note(token, Instant::now());
             }
@@ -224,7 +222,7 @@ impl Api {
 
     /// Keeps renewing the token of a stream until the receiver is dropped. Returns `None` if the token is not renewable.
     pub fn keep_token_alive(&self, caller: &Caller) -> Option<oneshot::Receiver<()>> {
-        self.0.access.renewed_token(caller.credentials()?)?;
+        self.0.access.renewed_token(caller)?;
         let (mut open, stream) = oneshot::channel();
         let (api, caller) = (self.clone(), caller.clone());
         tokio::spawn(async move {

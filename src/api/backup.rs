@@ -57,16 +57,11 @@ impl Backup {
             read = reading => read?,
             () = access.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
         };
-        match chunk {
-            Ok(Some(chunk)) => {
-                self.writer = Some(writer);
-                Ok(Some(chunk))
-            }
-            Ok(None) => Ok(None),
-            Err(cause) => {
-                tracing::error!(%cause, "backup aborted");
-                Err(RequestError::Internal.into())
-            }
-        }
+        let chunk = chunk.map_err(|cause| {
+            tracing::error!(%cause, "backup aborted");
+            RequestError::Internal
+        })?;
+        self.writer = chunk.is_some().then_some(writer);
+        Ok(chunk)
     }
 }

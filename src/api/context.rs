@@ -140,9 +140,12 @@ pub struct WriteResult<T> {
     pub result: T,
 }
 
+/// The result of a write that can fail.
+pub type Written<T> = Result<WriteResult<T>, FailedRequest>;
+
 impl WriteResult<Success> {
     /// Extracts the result type of the command. A mismatch is a bug, and the client gets an unknown outcome.
-    pub(super) fn of_kind<T>(self, pick: impl FnOnce(Success) -> Result<T, Success>) -> Result<WriteResult<T>, FailedRequest> {
+    pub(super) fn of_kind<T>(self, pick: impl FnOnce(Success) -> Result<T, Success>) -> Written<T> {
         match pick(self.result) {
             Ok(result) => Ok(WriteResult {
                 revision: self.revision,

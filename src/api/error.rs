@@ -61,6 +61,23 @@ pub enum Outcome {
 }
 
 impl RequestError {
+    /// Returns the error of a member that cannot serve the request yet.
+    pub fn not_ready(reason: impl Into<String>) -> RequestError {
+        RequestError::Unavailable(Unavailable::NotReady(reason.into()))
+    }
+
+    pub(super) fn invalid(detail: &str) -> RequestError {
+        RequestError::Invalid(detail.to_owned())
+    }
+
+    /// Adds the revision at which the request failed.
+    pub(super) fn at(self, revision: u64) -> FailedRequest {
+        FailedRequest {
+            revision: Some(revision),
+            ..self.into()
+        }
+    }
+
     /// Returns whether the failed write can still be applied.
     pub fn outcome(&self) -> Outcome {
         match self {
@@ -119,21 +136,6 @@ impl From<RequestError> for FailedRequest {
             rejection,
             revision: None,
             replayed: false,
-        }
-    }
-}
-
-impl RequestError {
-    /// Returns the error of a member that cannot serve the request yet.
-    pub fn not_ready(reason: impl Into<String>) -> RequestError {
-        RequestError::Unavailable(Unavailable::NotReady(reason.into()))
-    }
-
-    /// Adds the revision at which the request failed.
-    pub(super) fn at(self, revision: u64) -> FailedRequest {
-        FailedRequest {
-            revision: Some(revision),
-            ..self.into()
         }
     }
 }

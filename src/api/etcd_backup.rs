@@ -44,7 +44,7 @@ impl Api {
         let permit = self.backup_permit(&context.caller)?;
         let access = &self.0.access;
         tokio::select! {
-            barrier = access.catch_up(context.deadline) => if access.leader().is_some() { barrier? },
+            barrier = access.catch_up(context.deadline) => if self.leader_id().is_some() { barrier? },
             () = self.leaderless() => {}
         }
         let mut context = context.clone();
@@ -81,7 +81,7 @@ impl EtcdBackup {
                 Ok((export, chunk, begun.elapsed()))
             })
             .await?;
-            let revision = access.revision();
+            let revision = self.permit.api.revision();
             if std::mem::replace(&mut self.seen_revision, revision) != revision {
                 tokio::time::sleep((PAUSE_FACTOR * took).min(MAX_PAUSE)).await;
             }

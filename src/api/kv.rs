@@ -2,11 +2,12 @@
 
 use super::Api;
 use super::access::Request;
-use super::context::{Context, IdempotencyKey, WriteResult};
+use super::context::{Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Delete, Put};
 use crate::state::outcome::{DeleteResult, KeyValue, PutResult, Success};
+use crate::state::reader::StateReader;
 
 /// Maximum key length.
 pub const MAX_KEY_BYTES: usize = 4096;
@@ -38,37 +39,22 @@ pub fn check_key_size(key: &[u8]) -> Result<(), RequestError> {
 
 impl Api {
     /// Sets a key.
-    pub async fn put(
-        &self,
-        context: &Context<'_>,
-        put: Put,
-        idempotency: Option<IdempotencyKey>,
-    ) -> Result<WriteResult<PutResult>, FailedRequest> {
+    pub async fn put(&self, context: &Context<'_>, put: Put, idempotency: Option<IdempotencyKey>) -> Written<PutResult> {
         check_put(&put, &self.0.config.limits)?;
-        let applied = self.0.access.propose(context, Body::Put(put), idempotency).await?;
-        applied.of_kind(Success::into_put)
+        self.write(context, Body::Put(put), idempotency, Success::into_put).await
     }
 
     /// Deletes a key.
-    pub async fn delete(
-        &self,
-        context: &Context<'_>,
-        delete: Delete,
-        idempotency: Option<IdempotencyKey>,
-    ) -> Result<WriteResult<DeleteResult>, FailedRequest> {
+    pub async fn delete(&self, context: &Context<'_>, delete: Delete, idempotency: Option<IdempotencyKey>) -> Written<DeleteResult> {
         check_key(&delete.key)?;
-        let applied = self.0.access.propose(context, Body::Delete(delete), idempotency).await?;
-        applied.of_kind(Success::into_delete)
+        self.write(context, Body::Delete(delete), idempotency, Success::into_delete).await
     }
 
     /// Reads a key at the given revision, or at the current revision.
     pub async fn get(&self, context: &Context<'_>, key: &[u8], revision: Option<u64>) -> Result<GetResult, FailedRequest> {
-        let seen = self
-            .0
-            .access
-            .find(context, Request::Key(key), |reader| reader.get(key, revision))
-            .await?;
-        Ok(seen?.into())
+        let find = |reader: &StateReader| reader.get(key, revision);
+        let (revision, kv) = self.0.access.find(context, Request::Key(key), find).await??;
+        Ok(GetResult { revision, kv })
     }
 }
 
@@ -80,20 +66,12 @@ pub(super) fn check_put(put: &Put, limits: &LimitsConfig) -> Result<(), RequestE
         return Err(RequestError::ValueTooLarge { max });
     }
     if put.keep_value && !put.value.is_empty() {
-        return Err(RequestError::Invalid(
-            "a put that keeps the current value must not specify a value".to_owned(),
-        ));
+        return Err(RequestError::invalid("a put that keeps the current value must not specify a value"));
     }
     if put.keep_lease && (put.lease != 0 || put.ttl_ms != 0) {
-        return Err(RequestError::Invalid(
-            "a put that keeps the current lease must not specify a lease or TTL".to_owned(),
+        return Err(RequestError::invalid(
+            "a put that keeps the current lease must not specify a lease or TTL",
         ));
     }
     Ok(())
-}
-
-impl From<(u64, Option<KeyValue>)> for GetResult {
-    fn from((revision, kv): (u64, Option<KeyValue>)) -> GetResult {
-        GetResult { revision, kv }
-    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::access::Request;
-use super::context::{Context, IdempotencyKey, WriteResult};
+use super::context::{Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::member::odd_reply;
 use super::{Api, CommandError};
@@ -51,10 +51,10 @@ impl Api {
         context: &Context<'_>,
         grant: LeaseGrant,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<WriteResult<LeaseGrantResult>, FailedRequest> {
+    ) -> Written<LeaseGrantResult> {
         self.check_lease_limit(context, idempotency.as_ref()).await?;
-        let applied = self.0.access.propose(context, Body::LeaseGrant(grant), idempotency).await?;
-        applied.of_kind(Success::into_lease_grant)
+        self.write(context, Body::LeaseGrant(grant), idempotency, Success::into_lease_grant)
+            .await
     }
 
     /// Enforces `limits.max_leases_per_user`. Like the store quota, it is checked before the proposal, so grants in flight can exceed it.
@@ -87,25 +87,15 @@ impl Api {
     }
 
     /// Revokes a lease and returns the number of deleted keys.
-    pub async fn revoke_lease(
-        &self,
-        context: &Context<'_>,
-        id: u64,
-        idempotency: Option<IdempotencyKey>,
-    ) -> Result<WriteResult<u64>, FailedRequest> {
+    pub async fn revoke_lease(&self, context: &Context<'_>, id: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
         let revoke = Body::LeaseRevoke(LeaseRevoke { id });
-        let applied = self.0.access.propose(context, revoke, idempotency).await?;
-        applied.of_kind(Success::into_lease_revoke)
+        self.write(context, revoke, idempotency, Success::into_lease_revoke).await
     }
 
     /// Renews a lease and returns its granted TTL in milliseconds. `left_ms` caps the new remaining TTL.
     pub async fn keep_lease_alive(&self, context: &Context<'_>, id: u64, left_ms: Option<u64>) -> Result<u64, FailedRequest> {
         let request = LeaderRequest::KeepAlive { lease: id, left_ms };
-        let reply = self.0.access.ask_leader(context, request).await?;
-        let LeaderReply::Lease { ttl_ms, .. } = reply else {
-            return Err(odd_reply(&reply));
-        };
-        Ok(ttl_ms)
+        Ok(self.ask_about_lease(context, request).await?.0)
     }
 
     /// Lists all leases.
@@ -127,7 +117,7 @@ impl Api {
         let remaining_ms = if context.consistency.serializable {
             None
         } else {
-            Some(self.remaining_ms(context, id).await?)
+            Some(self.ask_about_lease(context, LeaderRequest::TimeToLive { lease: id }).await?.1)
         };
         let keys = if wants_keys { reader.lease_keys(id)? } else { Vec::new() };
         self.0.access.confirm(&context.caller, Request::Lease(id))?;
@@ -139,11 +129,12 @@ impl Api {
         })
     }
 
-    async fn remaining_ms(&self, context: &Context<'_>, id: u64) -> Result<u64, FailedRequest> {
-        let reply = self.0.access.ask_leader(context, LeaderRequest::TimeToLive { lease: id }).await?;
-        let LeaderReply::Lease { remaining_ms, .. } = reply else {
+    /// Returns the TTL and the remaining time of a lease, in milliseconds. Only the leader tracks the remaining time.
+    async fn ask_about_lease(&self, context: &Context<'_>, request: LeaderRequest) -> Result<(u64, u64), FailedRequest> {
+        let reply = self.0.access.ask_leader(context, request).await?;
+        let LeaderReply::Lease { ttl_ms, remaining_ms, .. } = reply else {
             return Err(odd_reply(&reply));
         };
-        Ok(remaining_ms)
+        Ok((ttl_ms, remaining_ms))
     }
 }

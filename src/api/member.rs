@@ -227,15 +227,7 @@ impl Api {
     /// Waits until this member has applied a removal. Also works without a quorum, which a forced removal may have lost.
     async fn removed_here(&self, deadline: Instant, id: u64) -> Result<(), FailedRequest> {
         let reader = self.after_change()?.reader();
-        let is_seen = async {
-            loop {
-                let next = reader.applied_index() + 1;
-                if reader.is_removed(id) {
-                    return;
-                }
-                reader.wait_applied(next).await;
-            }
-        };
+        let is_seen = reader.wait_until(|| reader.is_removed(id));
         tokio::select! {
             () = is_seen => Ok(()),
             asked = self.applied_here(deadline) => asked,
@@ -249,8 +241,7 @@ impl Api {
 
     fn changed(&self, id: u64, progress: Progress) -> Result<Changed, FailedRequest> {
         let reader = self.after_change()?.reader();
-        let record = reader.members().into_iter().find(|member| member.id == id);
-        let member = record.map(|record| self.describe(record, &reader.applied()));
+        let member = reader.member(id).map(|record| self.describe(record, &reader.applied()));
         Ok(Changed { id, progress, member })
     }
 
@@ -278,12 +269,8 @@ impl Api {
     }
 
     fn describe_leader(&self, node: &Node, id: u64, term: u64) -> Leader {
-        let record = node.reader().members().into_iter().find(|member| member.id == id);
-        Leader {
-            id,
-            term,
-            client_url: record.map(|record| self.client_url(id, record.client_url)),
-        }
+        let client_url = node.reader().member(id).map(|record| self.client_url(id, record.client_url));
+        Leader { id, term, client_url }
     }
 
     /// Returns a member's client URL. This member uses its configuration until it has published the URL through the log.

@@ -1,13 +1,12 @@
 //! Current metrics of a member.
 
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use super::Api;
 use super::access::Request;
 use super::context::Caller;
 use super::error::FailedRequest;
-use crate::runtime::{HistogramView, WalShare};
+use crate::runtime::HistogramView;
 use crate::transport::PeerMetrics;
 
 /// Metrics that are not part of [`super::Status`].
@@ -71,10 +70,5 @@ impl Api {
             plain_peer_connections: node.plain_peer_connections(),
             peers: node.peer_queues(),
         })
-    }
-
-    /// Returns the time spent in slow log appends during an interval, for the slow request log.
-    pub fn wal_share(&self, from: Instant, to: Instant) -> WalShare {
-        self.0.access.wal_share(from, to)
     }
 }

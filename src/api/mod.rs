@@ -47,7 +47,7 @@ pub use self::auth::{AuthStatus, NewToken};
 use self::authentication::Renewals;
 pub use self::authentication::{LoginLifetime, NewPassword};
 pub use self::backup::Backup;
-pub use self::context::{Authenticated, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, WriteResult};
+pub use self::context::{Authenticated, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, WriteResult, Written};
 pub use self::error::{FailedRequest, Outcome, RequestError};
 pub use self::etcd_backup::{EtcdBackup, EtcdBackupError};
 pub use self::kv::{GetResult, MAX_KEY_BYTES, check_key, check_key_size};
@@ -59,7 +59,6 @@ use self::node::Node;
 pub use self::node::NodeStatus;
 use self::permits::{Permit, Permits};
 pub use self::range::{CHUNK_BYTES, RangeStream};
-pub use self::responder::ResponderInfo;
 pub use self::status::Status;
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub(crate) use self::txn::check_txn;
@@ -74,12 +73,14 @@ pub use crate::state::auth::needs::BuiltIn;
 pub use crate::state::auth::reader::{RoleInfo, TokenInfo, UserInfo};
 use crate::state::auth::share::{Consumer, Tier};
 pub use crate::state::auth::{ANONYMOUS, AuthDone, AuthError, Credentials, Needed};
+use crate::state::command::Body;
 pub use crate::state::command::{
     Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, KeySpan, LeaseGrant, MemberUpdate, Put, RevisionFilter, SortBy,
     Txn, TxnGet, TxnOp, TxnOpBody,
 };
 pub use crate::state::folders::{FolderPage, FolderQuery};
 pub use crate::state::history::{HistoryPage, HistoryQuery, PastChange};
+use crate::state::outcome::Success;
 pub use crate::state::outcome::{
     CommandError, ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, TxnResponse, TxnResult,
 };
@@ -147,24 +148,14 @@ impl Api {
         }
     }
 
-    /// Returns the ID of this member.
-    pub fn id(&self) -> u64 {
-        self.0.access.id()
-    }
-
-    /// Returns the current term of this member.
-    pub fn term(&self) -> u64 {
-        self.0.access.term()
-    }
-
-    /// Returns the revision that this member has applied.
-    pub fn revision(&self) -> u64 {
-        self.0.access.revision()
-    }
-
     /// Returns the number of open watches, long polls and backups.
     pub fn watchers(&self) -> usize {
         self.0.watches.in_use() + self.0.backups.in_use()
+    }
+
+    /// Proposes a command and waits for its result, of which `pick` selects the expected type.
+    async fn write<T>(&self, context: &Context<'_>, body: Body, idempotency: Option<IdempotencyKey>, pick: Pick<T>) -> Written<T> {
+        self.0.access.propose(context, body, idempotency).await?.of_kind(pick)
     }
 
     /// Acquires a permit for a watch or long poll (`limits.max_watchers`).
@@ -206,11 +197,11 @@ impl WatchPermit {
 
 /// Runs a potentially large read on the blocking thread pool.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, FailedRequest> + Send + 'static) -> Result<T, FailedRequest> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(cause) => {
-            tracing::error!(%cause, "blocking read task failed");
-            Err(RequestError::Internal.into())
-        }
-    }
+    tokio::task::spawn_blocking(work).await.map_err(|cause| {
+        tracing::error!(%cause, "blocking read task failed");
+        RequestError::Internal
+    })?
 }
+
+/// Converts the result of a command to one of its variants.
+type Pick<T> = fn(Success) -> Result<T, Success>;

@@ -1,16 +1,16 @@
 //! Key ranges: paginated reads, streamed reads and range deletes.
 
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
 use super::access::Request;
-use super::context::{Caller, Context, IdempotencyKey, WriteResult};
+use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::FailedRequest;
 use super::txn::max_response_bytes;
 use super::{Api, Unavailable, blocking};
 use crate::state::command::{Body, DeleteRange};
 use crate::state::outcome::{DeleteRangeResult, Success};
-use crate::state::reader::{Pin, RangePage, RangeQuery};
+use crate::state::reader::{Pin, RangePage, RangeQuery, StateReader};
 
 /// Maximum number of keys in a chunk of a stream.
 const CHUNK_KEYS: usize = 512;
@@ -26,18 +26,10 @@ impl Api {
         query: RangeQuery,
         encode: impl FnOnce(&RangeQuery, RangePage) -> T + Send + 'static,
     ) -> Result<T, FailedRequest> {
-        let access = &self.0.access;
-        let reader = access.read(context, Request::Range(&query.span)).await?.clone();
         let span = query.span.clone();
+        let scan = move |reader: &StateReader| Ok(encode(&query, reader.range(&query)?));
         // Reading one key is faster than waking a thread.
-        let is_quick = span.is_single();
-        let read = move || {
-            let page = reader.range(&query)?;
-            Ok(encode(&query, page))
-        };
-        let response = if is_quick { read() } else { blocking(read).await };
-        access.confirm(&context.caller, Request::Range(&span))?;
-        response
+        self.0.access.scan(context, Request::Range(&span), span.is_single(), scan).await
     }
 
     /// Streams a range, or its first `limit` keys, at one revision. The revision is protected from compaction for `limits.max_stream`. A
@@ -70,12 +62,12 @@ impl Api {
         context: &Context<'_>,
         mut delete: DeleteRange,
         idempotency: Option<IdempotencyKey>,
-    ) -> Result<WriteResult<DeleteRangeResult>, FailedRequest> {
+    ) -> Written<DeleteRangeResult> {
         let limits = &self.0.config.limits;
         delete.max_keys = limits.max_range_delete;
         delete.max_response_bytes = if delete.want_prev { max_response_bytes(limits) } else { 0 };
-        let applied = self.0.access.propose(context, Body::DeleteRange(delete), idempotency).await?;
-        applied.of_kind(Success::into_delete_range)
+        self.write(context, Body::DeleteRange(delete), idempotency, Success::into_delete_range)
+            .await
     }
 }
 
@@ -116,9 +108,7 @@ impl RangeStream {
     async fn read(&mut self) -> Result<RangePage, FailedRequest> {
         let access = &self.api.0.access;
         let reader = access.read_on(&self.caller, Request::Range(&self.query.span))?.clone();
-        self.query.limit = self
-            .remaining
-            .map_or(CHUNK_KEYS, |left| usize::try_from(left).unwrap_or(CHUNK_KEYS).min(CHUNK_KEYS));
+        self.query.limit = self.remaining.unwrap_or(u64::MAX).min(CHUNK_KEYS as u64) as usize;
         let query = self.query.clone();
         tokio::select! {
             page = blocking(move || Ok(reader.range(&query)?)) => page,
@@ -147,10 +137,7 @@ fn hold(pin: Pin, deadline: Instant) -> oneshot::Sender<()> {
     let (held, dropped) = oneshot::channel();
     tokio::spawn(async move {
         let _pin = pin;
-        tokio::select! {
-            _ = dropped => {}
-            () = sleep_until(deadline) => {}
-        }
+        let _ = timeout_at(deadline, dropped).await;
     });
     held
 }

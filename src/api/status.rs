@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::access::Request;
-use super::context::{Caller, Context, IdempotencyKey, WriteResult};
+use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::node::NodeStatus;
 use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
@@ -50,11 +50,7 @@ impl Api {
         let node = self.0.access.look(caller, Request::Status)?;
         let reader = node.reader();
         let id = node.id();
-        let published = reader
-            .members()
-            .into_iter()
-            .find(|member| member.id == id)
-            .map(|member| member.name);
+        let published = reader.member(id).map(|member| member.name);
         let name = published
             .filter(|name| !name.is_empty())
             .or_else(|| self.0.config.node.name.clone());
@@ -99,11 +95,8 @@ impl Api {
 
     /// Checks that this member serves serializable reads and is not about to shut down. Requires no leader.
     pub fn ready_for_local_reads(&self) -> Result<(), RequestError> {
-        let node = self
-            .0
-            .access
-            .look(&Caller::Local, Request::Leases)
-            .map_err(|failed| failed.rejection)?;
+        let node = self.0.access.look(&Caller::Local, Request::Leases);
+        let node = node.map_err(|failed| failed.rejection)?;
         let life = &node.shared().life;
         if life.is_running() && life.is_draining() {
             return Err(RequestError::not_ready("about to shut down (server.drain)"));
@@ -127,41 +120,21 @@ impl Api {
         self.0.access.look(&Caller::Local, Request::Leases).map(drop)
     }
 
-    /// Returns the reason if writes are rejected because of low disk space or the store quota.
-    pub fn quota_error(&self) -> Option<String> {
-        self.0.access.quota_error()
-    }
-
     /// Checks the permission for store maintenance. No work is needed, because space is reclaimed continuously.
     pub async fn authorize_maintenance(&self, context: &Context<'_>) -> Result<(), FailedRequest> {
         self.0.access.admit(context, Request::Maintenance).await.map(drop)
     }
 
     /// Compacts the history before a revision and returns the compacted revision.
-    pub async fn compact(
-        &self,
-        context: &Context<'_>,
-        revision: u64,
-        idempotency: Option<IdempotencyKey>,
-    ) -> Result<WriteResult<u64>, FailedRequest> {
+    pub async fn compact(&self, context: &Context<'_>, revision: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
         let compact = Body::Compact(Compact { revision });
-        let applied = self.0.access.propose(context, compact, idempotency).await?;
-        applied.of_kind(Success::into_compact)
+        self.write(context, compact, idempotency, Success::into_compact).await
     }
 
     /// Jumps to a later revision, compacts all history and returns the compacted revision.
-    pub async fn leap(
-        &self,
-        context: &Context<'_>,
-        revision: u64,
-        idempotency: Option<IdempotencyKey>,
-    ) -> Result<WriteResult<u64>, FailedRequest> {
-        let applied = self
-            .0
-            .access
-            .propose(context, Body::RevisionJump(RevisionJump { revision }), idempotency)
-            .await?;
-        applied.of_kind(Success::into_compact)
+    pub async fn leap(&self, context: &Context<'_>, revision: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
+        let jump = Body::RevisionJump(RevisionJump { revision });
+        self.write(context, jump, idempotency, Success::into_compact).await
     }
 
     /// Waits until this member has deleted the history that was compacted up to a revision.

@@ -7,14 +7,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Api;
 use super::access::Request;
-use super::context::{Context, IdempotencyKey, WriteResult};
-use super::error::{FailedRequest, RequestError};
+use super::context::{Context, IdempotencyKey, WriteResult, Written};
+use super::error::RequestError;
 use super::kv::{check_key, check_put};
-use super::{Api, blocking};
 use crate::config::LimitsConfig;
 use crate::state::command::{Body, Txn, TxnOp, TxnOpBody};
 use crate::state::outcome::{Success, TxnResult};
+use crate::state::reader::StateReader;
 
 /// Size limit of all get results in a transaction, equal to that of a list page. Larger request or value limits raise it.
 const MAX_ANSWER_BYTES: u64 = 16 << 20;
@@ -40,30 +41,19 @@ pub enum TxnList {
 
 impl Api {
     /// Executes a transaction. Overwrites the limits in `txn`.
-    pub async fn txn(
-        &self,
-        context: &Context<'_>,
-        mut txn: Txn,
-        idempotency: Option<IdempotencyKey>,
-    ) -> Result<WriteResult<TxnResult>, FailedRequest> {
+    pub async fn txn(&self, context: &Context<'_>, mut txn: Txn, idempotency: Option<IdempotencyKey>) -> Written<TxnResult> {
         check_txn(&mut txn, &self.0.config.limits)?;
         if idempotency.is_none() && only_reads(&txn) {
             return self.read_txn(context, txn).await;
         }
-        let applied = self.0.access.propose(context, Body::Txn(txn), idempotency).await?;
-        applied.of_kind(Success::into_txn)
+        self.write(context, Body::Txn(txn), idempotency, Success::into_txn).await
     }
 
-    async fn read_txn(&self, context: &Context<'_>, txn: Txn) -> Result<WriteResult<TxnResult>, FailedRequest> {
-        let access = &self.0.access;
-        let txn = Arc::new(txn);
-        let reader = access.read(context, Request::Txn(&txn)).await?.clone();
+    async fn read_txn(&self, context: &Context<'_>, txn: Txn) -> Written<TxnResult> {
+        let (is_quick, txn) = (reads_few_keys(&txn), Arc::new(txn));
         let requested = txn.clone();
-        let is_quick = reads_few_keys(&txn);
-        let read = move || Ok(reader.read_txn(&requested)?);
-        let read = if is_quick { read() } else { blocking(read).await };
-        access.confirm(&context.caller, Request::Txn(&txn))?;
-        let (revision, result) = read?;
+        let scan = move |reader: &StateReader| reader.read_txn(&requested);
+        let (revision, result) = self.0.access.scan(context, Request::Txn(&txn), is_quick, scan).await?;
         let result = result.map_err(|rejection| RequestError::from(rejection).at(revision))?;
         let applied = WriteResult {
             revision,

@@ -24,12 +24,7 @@ impl Api {
         context.stages.note(|times| times.waited = true);
         let _permit = self.watch_permit(&context.caller)?;
         let reader = self.0.access.read_on(&context.caller, Request::Key(key))?;
-        let filter = WatchFilter {
-            span: KeySpan::single(key),
-            puts: true,
-            deletes: true,
-            want_prev: false,
-        };
+        let filter = WatchFilter::of(KeySpan::single(key));
         let changed = match reader.watch(filter, after) {
             Ok(mut watcher) => tokio::select! {
                 changed = watcher.next() => changed.map(drop),
@@ -75,8 +70,8 @@ impl Api {
 
     fn reread(&self, caller: &Caller, key: &[u8]) -> Result<GetResult, FailedRequest> {
         let access = &self.0.access;
-        let seen = access.read_on(caller, Request::Key(key))?.get(key, None)?.into();
+        let (revision, kv) = access.read_on(caller, Request::Key(key))?.get(key, None)?;
         access.confirm(caller, Request::Key(key))?;
-        Ok(seen)
+        Ok(GetResult { revision, kv })
     }
 }

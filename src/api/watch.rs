@@ -56,9 +56,7 @@ impl Api {
             ..self.watch(context, filter, Some(revision.saturating_sub(1)))?
         })
     }
-}
 
-impl Api {
     /// Like [`Watch::confirm`], for use while another task owns the watch.
     pub fn confirm_watch(&self, caller: &Caller, span: &KeySpan) -> Result<(), FailedRequest> {
         self.0.access.confirm(caller, Request::Range(span))

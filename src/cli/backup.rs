@@ -125,10 +125,9 @@ pub fn unusable_etcd_file(input: &SnapshotInput, error: &EtcdFileError) -> CliEr
 pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let data_dir = config::find_home(&args.data_dir).map_err(CliError::Usage)?;
     if !args.force_new_cluster {
-        return Err(CliError::Usage(
+        return Err(CliError::usage(
             "recovery abandons the old cluster and all writes that did not reach this member. If the quorum is permanently lost, \
-             repeat the command with --force-new-cluster; otherwise restart the other members"
-                .to_owned(),
+             repeat the command with --force-new-cluster; otherwise restart the other members",
         ));
     }
     let config = config_of(&data_dir)?;
@@ -161,19 +160,19 @@ fn config_of(data_dir: &Path) -> Result<config::Config, CliError> {
     let id = identity
         .node_id
         .ok_or_else(|| CliError::Failed(format!("{} does not belong to a member yet", data_dir.display())))?;
-    let flag = |path: &str, value: FlagValue| Flag {
+    let flag = |path: &str, text: String| Flag {
         path: path.to_owned(),
-        value,
+        value: FlagValue::Text(text),
         origin: format!("{} of the data directory", path),
     };
     let mut flags = vec![
-        flag("node.id", FlagValue::Text(id.to_string())),
-        flag("node.data_dir", FlagValue::Text(data_dir.display().to_string())),
-        flag("store.backend", FlagValue::Text(identity.store_backend)),
-        flag("wal.engine", FlagValue::Text(identity.wal_engine)),
+        flag("node.id", id.to_string()),
+        flag("node.data_dir", data_dir.display().to_string()),
+        flag("store.backend", identity.store_backend),
+        flag("wal.engine", identity.wal_engine),
     ];
     if !identity.cluster_name.is_empty() {
-        flags.push(flag("cluster.name", FlagValue::Text(identity.cluster_name)));
+        flags.push(flag("cluster.name", identity.cluster_name));
     }
     let sources = Sources {
         flags,

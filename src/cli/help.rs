@@ -33,13 +33,7 @@ pub(super) fn arrange(mut command: Command) -> Command {
     );
     command
         .help_template(template)
-        .mut_args(|argument| {
-            if is_client_option(&argument) {
-                argument
-            } else {
-                unlisted(argument)
-            }
-        })
+        .mut_args(|argument| unlisted_if(!is_client_option(&argument), argument))
         .mut_subcommands(|subcommand| match subcommand.get_name() {
             name if ClientCommand::has_subcommand(name) => refer_to_client_options(subcommand),
             "version" => hide_client_options(subcommand, &["output"]),
@@ -80,21 +74,18 @@ fn is_client_option(argument: &clap::Arg) -> bool {
 }
 
 /// Removes an option from the help, but keeps it in completions and spelling suggestions.
-fn unlisted(argument: clap::Arg) -> clap::Arg {
-    argument.hide_short_help(true).hide_long_help(true)
+fn unlisted_if(is_unlisted: bool, argument: clap::Arg) -> clap::Arg {
+    match is_unlisted {
+        true => argument.hide_short_help(true).hide_long_help(true),
+        false => argument,
+    }
 }
 
 fn refer_to_client_options(command: Command) -> Command {
     let examples = command.get_after_help().map(|text| format!("{text}\n\n")).unwrap_or_default();
     command
         .after_help(examples + REFERENCE)
-        .mut_args(|argument| {
-            if is_client_option(&argument) {
-                unlisted(argument)
-            } else {
-                argument
-            }
-        })
+        .mut_args(|argument| unlisted_if(is_client_option(&argument), argument))
         .mut_subcommands(refer_to_client_options)
 }
 

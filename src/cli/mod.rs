@@ -148,6 +148,18 @@ impl CliError {
     fn failed(error: impl std::fmt::Display) -> CliError {
         CliError::Failed(error.to_string())
     }
+
+    fn usage(error: impl std::fmt::Display) -> CliError {
+        CliError::Usage(error.to_string())
+    }
+
+    /// Converts an error of a write to standard output.
+    fn of_stdout(error: io::Error) -> CliError {
+        match error.kind() == io::ErrorKind::BrokenPipe {
+            true => CliError::ReaderGone,
+            false => CliError::Failed(format!("cannot write to stdout: {error}")),
+        }
+    }
     fn exit_code(&self) -> u8 {
         match self {
             Self::Failed(_) => 1,
@@ -236,8 +248,7 @@ fn inspect_wal(command: &WalCommand) -> Result<(), CliError> {
             "the log in {} is corrupted (details on stdout): replace this member with a new member ID",
             dir.display()
         ))),
-        Err(wal::InspectError::Out(error)) if error.kind() == io::ErrorKind::BrokenPipe => Err(CliError::ReaderGone),
-        Err(wal::InspectError::Out(error)) => Err(CliError::Failed(format!("cannot write to stdout: {error}"))),
+        Err(wal::InspectError::Out(error)) => Err(CliError::of_stdout(error)),
         Err(wal::InspectError::Log(error)) => Err(CliError::Failed(format!(
             "{error}: specify the data directory or log directory of a stopped member"
         ))),
@@ -273,11 +284,7 @@ fn print(text: &str) -> Result<(), CliError> {
 
 fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
-    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-        Ok(()) => Ok(()),
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(CliError::ReaderGone),
-        Err(error) => Err(CliError::Failed(format!("cannot write to stdout: {error}"))),
-    }
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(CliError::of_stdout)
 }
 
 fn one_line(text: &str) -> String {

@@ -187,21 +187,21 @@ fn parse_set(set: &str) -> Result<Flag, CliError> {
 /// Runs a member until it receives a shutdown signal or fails.
 pub fn run(args: &ServeArgs) -> Result<(), CliError> {
     // Configuration errors exit with code 2, which supervisors do not retry.
-    run_with(args.config.load().map_err(|error| CliError::Usage(error.to_string()))?, &[])
+    run_with(args.config.load().map_err(CliError::usage)?, &[])
 }
 
 /// Like [`run`], for a witness.
 pub fn run_witness(args: &ConfigArgs) -> Result<(), CliError> {
     let witness = flag("metcd witness", "node.witness", FlagValue::Text("true".to_owned()));
     let loaded = args.load_with(Some(witness));
-    run_with(loaded.map_err(|error| CliError::Usage(error.to_string()))?, &[])
+    run_with(loaded.map_err(CliError::usage)?, &[])
 }
 
 /// Like [`run`], with a loaded configuration. `notes` are logged at startup.
 pub(super) fn run_with(Loaded { config, mut warnings, .. }: Loaded, notes: &[String]) -> Result<(), CliError> {
     let name = config.name().unwrap_or_else(|| "joining".to_owned());
     let has_log_file = config.log.directory.is_some();
-    let log = telemetry::init(&config.log, &name).map_err(|error| CliError::Usage(error.to_string()))?;
+    let log = telemetry::init(&config.log, &name).map_err(CliError::usage)?;
     descriptors::raise_limit();
     let of_the_machine = [descriptors::warning(&config), file_system::warning(&config.node.data_dir)];
     warnings.extend(of_the_machine.into_iter().flatten());

@@ -1,12 +1,12 @@
 //! Membership, leadership and maintenance requests.
 
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::encode::Target;
 use super::request::ClientRequest;
 use super::{ByteStream, Client, ClientError, json};
-use crate::v1::{Compact, Leader, Member, Members, NewMember, Transfer};
+use crate::v1::{AddMember, Compact, Leader, Member, Members, NewMember, ReplaceMember, Transfer};
 
 impl Client {
     /// Lists the members as seen by the leader or, with serializable reads, by the responding member.
@@ -27,8 +27,8 @@ impl Client {
         Ok((response.json()?, response.status == http::StatusCode::CREATED))
     }
 
-    /// Registers a joining member. The body contains the fields of [`NewMember`] and the member's incarnation.
-    pub(crate) async fn register(&self, member: &Value) -> Result<Member, ClientError> {
+    /// Registers a joining member.
+    pub(crate) async fn register(&self, member: &AddMember) -> Result<Member, ClientError> {
         let call = ClientRequest::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
         self.fetch(&call).await
     }
@@ -67,10 +67,9 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn replace_member(&self, remove: u64, add: &NewMember) -> Result<(Member, bool), ClientError> {
-        let body = json::to_bytes(&json!({"remove": remove, "add": add}))?;
-        let response = self
-            .send(&ClientRequest::once(Method::POST, Target::new("/members/replace"), body))
-            .await?;
+        let body = json::to_bytes(&ReplaceMember { remove, add })?;
+        let call = ClientRequest::once(Method::POST, Target::new("/members/replace"), body);
+        let response = self.send(&call).await?;
         Ok((response.json()?, response.status != http::StatusCode::ACCEPTED))
     }
 

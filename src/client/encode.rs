@@ -14,15 +14,11 @@ pub fn percent_encode(bytes: &[u8]) -> String {
 #[derive(Debug, Clone)]
 pub(super) struct Target {
     text: String,
-    has_query: bool,
 }
 
 impl Target {
     pub(super) fn new(path: &str) -> Target {
-        Target {
-            text: path.to_owned(),
-            has_query: false,
-        }
+        Target { text: path.to_owned() }
     }
 
     /// The path of a key.
@@ -34,8 +30,7 @@ impl Target {
 
     /// Appends a parameter.
     pub(super) fn set(&mut self, name: &str, value: impl AsRef<[u8]>) {
-        self.text.push(if self.has_query { '&' } else { '?' });
-        self.has_query = true;
+        self.text.push(if self.text.contains('?') { '&' } else { '?' });
         self.text.push_str(name);
         self.text.push('=');
         push_encoded(&mut self.text, value.as_ref(), false);

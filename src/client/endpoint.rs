@@ -38,20 +38,14 @@ impl Endpoints {
         self.urls.len()
     }
 
-    fn refuses_timeout(&self, index: usize) -> Option<&AtomicBool> {
-        self.refuses_timeout.get(index % self.urls.len())
-    }
-
     /// Whether requests to this endpoint include `?timeout=`.
     pub(super) fn takes_timeout(&self, index: usize) -> bool {
-        !self.refuses_timeout(index).is_some_and(|refuses| refuses.load(Ordering::Relaxed))
+        !self.refuses_timeout[index % self.len()].load(Ordering::Relaxed)
     }
 
     /// Omits `?timeout=` from future requests, so that the server's default applies.
     pub(super) fn leave_timeout_to_server(&self, index: usize) {
-        if let Some(refuses) = self.refuses_timeout(index) {
-            refuses.store(true, Ordering::Relaxed);
-        }
+        self.refuses_timeout[index % self.len()].store(true, Ordering::Relaxed);
     }
 
     /// Returns the index of the endpoint to try first.

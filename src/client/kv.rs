@@ -160,21 +160,19 @@ impl Client {
         target.set_flag("prev", options.prev);
         let call = options.condition.apply(ClientRequest::keyed(Method::PUT, target, value))?;
         let response = self.send(&call).await?;
-        if !options.prev {
-            let created = response.status == StatusCode::CREATED;
-            let revision = response.revision()?;
-            return Ok(Put {
-                revision,
-                created,
+        let WithPrev { revision, prev } = match options.prev {
+            true => response.json()?,
+            false => WithPrev {
+                revision: response.revision()?,
                 prev: None,
-            });
-        }
-        let WithPrev { revision, prev } = response.json()?;
-        Ok(Put {
-            revision,
-            created: prev.is_none(),
-            prev,
-        })
+            },
+        };
+        let created = if options.prev {
+            prev.is_none()
+        } else {
+            response.status == StatusCode::CREATED
+        };
+        Ok(Put { revision, created, prev })
     }
 
     /// Reads a key. Returns `None` if the key does not exist.
@@ -208,11 +206,10 @@ impl Client {
         if let Some(seen) = seen {
             call = call.header(header::IF_NONE_MATCH, format!("\"{seen}-json\""))?;
         }
-        match self.send(&call).await {
-            Ok(response) if response.status == StatusCode::NOT_MODIFIED => Ok(Waited::TimedOut),
-            Ok(response) => response.json().map(Waited::Changed),
-            Err(error) if error.code() == Some("not_found") => Ok(Waited::Absent),
-            Err(error) => Err(error),
+        match found(self.send(&call).await)? {
+            Some(response) if response.status == StatusCode::NOT_MODIFIED => Ok(Waited::TimedOut),
+            Some(response) => response.json().map(Waited::Changed),
+            None => Ok(Waited::Absent),
         }
     }
 

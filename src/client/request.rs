@@ -328,10 +328,9 @@ impl Client {
     fn attempt_error(&self, call: &ClientRequest, endpoint: usize, failure: Failure) -> AttemptError {
         match failure {
             Failure::NotConnected(cause) => AttemptError {
-                error: ClientError::Invalid(cause),
-                harmless: true,
                 is_final: false,
                 not_connected: true,
+                ..AttemptError::fatal(ClientError::Invalid(cause))
             },
             Failure::Malformed(cause) => AttemptError::fatal(ClientError::Invalid(cause)),
             Failure::Broken(cause) => AttemptError::in_doubt(ClientError::Lost {

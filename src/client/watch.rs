@@ -153,13 +153,11 @@ impl Watch {
     pub async fn next(&mut self) -> Result<Message, ClientError> {
         loop {
             let problem = match self.next_wire().await {
-                Ok(Wire::Open { revision }) if self.opened => {
-                    self.note(revision);
-                    continue;
-                }
                 Ok(Wire::Open { revision }) => {
-                    self.opened = true;
                     self.note(revision);
+                    if std::mem::replace(&mut self.opened, true) {
+                        continue;
+                    }
                     return Ok(Message::Open { revision });
                 }
                 Ok(Wire::Change { revision, events }) => {

@@ -3,7 +3,8 @@
 use std::fmt;
 
 /// A single configuration error and its origin.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{origin}: {message}")]
 pub struct Problem {
     /// Origin of the value, such as `node1.toml:12`, `METCD__RAFT__TICK` or `--listen-client`, or the name of a key.
     pub origin: String,
@@ -26,12 +27,6 @@ impl Problem {
     /// False for variables and flags, which `metcd config check` does not read.
     fn is_in_a_file(&self) -> bool {
         !self.origin.starts_with("METCD_") && !self.origin.starts_with("--")
-    }
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.origin, self.message)
     }
 }
 

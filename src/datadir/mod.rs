@@ -260,7 +260,7 @@ impl DataDir {
                 remedy,
             )?;
             let theirs = self.identity.node_id.unwrap_or_default();
-            return agree(&self.path, "node id", theirs.to_string(), node_id.to_string(), remedy);
+            return agree(&self.path, "node id", theirs, node_id, remedy);
         }
         let identity = Identity {
             cluster_id: Some(cluster_id),
@@ -365,28 +365,21 @@ fn reject_foreign(path: &Path, config: &Config) -> Result<(), DataDirError> {
     if path.join(identity::BOOT_NAME).exists() && path.join(WAL_NAME).exists() {
         return Err(DataDirError::damaged(&identity, "it is missing"));
     }
-    let names = entries
-        .map(|entry| entry.map(|entry| entry.file_name()))
-        .collect::<io::Result<Vec<_>>>();
-    let names = names.map_err(|source| DataDirError::io(path, source))?;
-    let mut foreign: Vec<String> = names
-        .iter()
-        .filter(|name| !is_ours(&path.join(name), config))
-        .map(|name| name.to_string_lossy().into_owned())
-        .collect();
+    let mut foreign = Vec::new();
+    for entry in entries {
+        let entry = entry.map_err(|source| DataDirError::io(path, source))?;
+        if !is_ours(&entry.path(), config) {
+            foreign.push(entry.file_name().to_string_lossy().into_owned());
+        }
+    }
     foreign.sort();
     if foreign.is_empty() {
         return Ok(());
     }
-    let more = if foreign.len() > 3 {
-        format!(" and {} more", foreign.len() - 3)
-    } else {
-        String::new()
-    };
-    let found = format!(
-        "{}{more}",
-        foreign.iter().take(3).map(String::as_str).collect::<Vec<_>>().join(", ")
-    );
+    let mut found = foreign[..foreign.len().min(3)].join(", ");
+    if foreign.len() > 3 {
+        found += &format!(" and {} more", foreign.len() - 3);
+    }
     Err(DataDirError::Foreign {
         path: path.display().to_string(),
         found,
@@ -472,30 +465,20 @@ fn check(path: &Path, identity: &Identity, config: &Config) -> Result<(), DataDi
     if let (Some(theirs), Some(ours), true) = (identity.node_id, config.node.id, config.id_is_given)
         && identity.configured_id != Some(ours)
     {
-        agree(path, "node id", theirs.to_string(), ours.to_string(), other_directory)?;
+        agree(path, "node id", theirs, ours, other_directory)?;
     }
-    let role = |is_witness| if is_witness { "witness" } else { "data member" }.to_owned();
+    let role = |is_witness| if is_witness { "witness" } else { "data member" };
     let role_stays = "start a witness with `metcd witness` and a data member with `metcd serve`; to change the role, replace the member";
     agree(path, "the role", role(identity.witness), role(config.node.witness), role_stays)?;
     let engine_stays =
         "configure the original engine; to change the engine, add a new member with an empty directory and remove this member";
-    agree(
-        path,
-        "the WAL engine",
-        identity.wal_engine.clone(),
-        config.wal.engine.name().to_owned(),
-        engine_stays,
-    )?;
-    agree(
-        path,
-        "the store backend",
-        identity.store_backend.clone(),
-        config.store.backend.name().to_owned(),
-        engine_stays,
-    )
+    let (wal, store) = (config.wal.engine.name(), config.store.backend.name());
+    agree(path, "the WAL engine", &*identity.wal_engine, wal, engine_stays)?;
+    agree(path, "the store backend", &*identity.store_backend, store, engine_stays)
 }
 
-fn agree(path: &Path, what: &'static str, theirs: String, ours: String, remedy: &'static str) -> Result<(), DataDirError> {
+fn agree<T: ToString>(path: &Path, what: &'static str, theirs: T, ours: T, remedy: &'static str) -> Result<(), DataDirError> {
+    let (theirs, ours) = (theirs.to_string(), ours.to_string());
     if theirs == ours {
         return Ok(());
     }

@@ -7,47 +7,47 @@ use super::call::RpcCall;
 use super::message::{FRAME_HEAD, ResponseFrames};
 use super::proto::authpb;
 use super::proto::etcdserverpb::{
-    AuthDisableRequest, AuthDisableResponse, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest, AuthRoleAddResponse,
-    AuthRoleDeleteRequest, AuthRoleDeleteResponse, AuthRoleGetRequest, AuthRoleGetResponse, AuthRoleGrantPermissionRequest,
-    AuthRoleGrantPermissionResponse, AuthRoleListRequest, AuthRoleListResponse, AuthRoleRevokePermissionRequest,
-    AuthRoleRevokePermissionResponse, AuthStatusRequest, AuthStatusResponse, AuthUserAddRequest, AuthUserAddResponse,
-    AuthUserChangePasswordRequest, AuthUserChangePasswordResponse, AuthUserDeleteRequest, AuthUserDeleteResponse, AuthUserGetRequest,
-    AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserGrantRoleResponse, AuthUserListRequest, AuthUserListResponse,
-    AuthUserRevokeRoleRequest, AuthUserRevokeRoleResponse, AuthenticateRequest, AuthenticateResponse, ResponseHeader,
+    AuthDisableRequest, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest,
+    AuthRoleGetResponse, AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthRoleListResponse, AuthRoleRevokePermissionRequest,
+    AuthStatusRequest, AuthStatusResponse, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
+    AuthUserGetResponse, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserListResponse, AuthUserRevokeRoleRequest,
+    AuthenticateRequest, AuthenticateResponse, ResponseHeader,
 };
 use super::services::{Requests, one};
 use super::status::{Code, Status};
 use super::{Front, error, range};
 use crate::api::{
-    ANONYMOUS, AuthError, Authenticated, Caller, Conditions, Credentials, DeleteNamed, KeyAccess, KeySpan, LoginLifetime, NewPassword,
-    Permission, PutRole, PutUser,
+    ANONYMOUS, AuthError, Authenticated, Caller, Conditions, Credentials, DeleteNamed, FailedRequest, KeyAccess, KeySpan, LoginLifetime,
+    NewPassword, Permission, PutRole, PutUser,
 };
 
 /// Name of the user and the role that etcd requires while authentication is enabled.
 const ROOT: &str = "root";
 
+/// The response to a change. All of them have only a header, so their encoding is the same.
+type Done = AuthEnableResponse;
+
 impl Front {
     /// Dispatches a call of the `Auth` service.
     pub(super) async fn answer_auth(&self, call: &RpcCall, method: &str, messages: Requests<'_>) -> Result<ResponseFrames, Status> {
-        let front = self;
         match method {
-            "AuthEnable" => one(messages, |AuthEnableRequest {}| front.auth_enable(call)).await,
-            "AuthDisable" => one(messages, |AuthDisableRequest {}| front.auth_disable(call)).await,
-            "AuthStatus" => one(messages, |AuthStatusRequest {}| front.auth_status(call)).await,
-            "Authenticate" => one(messages, |request| front.authenticate(call, request)).await,
-            "UserAdd" => one(messages, |request| front.user_add(call, request)).await,
-            "UserGet" => one(messages, |request| front.user_get(call, request)).await,
-            "UserList" => one(messages, |AuthUserListRequest {}| front.user_list(call)).await,
-            "UserDelete" => one(messages, |request| front.user_delete(call, request)).await,
-            "UserChangePassword" => one(messages, |request| front.user_change_password(call, request)).await,
-            "UserGrantRole" => one(messages, |request| front.user_grant_role(call, request)).await,
-            "UserRevokeRole" => one(messages, |request| front.user_revoke_role(call, request)).await,
-            "RoleAdd" => one(messages, |request| front.role_add(call, request)).await,
-            "RoleGet" => one(messages, |request| front.role_get(call, request)).await,
-            "RoleList" => one(messages, |AuthRoleListRequest {}| front.role_list(call)).await,
-            "RoleDelete" => one(messages, |request| front.role_delete(call, request)).await,
-            "RoleGrantPermission" => one(messages, |request| front.role_grant_permission(call, request)).await,
-            "RoleRevokePermission" => one(messages, |request| front.role_revoke_permission(call, request)).await,
+            "AuthEnable" => one(messages, |AuthEnableRequest {}| self.auth_enable(call)).await,
+            "AuthDisable" => one(messages, |AuthDisableRequest {}| self.auth_disable(call)).await,
+            "AuthStatus" => one(messages, |AuthStatusRequest {}| self.auth_status(call)).await,
+            "Authenticate" => one(messages, |request| self.authenticate(call, request)).await,
+            "UserAdd" => one(messages, |request| self.user_add(call, request)).await,
+            "UserGet" => one(messages, |request| self.user_get(call, request)).await,
+            "UserList" => one(messages, |AuthUserListRequest {}| self.user_list(call)).await,
+            "UserDelete" => one(messages, |request| self.user_delete(call, request)).await,
+            "UserChangePassword" => one(messages, |request| self.user_change_password(call, request)).await,
+            "UserGrantRole" => one(messages, |request| self.user_grant_role(call, request)).await,
+            "UserRevokeRole" => one(messages, |request| self.user_revoke_role(call, request)).await,
+            "RoleAdd" => one(messages, |request| self.role_add(call, request)).await,
+            "RoleGet" => one(messages, |request| self.role_get(call, request)).await,
+            "RoleList" => one(messages, |AuthRoleListRequest {}| self.role_list(call)).await,
+            "RoleDelete" => one(messages, |request| self.role_delete(call, request)).await,
+            "RoleGrantPermission" => one(messages, |request| self.role_grant_permission(call, request)).await,
+            "RoleRevokePermission" => one(messages, |request| self.role_revoke_permission(call, request)).await,
             _ => Err(Status::unimplemented(format!("unknown method etcdserverpb.Auth/{method}"))),
         }
     }
@@ -56,9 +56,17 @@ impl Front {
         self.header(self.api.revision())
     }
 
+    fn done(&self) -> Done {
+        Done { header: self.header_now() }
+    }
+
+    fn changed<T>(&self, result: Result<T, FailedRequest>) -> Result<Done, Status> {
+        result.map(|_| self.done()).map_err(error::rejected_change)
+    }
+
     // ---- authentication status and login
 
-    async fn auth_enable(&self, call: &RpcCall) -> Result<AuthEnableResponse, Status> {
+    async fn auth_enable(&self, call: &RpcCall) -> Result<Done, Status> {
         let context = call.context();
         if !self.api.is_auth_enabled() {
             match self.api.user(&context, ROOT).await {
@@ -70,15 +78,11 @@ impl Front {
                 Err(rejected) => return Err(error::refused(rejected)),
             }
         }
-        self.api.enable_auth(&context, true).await.map_err(error::rejected_change)?;
-        let header = self.header_now();
-        Ok(AuthEnableResponse { header })
+        self.changed(self.api.enable_auth(&context, true).await)
     }
 
-    async fn auth_disable(&self, call: &RpcCall) -> Result<AuthDisableResponse, Status> {
-        self.api.enable_auth(&call.context(), false).await.map_err(error::rejected_change)?;
-        let header = self.header_now();
-        Ok(AuthDisableResponse { header })
+    async fn auth_disable(&self, call: &RpcCall) -> Result<Done, Status> {
+        self.changed(self.api.enable_auth(&call.context(), false).await)
     }
 
     async fn auth_status(&self, call: &RpcCall) -> Result<AuthStatusResponse, Status> {
@@ -120,7 +124,7 @@ impl Front {
 
     // ---- users
 
-    async fn user_add(&self, call: &RpcCall, request: AuthUserAddRequest) -> Result<AuthUserAddResponse, Status> {
+    async fn user_add(&self, call: &RpcCall, request: AuthUserAddRequest) -> Result<Done, Status> {
         reject_hash(&request.hashed_password)?;
         let AuthUserAddRequest {
             name, password, options, ..
@@ -146,8 +150,7 @@ impl Front {
             Some(AuthError::Changed { .. }) => unmet("user name already exists"),
             _ => error::rejected_change(rejected),
         })?;
-        let header = self.header_now();
-        Ok(AuthUserAddResponse { header })
+        Ok(self.done())
     }
 
     async fn user_get(&self, call: &RpcCall, request: AuthUserGetRequest) -> Result<AuthUserGetResponse, Status> {
@@ -163,7 +166,7 @@ impl Front {
         Ok(AuthUserListResponse { header, users })
     }
 
-    async fn user_delete(&self, call: &RpcCall, request: AuthUserDeleteRequest) -> Result<AuthUserDeleteResponse, Status> {
+    async fn user_delete(&self, call: &RpcCall, request: AuthUserDeleteRequest) -> Result<Done, Status> {
         if request.name == ROOT {
             self.keep_root(call).await?;
         }
@@ -171,10 +174,7 @@ impl Front {
             name: request.name,
             conditions: None,
         };
-        let deleted = self.api.delete_user(&call.context(), delete).await;
-        deleted.map_err(error::rejected_change)?;
-        let header = self.header_now();
-        Ok(AuthUserDeleteResponse { header })
+        self.changed(self.api.delete_user(&call.context(), delete).await)
     }
 
     /// Rejects the removal of `root` while authentication is enabled. etcd does this even if other administrators exist.
@@ -187,24 +187,17 @@ impl Front {
         Ok(())
     }
 
-    async fn user_change_password(
-        &self,
-        call: &RpcCall,
-        request: AuthUserChangePasswordRequest,
-    ) -> Result<AuthUserChangePasswordResponse, Status> {
+    async fn user_change_password(&self, call: &RpcCall, request: AuthUserChangePasswordRequest) -> Result<Done, Status> {
         reject_hash(&request.hashed_password)?;
         let put = PutUser {
             name: request.name,
             must_exist: true,
             ..PutUser::default()
         };
-        let changed = self.api.put_user(&call.context(), put, NewPassword::Text(&request.password)).await;
-        changed.map_err(error::rejected_change)?;
-        let header = self.header_now();
-        Ok(AuthUserChangePasswordResponse { header })
+        self.changed(self.api.put_user(&call.context(), put, NewPassword::Text(&request.password)).await)
     }
 
-    async fn user_grant_role(&self, call: &RpcCall, request: AuthUserGrantRoleRequest) -> Result<AuthUserGrantRoleResponse, Status> {
+    async fn user_grant_role(&self, call: &RpcCall, request: AuthUserGrantRoleRequest) -> Result<Done, Status> {
         let AuthUserGrantRoleRequest { user, role } = request;
         let grant = |roles: &mut Vec<String>| {
             if !roles.contains(&role) {
@@ -212,13 +205,10 @@ impl Front {
             }
             true
         };
-        let granted = self.api.edit_roles(&call.context(), &user, grant).await;
-        granted.map_err(error::rejected_change)?;
-        let header = self.header_now();
-        Ok(AuthUserGrantRoleResponse { header })
+        self.changed(self.api.edit_roles(&call.context(), &user, grant).await)
     }
 
-    async fn user_revoke_role(&self, call: &RpcCall, request: AuthUserRevokeRoleRequest) -> Result<AuthUserRevokeRoleResponse, Status> {
+    async fn user_revoke_role(&self, call: &RpcCall, request: AuthUserRevokeRoleRequest) -> Result<Done, Status> {
         let AuthUserRevokeRoleRequest { name, role } = request;
         if name == ROOT && role == ROOT {
             self.keep_root(call).await?;
@@ -231,13 +221,12 @@ impl Front {
         let revoked = self.api.edit_roles(&call.context(), &name, revoke).await;
         let revoked = revoked.map_err(error::rejected_change)?;
         revoked.ok_or_else(|| unmet("role is not granted to the user"))?;
-        let header = self.header_now();
-        Ok(AuthUserRevokeRoleResponse { header })
+        Ok(self.done())
     }
 
     // ---- roles
 
-    async fn role_add(&self, call: &RpcCall, request: AuthRoleAddRequest) -> Result<AuthRoleAddResponse, Status> {
+    async fn role_add(&self, call: &RpcCall, request: AuthRoleAddRequest) -> Result<Done, Status> {
         if request.name.is_empty() {
             return Err(error::invalid("role name is empty"));
         }
@@ -252,8 +241,7 @@ impl Front {
             Some(AuthError::Changed { .. } | AuthError::Invalid(_)) => unmet("role name already exists"),
             _ => error::rejected_change(rejected),
         })?;
-        let header = self.header_now();
-        Ok(AuthRoleAddResponse { header })
+        Ok(self.done())
     }
 
     async fn role_get(&self, call: &RpcCall, request: AuthRoleGetRequest) -> Result<AuthRoleGetResponse, Status> {
@@ -280,7 +268,7 @@ impl Front {
         Ok(AuthRoleListResponse { header, roles })
     }
 
-    async fn role_delete(&self, call: &RpcCall, request: AuthRoleDeleteRequest) -> Result<AuthRoleDeleteResponse, Status> {
+    async fn role_delete(&self, call: &RpcCall, request: AuthRoleDeleteRequest) -> Result<Done, Status> {
         if request.role == ROOT {
             self.keep_root(call).await?;
         }
@@ -288,17 +276,10 @@ impl Front {
             name: request.role,
             conditions: None,
         };
-        let deleted = self.api.delete_role(&call.context(), delete).await;
-        deleted.map_err(error::rejected_change)?;
-        let header = self.header_now();
-        Ok(AuthRoleDeleteResponse { header })
+        self.changed(self.api.delete_role(&call.context(), delete).await)
     }
 
-    async fn role_grant_permission(
-        &self,
-        call: &RpcCall,
-        request: AuthRoleGrantPermissionRequest,
-    ) -> Result<AuthRoleGrantPermissionResponse, Status> {
+    async fn role_grant_permission(&self, call: &RpcCall, request: AuthRoleGrantPermissionRequest) -> Result<Done, Status> {
         let AuthRoleGrantPermissionRequest { name, perm } = request;
         let granted = permission(perm.ok_or_else(|| error::invalid("permission not given"))?)?;
         let context = call.context();
@@ -316,15 +297,10 @@ impl Front {
             let done = self.api.edit_permissions(&context, &name, grant).await;
             done.map_err(error::rejected_change)?;
         }
-        let header = self.header_now();
-        Ok(AuthRoleGrantPermissionResponse { header })
+        Ok(self.done())
     }
 
-    async fn role_revoke_permission(
-        &self,
-        call: &RpcCall,
-        request: AuthRoleRevokePermissionRequest,
-    ) -> Result<AuthRoleRevokePermissionResponse, Status> {
+    async fn role_revoke_permission(&self, call: &RpcCall, request: AuthRoleRevokePermissionRequest) -> Result<Done, Status> {
         let AuthRoleRevokePermissionRequest { role, key, range_end } = request;
         let span = range::span(key, range_end);
         let revoke = |permissions: &mut Vec<Permission>| {
@@ -335,8 +311,7 @@ impl Front {
         let revoked = self.api.edit_permissions(&call.context(), &role, revoke).await;
         let revoked = revoked.map_err(error::rejected_change)?;
         revoked.ok_or_else(|| unmet("permission is not granted to the role"))?;
-        let header = self.header_now();
-        Ok(AuthRoleRevokePermissionResponse { header })
+        Ok(self.done())
     }
 }
 

@@ -90,7 +90,7 @@ impl Bounds {
             None => None,
         };
         let needs_leader = headers.get(&HAS_LEADER).is_some_and(|value| value == "true");
-        if needs_leader && api.standing().leader.is_none() {
+        if needs_leader && api.leader_id().is_none() {
             return Err(error::no_leader());
         }
         Ok(Bounds {

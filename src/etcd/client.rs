@@ -3,7 +3,6 @@
 //! Each connection uses HTTP/2 to one server. The caller handles reconnection. Response sizes are checked before buffering.
 
 use std::convert::Infallible;
-use std::fmt;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -39,24 +38,17 @@ const REQUESTS: usize = 4;
 type Outgoing = UnsyncBoxBody<Bytes, Infallible>;
 
 /// Error of a call.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(crate) enum Trouble {
     /// The connection failed or was lost. The call can be retried on another server.
+    #[error("{0}")]
     Lost(String),
     /// The server returned an error status.
+    #[error("{} ({})", .0.message, .0.code.name())]
     Refused(Status),
     /// The response has this size in bytes, which exceeds the limit. It was not read.
+    #[error("a response of {0} bytes")]
     TooLarge(usize),
-}
-
-impl fmt::Display for Trouble {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Lost(cause) => f.write_str(cause),
-            Self::Refused(status) => write!(f, "{} ({})", status.message, status.code.name()),
-            Self::TooLarge(bytes) => write!(f, "a response of {bytes} bytes"),
-        }
-    }
 }
 
 fn lost(error: &dyn std::error::Error) -> Trouble {

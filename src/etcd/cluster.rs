@@ -14,13 +14,9 @@ impl Front {
     pub(super) async fn member_add(&self, call: &RpcCall, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
         let MemberAddRequest { peer_ur_ls, is_learner } = request;
         let member = NewMember {
-            id: None,
             peer_url: peer_url(&peer_ur_ls)?,
-            client_url: None,
-            name: None,
             voter: !is_learner,
-            incarnation: None,
-            witness: false,
+            ..NewMember::default()
         };
         let added = self.api.add_member(&call.context(), member).await.map_err(error::rejected_change)?;
         if added.progress == Progress::Before {
@@ -82,9 +78,7 @@ impl Front {
             members: self.members(call, true).await?,
         })
     }
-}
 
-impl Front {
     async fn members(&self, call: &RpcCall, serializable: bool) -> Result<Vec<Member>, Status> {
         let members = self.api.members(&call.read(serializable)).await.map_err(error::refused)?;
         Ok(members.members.into_iter().map(|(member, _)| listed(member)).collect())

@@ -8,12 +8,11 @@ use crate::api::KeyValue;
 impl Front {
     /// Returns this member's response header for `revision`.
     pub(super) fn header(&self, revision: u64) -> Option<ResponseHeader> {
-        let standing = self.api.standing();
         Some(ResponseHeader {
-            cluster_id: standing.cluster_id,
-            member_id: standing.member,
+            cluster_id: self.api.cluster_id(),
+            member_id: self.api.id(),
             revision: signed(revision),
-            raft_term: standing.term,
+            raft_term: self.api.term(),
         })
     }
 }

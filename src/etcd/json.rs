@@ -15,7 +15,7 @@ use futures_util::StreamExt as _;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
-use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor};
+use prost_reflect::{DescriptorPool, MessageDescriptor};
 use serde_json::json;
 
 use super::auth::authenticated_by;
@@ -119,10 +119,6 @@ pub(super) fn descriptions() -> DescriptorPool {
     DescriptorPool::decode(DESCRIPTORS).unwrap_or_default()
 }
 
-fn is_stream(method: &MethodDescriptor) -> bool {
-    method.is_client_streaming() || method.is_server_streaming()
-}
-
 /// Gateway methods by path.
 pub(super) struct Calls(HashMap<&'static str, RpcCall>);
 
@@ -146,19 +142,14 @@ impl RpcCall {
 impl Calls {
     /// Resolves [`PATHS`] against the descriptors.
     pub(super) fn new(descriptions: &DescriptorPool) -> Calls {
-        let find = |service: &str, name: &str| -> Option<MethodDescriptor> {
-            descriptions
-                .get_service_by_name(service)?
-                .methods()
-                .find(|method| method.name() == name)
-        };
         let calls = PATHS.iter().filter_map(|&(path, service, name)| {
-            let method = find(service, name)?;
+            let described = descriptions.get_service_by_name(service)?;
+            let method = described.methods().find(|method| method.name() == name)?;
             let call = RpcCall {
                 name: format!("{service}/{name}"),
                 request: method.input(),
                 answer: method.output(),
-                is_stream: is_stream(&method),
+                is_stream: method.is_client_streaming() || method.is_server_streaming(),
             };
             Some((path, call))
         });
@@ -177,7 +168,7 @@ impl Etcd {
         }
         let headers = metadata(&parts.headers);
         let head = Head::of(parts, &headers);
-        if parts.version == Version::HTTP_2 && has_request_stream(&call.name) && self.front.accepts(&Head::of(parts, &headers).caller()) {
+        if parts.version == Version::HTTP_2 && has_request_stream(&call.name) && self.front.accepts(&head.caller()) {
             body = self.front.shared.read_ahead.wrap(body);
         }
         if call.is_stream {

@@ -47,12 +47,8 @@ impl Front {
         if status.node.leader.is_none() {
             errors.push(error::no_leader().message);
         }
-        let alarms = self.alarms(call)?;
-        errors.extend(
-            alarms
-                .iter()
-                .map(|alarm| format!("memberID:{} alarm:{}", alarm.member_id, alarm.alarm().as_str_name())),
-        );
+        let describe = |alarm: &AlarmMember| format!("memberID:{} alarm:{}", alarm.member_id, alarm.alarm().as_str_name());
+        errors.extend(self.alarms(call)?.iter().map(describe));
         // etcdctl divides by this value.
         let bytes = signed(status.store_bytes.max(1));
         Ok(StatusResponse {
@@ -128,9 +124,7 @@ impl Front {
         })?;
         Ok(MoveLeaderResponse { header: None })
     }
-}
 
-impl Front {
     /// Returns the active alarms of this member.
     fn alarms(&self, call: &RpcCall) -> Result<Vec<AlarmMember>, Status> {
         let status = self.api.status(&call.caller).map_err(error::refused)?;

@@ -125,10 +125,8 @@ impl Front {
     /// Waits for a change in a key range after a revision.
     pub(super) async fn next_change(&self, span: KeySpan, puts: bool, after: u64) -> Result<(), FailedRequest> {
         let filter = WatchFilter {
-            span,
             puts,
-            deletes: true,
-            want_prev: false,
+            ..WatchFilter::of(span)
         };
         let call = self.call_now();
         let mut watch = self.api.watch(&call.read(true), filter, Some(after))?.open()?;

@@ -74,16 +74,10 @@ impl Status {
             headers.insert(&GRPC_MESSAGE, message);
         }
     }
-}
 
-impl Status {
     /// Reads the status from headers or trailers, if present.
     pub(super) fn read(headers: &HeaderMap) -> Option<Status> {
-        let text = |name: &HeaderName| {
-            headers
-                .get(name)
-                .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
-        };
+        let text = |name: &HeaderName| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
         let number = text(&GRPC_STATUS)?.parse().ok();
         let code = number.and_then(|number: i32| Code::try_from(number).ok()).unwrap_or(Code::Unknown);
         Some(Status::new(code, unescape(&text(&GRPC_MESSAGE).unwrap_or_default())))
@@ -99,16 +93,10 @@ fn unescape(message: &str) -> String {
     let mut bytes = Vec::with_capacity(message.len());
     let mut rest = message.as_bytes();
     while let Some((&byte, behind)) = rest.split_first() {
-        let escaped = behind.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
-        let escaped = escaped
-            .and_then(|digits| u8::from_str_radix(digits, 16).ok())
-            .filter(|_| byte == b'%');
+        let digits = behind.get(..2).filter(|_| byte == b'%');
+        let escaped = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok());
         bytes.push(escaped.unwrap_or(byte));
-        rest = if escaped.is_some() {
-            behind.get(2..).unwrap_or_default()
-        } else {
-            behind
-        };
+        rest = if escaped.is_some() { &behind[2..] } else { behind };
     }
     String::from_utf8_lossy(&bytes).into_owned()
 }

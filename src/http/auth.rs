@@ -1,7 +1,7 @@
 //! Users, roles and tokens: `/v1/auth`.
 
 use axum::response::Response;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{StatusCode, header};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
@@ -36,7 +36,7 @@ struct PermissionJson {
 pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_read_params()?;
     let status = describe_status(call.app.api.auth_status(&context).await?);
-    Ok(respond::json(StatusCode::OK, &status))
+    Ok(respond::ok(&status))
 }
 
 /// `PUT /v1/auth`
@@ -48,7 +48,7 @@ pub(super) async fn enable(call: &mut HttpCall<'_>) -> Reply {
     if enabled {
         status.warnings = call.app.config.unauthenticated_ports();
     }
-    Ok(respond::json(StatusCode::OK, &status))
+    Ok(respond::ok(&status))
 }
 
 fn describe_status(status: AuthStatus) -> v1::AuthStatus {
@@ -64,10 +64,7 @@ pub(super) async fn oneself(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_read_params()?;
     let Some(user) = call.app.api.oneself(&context).await? else {
         // Authentication is disabled, or the caller uses the admin token from the data directory.
-        return Ok(respond::json(
-            StatusCode::OK,
-            &json!({"user": null, "roles": ["root"], "permissions": []}),
-        ));
+        return Ok(respond::ok(&json!({"user": null, "roles": ["root"], "permissions": []})));
     };
     let mut permissions = Vec::new();
     for role in &user.roles {
@@ -77,7 +74,7 @@ pub(super) async fn oneself(call: &mut HttpCall<'_>) -> Reply {
         }
     }
     let body = json!({"user": user.name, "roles": user.roles, "permissions": permissions});
-    Ok(respond::json(StatusCode::OK, &body))
+    Ok(respond::ok(&body))
 }
 
 /// `POST /v1/auth/login`
@@ -107,10 +104,7 @@ pub(super) async fn check(call: &mut HttpCall<'_>) -> Reply {
     let wanted = permission(parse(Value::Object(fields).to_string().as_bytes())?)?;
     let missing = call.app.api.missing_permissions(&context, user, &wanted).await?;
     let missing: Vec<Value> = missing.iter().map(describe_permission).collect();
-    Ok(respond::json(
-        StatusCode::OK,
-        &json!({"allowed": missing.is_empty(), "missing": missing}),
-    ))
+    Ok(respond::ok(&json!({"allowed": missing.is_empty(), "missing": missing})))
 }
 
 // ---- users
@@ -119,7 +113,7 @@ pub(super) async fn check(call: &mut HttpCall<'_>) -> Reply {
 pub(super) async fn users(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_read_params()?;
     let users: Vec<_> = call.app.api.users(&context).await?.iter().map(describe_user).collect();
-    Ok(respond::json(StatusCode::OK, &v1::Users { users }))
+    Ok(respond::ok(&v1::Users { users }))
 }
 
 /// `GET /v1/auth/users/{name}`
@@ -127,7 +121,7 @@ pub(super) async fn user(call: &mut HttpCall<'_>) -> Reply {
     let name = name(call)?;
     let context = call.finish_read_params()?;
     let user = call.app.api.user(&context, &name).await?;
-    Ok(tagged(respond::json(StatusCode::OK, &describe_user(&user)), user.revision))
+    Ok(tagged(respond::ok(&describe_user(&user)), user.revision))
 }
 
 /// `PUT` and `PATCH /v1/auth/users/{name}`
@@ -201,7 +195,7 @@ fn describe_user(user: &UserInfo) -> v1::User {
 pub(super) async fn roles(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_read_params()?;
     let roles: Vec<_> = call.app.api.roles(&context).await?.iter().map(describe_role).collect();
-    Ok(respond::json(StatusCode::OK, &v1::Roles { roles }))
+    Ok(respond::ok(&v1::Roles { roles }))
 }
 
 /// `GET /v1/auth/roles/{name}`
@@ -209,7 +203,7 @@ pub(super) async fn role(call: &mut HttpCall<'_>) -> Reply {
     let name = name(call)?;
     let context = call.finish_read_params()?;
     let role = call.app.api.role(&context, &name).await?;
-    Ok(tagged(respond::json(StatusCode::OK, &describe_role(&role)), role.revision))
+    Ok(tagged(respond::ok(&describe_role(&role)), role.revision))
 }
 
 /// `PUT /v1/auth/roles/{name}`
@@ -315,7 +309,7 @@ pub(super) async fn tokens(call: &mut HttpCall<'_>) -> Reply {
         }
         described
     });
-    Ok(respond::json(StatusCode::OK, &v1::Tokens { tokens: tokens.collect() }))
+    Ok(respond::ok(&v1::Tokens { tokens: tokens.collect() }))
 }
 
 /// `POST /v1/auth/tokens`
@@ -376,7 +370,6 @@ fn created_or_ok(created: bool) -> StatusCode {
 
 /// Sets the `ETag` to the auth revision of the last change, for use in `If-Match`.
 fn tagged(mut response: Response, revision: u64) -> Response {
-    let headers: &mut HeaderMap<HeaderValue> = response.headers_mut();
-    headers.insert(header::ETAG, respond::etag(revision, false));
+    response.headers_mut().insert(header::ETAG, respond::etag(revision, false));
     response
 }

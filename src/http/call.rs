@@ -1,7 +1,5 @@
 //! [`HttpCall`]: the request as handlers see it, with common parsing helpers.
 
-use std::net::IpAddr;
-
 use axum::response::Response;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, IF_MATCH, IF_NONE_MATCH};
@@ -48,10 +46,6 @@ impl<'a> HttpCall<'a> {
         &self.parts.headers
     }
 
-    fn address(&self) -> Option<IpAddr> {
-        self.parts.extensions.get::<Remote>().map(|remote| remote.addr.ip())
-    }
-
     /// Returns the context of a write: the caller, and the deadline from `?timeout=`.
     pub(crate) fn context(&mut self) -> Result<Context<'a>, ApiError> {
         let timeout = self.params.duration("timeout", false, self.app.config.limits.max_timeout)?;
@@ -63,7 +57,8 @@ impl<'a> HttpCall<'a> {
     }
 
     fn default_context(&self) -> Context<'a> {
-        self.app.api.context(self.caller.clone(), self.address(), self.arrived, self.stages)
+        let address = self.parts.extensions.get::<Remote>().map(|remote| remote.addr.ip());
+        self.app.api.context(self.caller.clone(), address, self.arrived, self.stages)
     }
 
     /// Authenticates the caller. Runs before the handler, so unauthenticated requests are not parsed further.
@@ -129,22 +124,20 @@ impl<'a> HttpCall<'a> {
 
     /// Reads the value of a PUT.
     pub(super) async fn read_value(&mut self, deadline: Instant) -> Result<Bytes, ApiError> {
-        let limits = self.body_limits(self.app.config.limits.max_value_bytes, deadline);
-        self.receive(limits, |max| Problem::Refused(RequestError::ValueTooLarge { max }))
-            .await
+        let too_large = |max| Problem::Refused(RequestError::ValueTooLarge { max });
+        self.receive(self.app.config.limits.max_value_bytes, deadline, too_large).await
     }
 
     /// Reads a body that is not a value.
     pub(super) async fn read_body(&mut self, deadline: Instant) -> Result<Bytes, ApiError> {
-        let limits = self.body_limits(self.app.config.limits.max_request_bytes, deadline);
-        self.receive(limits, |max| Problem::RequestTooLarge { max }).await
+        let too_large = |max| Problem::RequestTooLarge { max };
+        self.receive(self.app.config.limits.max_request_bytes, deadline, too_large).await
     }
 
     /// Reads a login body. The limit is small because the caller is not authenticated.
     pub(super) async fn read_login<T: DeserializeOwned>(&mut self, deadline: Instant) -> Result<T, ApiError> {
-        let limits = self.body_limits(MAX_LOGIN_BYTES, deadline);
         let too_large = |max| Problem::InvalidRequest(format!("a login request must have at most {max} bytes"));
-        json::parse(&self.receive(limits, too_large).await?)
+        json::parse(&self.receive(MAX_LOGIN_BYTES, deadline, too_large).await?)
     }
 
     /// Requires an empty body or `{}`, so that no field is silently ignored.
@@ -169,7 +162,9 @@ impl<'a> HttpCall<'a> {
         Ok(())
     }
 
-    async fn receive(&mut self, limits: BodyLimits, too_large: fn(u64) -> Problem) -> Result<Bytes, ApiError> {
+    async fn receive(&mut self, max_bytes: u64, deadline: Instant, too_large: fn(u64) -> Problem) -> Result<Bytes, ApiError> {
+        let idle = self.app.config.limits.header_timeout;
+        let limits = BodyLimits { max_bytes, idle, deadline };
         let begun = Instant::now();
         let body = self.body.read(limits, too_large).await;
         self.stages.note(|times| times.receive = begun.elapsed());
@@ -177,7 +172,7 @@ impl<'a> HttpCall<'a> {
         // A form starts with its boundary. Storing it would add the boundary and the part headers to the value.
         if body.starts_with(b"--") && self.is_multipart_form() {
             let detail = "`multipart/form-data` is not supported: send the file as the request body (`curl --data-binary @FILE`)";
-            return Err(invalid(detail.to_owned()));
+            return Err(invalid(detail));
         }
         Ok(body)
     }
@@ -193,12 +188,13 @@ impl<'a> HttpCall<'a> {
         json::parse(&self.read_body(deadline).await?)
     }
 
-    fn body_limits(&self, max_bytes: u64, deadline: Instant) -> BodyLimits {
-        BodyLimits {
-            max_bytes,
-            idle: self.app.config.limits.header_timeout,
-            deadline,
-        }
+    /// Reads an unconditional write that has a JSON body and no parameters of its own.
+    pub(super) async fn read_command<T: DeserializeOwned>(&mut self) -> Result<(Context<'a>, T, Option<IdempotencyKey>), ApiError> {
+        let context = self.finish_params()?;
+        self.reject_conditions()?;
+        let body = self.read_body(context.deadline).await?;
+        let idempotency = self.idempotency(None, &body)?;
+        Ok((context, json::parse(&body)?, idempotency))
     }
 
     /// Returns the `Idempotency-Key` with the fingerprint of the request.

@@ -37,11 +37,8 @@ pub(super) async fn changes(call: &mut HttpCall<'_>) -> Reply {
         want_prev,
         max_bytes: MAX_PAGE_BYTES,
     };
-    Ok(call
-        .app
-        .api
-        .history(&context, query, move |page| respond_with_page(&page, with_values))
-        .await?)
+    let encode = move |page| respond_with_page(&page, with_values);
+    Ok(call.app.api.history(&context, query, encode).await?)
 }
 
 fn respond_with_page(page: &HistoryPage, with_values: bool) -> axum::response::Response {

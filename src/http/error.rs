@@ -5,7 +5,6 @@
 
 use std::fmt::Write as _;
 
-use axum::body::Body;
 use axum::response::Response;
 use http::{HeaderValue, StatusCode, header};
 
@@ -144,11 +143,6 @@ impl Problem {
         self.status_and_code().1
     }
 
-    /// Returns the HTTP status.
-    pub(super) fn status(&self) -> StatusCode {
-        self.status_and_code().0
-    }
-
     /// Returns the human-readable message.
     pub(super) fn detail(&self) -> String {
         detail::of(self)
@@ -163,11 +157,6 @@ impl Problem {
             // A failed read after a write does not reveal the outcome of the write.
             Outcome::Unknown | Outcome::NotAMutation => "unknown",
         }
-    }
-
-    /// Returns whether the response gets a `Retry-After` header.
-    fn retry_after(&self) -> bool {
-        matches!(self.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
     }
 
     /// Returns the current revision of the key whose condition failed.
@@ -206,10 +195,9 @@ impl From<RequestError> for ApiError {
 impl From<FailedRequest> for ApiError {
     fn from(refused: FailedRequest) -> ApiError {
         ApiError {
-            problem: Problem::Refused(refused.rejection),
             revision: refused.revision,
-            health: false,
             replayed: refused.replayed,
+            ..refused.rejection.into()
         }
     }
 }
@@ -247,17 +235,16 @@ impl ApiError {
 
     /// Builds the response. If `mutation` is set, the body includes `outcome`.
     pub(crate) fn into_response(self, mutation: bool) -> Response {
-        let mut response = Response::new(Body::from(self.body(mutation)));
-        *response.status_mut() = self.problem.status();
+        let (status, _) = self.problem.status_and_code();
+        let mut response = respond::with_body(status, HeaderValue::from_static("application/problem+json"), self.body(mutation));
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         if let Some(revision) = self.revision {
             headers.insert(&respond::METCD_REVISION, HeaderValue::from(revision));
         }
         if self.replayed {
             headers.insert(&respond::IDEMPOTENT_REPLAYED, HeaderValue::from_static("true"));
         }
-        if self.problem.retry_after() {
+        if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
             headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
         }
         if let Problem::MethodNotAllowed { allow, .. } | Problem::ReservedKey { allow, .. } = &self.problem {
@@ -271,11 +258,11 @@ impl ApiError {
 
     fn body(&self, mutation: bool) -> String {
         let (status, code) = self.problem.status_and_code();
+        let detail = serde_json::Value::from(self.problem.detail());
         let mut body = format!(
-            r#"{{"type":"about:blank","title":"{}","status":{},"detail":{},"code":"{code}""#,
+            r#"{{"type":"about:blank","title":"{}","status":{},"detail":{detail},"code":"{code}""#,
             status.canonical_reason().unwrap_or("Error"),
-            status.as_u16(),
-            serde_json::Value::from(self.problem.detail()),
+            status.as_u16()
         );
         if mutation {
             let _ = write!(body, r#","outcome":"{}""#, self.problem.outcome());
@@ -284,11 +271,7 @@ impl ApiError {
             let _ = write!(body, r#","compacted_revision":{compacted_revision}"#);
         }
         if self.health {
-            let _ = write!(
-                body,
-                r#","health":false,"reason":{}"#,
-                serde_json::Value::from(self.problem.detail())
-            );
+            let _ = write!(body, r#","health":false,"reason":{detail}"#);
         }
         body.push('}');
         body

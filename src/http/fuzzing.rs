@@ -10,14 +10,14 @@ use prost::Message as _;
 use super::accept::{Form, negotiate};
 use super::conditions::ConditionHeaders;
 use super::lease::ttl_ms;
-use super::member::{AddJson, ReplaceJson, UpdateJson, check_url, new_member};
+use super::member::{check_url, new_member};
 use super::page::PageToken;
 use super::params::Params;
 use super::route::{Route, resolve};
 use super::{json, span, txn, watch};
 use crate::api::{NewMember, Txn, check_txn};
 use crate::config::{Config, Sources};
-use crate::v1::{Compact, Grant, Transfer, percent};
+use crate::v1::{AddMember, Compact, Grant, ReplaceMember, Transfer, UpdateMember, percent};
 
 /// Parses a path with an optional query.
 pub(crate) fn urls(data: &[u8]) {
@@ -78,12 +78,12 @@ pub(crate) fn json_bodies(data: &[u8]) {
     if let Ok(ms) = json::parse::<Grant>(data).and_then(|grant| ttl_ms(grant.ttl)) {
         assert!(ms >= 1, "a TTL is positive");
     }
-    if let Ok(NewMember { peer_url, .. }) = json::parse::<AddJson>(data).and_then(new_member) {
+    if let Ok(NewMember { peer_url, .. }) = json::parse::<AddMember>(data).and_then(new_member) {
         assert_eq!(check_url("peer_url", &peer_url).ok(), Some(peer_url));
     }
     // These calls only check for panics.
-    let _ = json::parse::<UpdateJson>(data);
-    let _ = json::parse::<ReplaceJson>(data).map(|replace| new_member(replace.add.0));
+    let _ = json::parse::<UpdateMember>(data);
+    let _ = json::parse::<ReplaceMember<json::Object<AddMember>>>(data).map(|replace| new_member(replace.add.0));
     let _ = json::parse::<Transfer>(data);
     let _ = json::parse::<Compact>(data);
 }

@@ -1,11 +1,13 @@
 //! Leases: `/v1/leases`.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
 use serde_json::{Value, json};
 
 use super::call::{HttpCall, Reply};
 use super::error::ApiError;
-use super::json::{invalid, parse};
+use super::json::invalid;
 use super::params::decimal;
 use super::respond;
 use crate::api::{LeaseGrant, LeaseInfo, Leases, MAX_TTL};
@@ -24,11 +26,7 @@ fn requested_id(grant: &Grant) -> Result<u64, ApiError> {
 
 /// `POST /v1/leases`
 pub(super) async fn grant(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_params()?;
-    call.reject_conditions()?;
-    let body = call.read_body(context.deadline).await?;
-    let idempotency = call.idempotency(None, &body)?;
-    let grant: Grant = parse(&body)?;
+    let (context, grant, idempotency) = call.read_command::<Grant>().await?;
     let (ttl_ms, id) = (ttl_ms(grant.ttl)?, requested_id(&grant)?);
     let granted = call.app.api.grant_lease(&context, LeaseGrant { ttl_ms, id }, idempotency).await?;
     let lease = granted.result;
@@ -53,7 +51,7 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_read_params()?;
     let Leases { revision, leases } = call.app.api.leases(&context).await?;
     let leases = leases.iter().map(describe).collect();
-    let response = respond::json(StatusCode::OK, &LeaseList { revision, leases });
+    let response = respond::ok(&LeaseList { revision, leases });
     Ok(respond::at_revision(response, revision))
 }
 
@@ -79,14 +77,14 @@ pub(super) async fn show(call: &mut HttpCall<'_>) -> Reply {
     for key in &lease.keys {
         match std::str::from_utf8(key) {
             Ok(text) => texts.push(Value::from(text)),
-            Err(_) => others.push(Value::from(super::json::to_base64(key))),
+            Err(_) => others.push(Value::from(STANDARD.encode(key))),
         }
     }
     described["keys"] = texts.into();
     if !others.is_empty() {
         described["keys_base64"] = others.into();
     }
-    Ok(respond::at_revision(respond::json(StatusCode::OK, &described), lease.revision))
+    Ok(respond::at_revision(respond::ok(&described), lease.revision))
 }
 
 /// `POST /v1/leases/{id}/keepalive`
@@ -98,7 +96,7 @@ pub(super) async fn keep_alive(call: &mut HttpCall<'_>) -> Reply {
     call.read_nothing(context.deadline).await?;
     let left_ms = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
     let ttl_ms = call.app.api.keep_lease_alive(&context, id, left_ms).await?;
-    Ok(respond::json(StatusCode::OK, &Lease::new(id, ttl_ms)))
+    Ok(respond::ok(&Lease::new(id, ttl_ms)))
 }
 
 /// `DELETE /v1/leases/{id}`
@@ -112,7 +110,7 @@ pub(super) async fn revoke(call: &mut HttpCall<'_>) -> Reply {
         revision: applied.revision,
         deleted: applied.result,
     };
-    Ok(respond::applied(&applied, respond::json(StatusCode::OK, &body)))
+    Ok(respond::applied(&applied, respond::ok(&body)))
 }
 
 fn lease_id(call: &HttpCall<'_>) -> Result<u64, ApiError> {
@@ -124,6 +122,7 @@ fn lease_id(call: &HttpCall<'_>) -> Result<u64, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::json::parse;
 
     #[test]
     fn a_ttl_is_in_seconds_and_bounded() {

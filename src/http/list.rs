@@ -51,11 +51,9 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     if limit.is_some_and(|limit| !(1..=MAX_LIMIT).contains(&limit)) {
         return Err(invalid(format!("`limit` must be 1 to {MAX_LIMIT}")));
     }
-    let counted = match &after {
-        Some(after) => continue_after(&mut query, after)?,
-        None => None,
-    };
-    if after.is_some() {
+    let mut counted = None;
+    if let Some(after) = &after {
+        counted = continue_after(&mut query, after)?;
         context.consistency.follow(query.revision.unwrap_or(0));
     }
     let folders = delimiter
@@ -67,13 +65,8 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
     }
     if form == Form::Ndjson {
         query.with_count = query.count_only || (limit.is_some() && counted.is_none());
-        let max_stream = call.app.config.limits.max_stream;
-        return Ok(stream_range(
-            call.app.api.stream_range(&context, query.clone(), limit).await?,
-            query,
-            counted,
-            max_stream,
-        ));
+        let range = call.app.api.stream_range(&context, query.clone(), limit).await?;
+        return Ok(stream_range(range, query, counted, call.app.config.limits.max_stream));
     }
     query.limit = usize::try_from(limit.unwrap_or(DEFAULT_LIMIT)).unwrap_or(usize::MAX);
     let links = Links {
@@ -257,7 +250,7 @@ pub(super) async fn delete_range(call: &mut HttpCall<'_>) -> Reply {
         revision: applied.revision,
         deleted: applied.result.deleted,
     };
-    Ok(respond::applied(&applied, respond::json(StatusCode::OK, &body)))
+    Ok(respond::applied(&applied, respond::ok(&body)))
 }
 
 /// `GET /v1/hash`
@@ -267,5 +260,5 @@ pub(super) async fn hash(call: &mut HttpCall<'_>) -> Reply {
     call.params.finish()?;
     let (revision, hash) = call.app.api.hash(&context, revision).await?;
     let body = serde_json::json!({"revision": revision, "hash": format!("{hash:032x}")});
-    Ok(respond::at_revision(respond::json(StatusCode::OK, &body), revision))
+    Ok(respond::at_revision(respond::ok(&body), revision))
 }

@@ -2,7 +2,6 @@
 
 use axum::response::Response;
 use http::StatusCode;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{HttpCall, Reply};
@@ -14,43 +13,6 @@ use crate::api::{Changed, Leader, Member, MemberUpdate, NewMember, Progress};
 use crate::config::{MAX_MEMBER_ID, MAX_NAME_BYTES};
 use crate::member_url::{Flaw, MemberUrl};
 use crate::v1;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct AddJson {
-    id: Option<u64>,
-    peer_url: String,
-    client_url: Option<String>,
-    name: Option<String>,
-    role: Option<RoleJson>,
-    /// The decimal ID of the data directory. Sent by a member that registers itself.
-    incarnation: Option<String>,
-    /// Sent by a witness that registers itself.
-    #[serde(default)]
-    witness: bool,
-}
-
-#[derive(Clone, Copy, PartialEq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum RoleJson {
-    Voter,
-    Learner,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct UpdateJson {
-    peer_url: Option<String>,
-    client_url: Option<String>,
-    name: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct ReplaceJson {
-    remove: u64,
-    pub(super) add: Object<AddJson>,
-}
 
 /// `GET /members`
 pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
@@ -75,7 +37,7 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
             fields.insert("witness".to_owned(), Value::Bool(true));
         }
     }
-    Ok(respond::json(StatusCode::OK, &body))
+    Ok(respond::ok(&body))
 }
 
 /// Formats a cluster ID as 16 hexadecimal digits. Many JSON parsers would round a 64-bit number.
@@ -120,17 +82,13 @@ pub(super) async fn add(call: &mut HttpCall<'_>) -> Reply {
 /// `POST /members/replace`
 pub(super) async fn replace(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_params()?;
-    let replace: ReplaceJson = call.read_json(context.deadline).await?;
+    let replace: v1::ReplaceMember<Object<v1::AddMember>> = call.read_json(context.deadline).await?;
     let add = new_member(replace.add.0).map_err(|error| error.within("add"))?;
     if !add.voter {
-        return Err(invalid(
-            "`add.role` must be `voter`; to add a learner, use `POST /members`".to_owned(),
-        ));
+        return Err(invalid("`add.role` must be `voter`; to add a learner, use `POST /members`"));
     }
     if add.id == Some(replace.remove) {
-        return Err(invalid(
-            "`add.id` must differ from `remove`: member IDs are never reused".to_owned(),
-        ));
+        return Err(invalid("`add.id` must differ from `remove`: member IDs are never reused"));
     }
     let replaced = call.app.api.replace_member(&context, replace.remove, add).await?;
     let status = match replaced.progress {
@@ -152,21 +110,16 @@ pub(super) async fn promote(call: &mut HttpCall<'_>) -> Reply {
 pub(super) async fn update(call: &mut HttpCall<'_>) -> Reply {
     let id = member_id(call)?;
     let context = call.finish_params()?;
-    let update: UpdateJson = call.read_json(context.deadline).await?;
-    if update.peer_url.is_none() && update.client_url.is_none() && update.name.is_none() {
-        return Err(invalid(
-            "at least one of `peer_url`, `client_url` and `name` is required".to_owned(),
-        ));
+    let update: v1::UpdateMember = call.read_json(context.deadline).await?;
+    if update == v1::UpdateMember::default() {
+        return Err(invalid("at least one of `peer_url`, `client_url` and `name` is required"));
     }
     let update = MemberUpdate {
         id,
         name: update.name.map(check_name).transpose()?,
         client_url: update.client_url.map(|url| check_url("client_url", &url)).transpose()?,
         peer_url: update.peer_url.map(|url| check_url(PEER_URL, &url)).transpose()?,
-        incarnation: None,
-        feature_level: None,
-        wanted_role: None,
-        witness: false,
+        ..MemberUpdate::default()
     };
     Ok(changed(StatusCode::OK, &call.app.api.update_member(&context, update).await?))
 }
@@ -178,7 +131,7 @@ pub(super) async fn remove(call: &mut HttpCall<'_>) -> Reply {
     let force = call.params.flag("force")?;
     call.params.finish()?;
     call.app.api.remove_member(&context, id, force).await?;
-    Ok(respond::json(StatusCode::OK, &json!({"id": id, "removed": true})))
+    Ok(respond::ok(&json!({"id": id, "removed": true})))
 }
 
 /// `GET /leader`
@@ -195,26 +148,26 @@ pub(super) async fn transfer(call: &mut HttpCall<'_>) -> Reply {
 }
 
 fn describe_leader(Leader { id, term, client_url }: Leader) -> Response {
-    respond::json(StatusCode::OK, &v1::Leader { id, term, client_url })
+    respond::ok(&v1::Leader { id, term, client_url })
 }
 
 fn member_id(call: &HttpCall<'_>) -> Result<u64, ApiError> {
     decimal(&call.argument).filter(|&id| id > 0).ok_or_else(|| {
-        invalid("a member ID must be a positive decimal number; for keys that start with `members/`, use `/v1/kv/members/…`".to_owned())
+        invalid("a member ID must be a positive decimal number; for keys that start with `members/`, use `/v1/kv/members/…`")
     })
 }
 
-pub(super) fn new_member(add: AddJson) -> Result<NewMember, ApiError> {
+pub(super) fn new_member(add: v1::AddMember) -> Result<NewMember, ApiError> {
     if add.id.is_some_and(|id| !(1..=MAX_MEMBER_ID).contains(&id)) {
         return Err(invalid(format!("`id` must be 1 to {MAX_MEMBER_ID}")));
     }
     let incarnation = match &add.incarnation {
         None => None,
-        Some(digits) => Some(decimal(digits.as_bytes()).ok_or_else(|| invalid("`incarnation` must be decimal digits".to_owned()))?),
+        Some(digits) => Some(decimal(digits.as_bytes()).ok_or_else(|| invalid("`incarnation` must be decimal digits"))?),
     };
     if add.witness && incarnation.unwrap_or(0) == 0 {
         return Err(invalid(
-            "only a witness can set `witness`: start it with `metcd witness --join URL`".to_owned(),
+            "only a witness can set `witness`: start it with `metcd witness --join URL`",
         ));
     }
     Ok(NewMember {
@@ -222,7 +175,7 @@ pub(super) fn new_member(add: AddJson) -> Result<NewMember, ApiError> {
         peer_url: check_url(PEER_URL, &add.peer_url)?,
         client_url: add.client_url.map(|url| check_url("client_url", &url)).transpose()?,
         name: add.name.map(check_name).transpose()?,
-        voter: add.role != Some(RoleJson::Learner),
+        voter: add.role != Some(v1::MemberRole::Learner),
         incarnation,
         witness: add.witness,
     })

@@ -1,7 +1,7 @@
 //! The HTTP API.
 //!
-//! [`crate::front`] resolves the route of a request and calls [`handle`]. A handler parses its [`HttpCall`], calls the [`Api`], and returns
-//! a response or an [`error::ApiError`], which determines the status code.
+//! [`crate::front`] resolves the route of a request and calls [`handle`]. A handler parses its [`call::HttpCall`], calls the [`Api`], and
+//! returns a response or an [`error::ApiError`], which determines the status code.
 //!
 //! Invariants:
 //! - The path and the query parameters are decoded once, as bytes. Dot segments and slashes are not normalized.
@@ -39,8 +39,7 @@ pub(crate) mod watch;
 
 use std::sync::Arc;
 
-use self::call::{HttpCall, Reply};
-use self::route::Route;
+pub(crate) use self::route::handle;
 use crate::api::Api;
 use crate::config::Config;
 use crate::telemetry::LogHandle;
@@ -51,61 +50,4 @@ pub(crate) struct App {
     pub(crate) config: Arc<Config>,
     /// Without a handle, `/debug/log` returns 404.
     pub(crate) log: Option<Arc<LogHandle>>,
-}
-
-/// Calls the handler of an authenticated request.
-pub(crate) async fn handle(call: &mut HttpCall<'_>) -> Reply {
-    match (call.route, call.parts.method.as_str()) {
-        (Route::ShortKey | Route::Key, "PUT") => kv::put(call).await,
-        (Route::ShortKey | Route::Key, "DELETE") => kv::delete(call).await,
-        (Route::ShortKey | Route::Key, _) => kv::get(call).await,
-        (Route::Range, "DELETE") => list::delete_range(call).await,
-        (Route::Range, _) => list::list(call).await,
-        (Route::Txn, _) => txn::txn(call).await,
-        (Route::Watch, _) => watch::watch(call).await,
-        (Route::Leases, "POST") => lease::grant(call).await,
-        (Route::Leases, _) => lease::list(call).await,
-        (Route::Lease, "DELETE") => lease::revoke(call).await,
-        (Route::Lease, _) => lease::show(call).await,
-        (Route::KeepAlive, _) => lease::keep_alive(call).await,
-        (Route::Compact, _) => ops::compact(call).await,
-        (Route::Changes, _) => changes::changes(call).await,
-        (Route::Hash, _) => list::hash(call).await,
-        (Route::Auth, "PUT") => auth::enable(call).await,
-        (Route::Auth, _) => auth::status(call).await,
-        (Route::Identity, _) => auth::oneself(call).await,
-        (Route::Login, _) => auth::login(call).await,
-        (Route::Check, _) => auth::check(call).await,
-        (Route::Users, _) => auth::users(call).await,
-        (Route::User, "PUT" | "PATCH") => auth::put_user(call).await,
-        (Route::User, "DELETE") => auth::delete_user(call).await,
-        (Route::User, _) => auth::user(call).await,
-        (Route::Roles, _) => auth::roles(call).await,
-        (Route::Role, "PUT") => auth::put_role(call).await,
-        (Route::Role, "DELETE") => auth::delete_role(call).await,
-        (Route::Role, _) => auth::role(call).await,
-        (Route::Tokens, "POST") => auth::create_token(call).await,
-        (Route::Tokens, _) => auth::tokens(call).await,
-        (Route::Token, _) => auth::delete_token(call).await,
-        (Route::Members, "POST") => member::add(call).await,
-        (Route::Members, _) => member::list(call).await,
-        (Route::Replace, _) => member::replace(call).await,
-        (Route::Member, "PATCH") => member::update(call).await,
-        (Route::Member, _) => member::remove(call).await,
-        (Route::Promote, _) => member::promote(call).await,
-        (Route::Leader, "POST") => member::transfer(call).await,
-        (Route::Leader, _) => member::leader(call).await,
-        (Route::Root, _) => ops::welcome(call),
-        (Route::Health, _) => probes::health(call).await,
-        (Route::Livez | Route::LivezCheck, _) => probes::livez(call),
-        (Route::Readyz | Route::ReadyzCheck, _) => probes::readyz(call).await,
-        (Route::Status, _) => ops::status(call),
-        (Route::OpenApi, _) => ops::openapi(call),
-        (Route::DebugLog, "PUT") => ops::set_log_filter(call).await,
-        (Route::DebugLog, _) => ops::log_filter(call),
-        (Route::Snapshot, _) => backup::snapshot(call).await,
-        (Route::Ui | Route::UiFile, _) => ui::page(call),
-        // `front` serves the routes that involve the etcd API.
-        (Route::Etcd | Route::Metrics | Route::Version | Route::Unknown, _) => Err(route::unknown(&call.argument).into()),
-    }
 }

@@ -16,7 +16,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const OPENAPI: &str = include_str!("openapi.json");
 
 /// `GET /`
-pub(super) fn welcome(call: &mut HttpCall<'_>) -> Reply {
+pub(super) async fn welcome(call: &mut HttpCall<'_>) -> Reply {
     call.finish_params()?;
     let (id, url) = (call.app.api.id(), &call.app.config.advertise.client_url);
     let page = match call.app.config.http.ui {
@@ -33,11 +33,11 @@ pub(super) fn welcome(call: &mut HttpCall<'_>) -> Reply {
          {page}\
          everything else   curl {url}/openapi.json\n"
     );
-    Ok(respond::with_body(StatusCode::OK, respond::TEXT, text))
+    Ok(respond::text(text))
 }
 
 /// `GET /status`
-pub(super) fn status(call: &mut HttpCall<'_>) -> Reply {
+pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
     call.finish_params()?;
     let status = call.app.api.status(&call.caller)?;
     let node = status.node;
@@ -76,11 +76,11 @@ pub(super) fn status(call: &mut HttpCall<'_>) -> Reply {
         "uptime_seconds": status.uptime.as_secs(),
         "backup": status.backup.as_ref().map(super::backup::status),
     });
-    Ok(respond::json(StatusCode::OK, &body))
+    Ok(respond::ok(&body))
 }
 
 /// `GET /openapi.json`
-pub(super) fn openapi(call: &mut HttpCall<'_>) -> Reply {
+pub(super) async fn openapi(call: &mut HttpCall<'_>) -> Reply {
     call.finish_params()?;
     Ok(respond::with_body(StatusCode::OK, respond::JSON, OPENAPI))
 }
@@ -90,11 +90,7 @@ const MAX_LEAP: u64 = 1 << 50;
 
 /// `POST /v1/compact`
 pub(super) async fn compact(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_params()?;
-    call.reject_conditions()?;
-    let body = call.read_body(context.deadline).await?;
-    let idempotency = call.idempotency(None, &body)?;
-    let Compact { revision, leap } = super::json::parse(&body)?;
+    let (context, Compact { revision, leap }, idempotency) = call.read_command().await?;
     if revision == 0 {
         return Err(invalid("`revision` must be at least 1"));
     }
@@ -106,17 +102,13 @@ pub(super) async fn compact(call: &mut HttpCall<'_>) -> Reply {
         false => call.app.api.compact(&context, revision, idempotency).await?,
     };
     let body = json!({"revision": applied.revision, "compacted_revision": applied.result});
-    Ok(respond::applied(&applied, respond::json(StatusCode::OK, &body)))
+    Ok(respond::applied(&applied, respond::ok(&body)))
 }
 
 /// `GET /debug/log`
-pub(super) fn log_filter(call: &mut HttpCall<'_>) -> Reply {
+pub(super) async fn log_filter(call: &mut HttpCall<'_>) -> Reply {
     call.finish_params()?;
-    Ok(respond::with_body(
-        StatusCode::OK,
-        respond::TEXT,
-        format!("{}\n", log_control(call)?.filter()),
-    ))
+    Ok(respond::text(format!("{}\n", log_control(call)?.filter())))
 }
 
 /// `PUT /debug/log`
@@ -131,12 +123,11 @@ pub(super) async fn set_log_filter(call: &mut HttpCall<'_>) -> Reply {
             "the log filter is empty: use, for example, `info` or `info,metcd::http=debug`",
         ));
     }
-    call.app.api.authorize_log_filter(&call.caller)?;
     let log = log_control(call)?;
     log.set_filter(filter)
         .map_err(|why| invalid(format!("invalid log filter: {why}")))?;
     tracing::info!(filter, "log filter changed");
-    Ok(respond::with_body(StatusCode::OK, respond::TEXT, format!("{}\n", log.filter())))
+    Ok(respond::text(format!("{}\n", log.filter())))
 }
 
 fn log_control<'a>(call: &HttpCall<'a>) -> Result<&'a LogHandle, ApiError> {

@@ -180,13 +180,9 @@ impl Params {
     }
 }
 
-fn decode(raw: &str, what: &str, broken: fn(String) -> Problem) -> Result<Vec<u8>, ApiError> {
-    percent::decode(raw.as_bytes()).ok_or_else(|| {
-        broken(format!(
-            "invalid percent escape in `{what}` of the query: use `%25` for a percent sign"
-        ))
-        .into()
-    })
+fn decode(raw: &str, what: &str, broken: fn(String) -> Problem) -> Result<Vec<u8>, Problem> {
+    let detail = || format!("invalid percent escape in `{what}` of the query: use `%25` for a percent sign");
+    percent::decode(raw.as_bytes()).ok_or_else(|| broken(detail()))
 }
 
 /// Truncates a name and replaces control characters, for use in a message.

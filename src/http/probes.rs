@@ -4,7 +4,6 @@
 //! helps in neither case. Unlike in etcd, a learner that has caught up passes `/readyz`, because it serves all requests.
 
 use axum::response::Response;
-use http::StatusCode;
 use serde_json::json;
 
 use super::call::{HttpCall, Reply};
@@ -83,7 +82,7 @@ pub(crate) fn during_startup(route: Route, query: Option<&str>) -> Option<Respon
 }
 
 /// `GET /livez` and `GET /livez/{check}`
-pub(super) fn livez(call: &mut HttpCall<'_>) -> Reply {
+pub(super) async fn livez(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     Options::parse(&mut call.params)?;
     Ok(ok())
@@ -120,7 +119,7 @@ pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
         return Ok(ok());
     }
     if !options.verbose {
-        return Ok(respond::with_body(StatusCode::OK, respond::TEXT, "ready\n"));
+        return Ok(respond::text("ready\n"));
     }
     let result = if options.includes(Check::LinearizableRead) {
         "ok"
@@ -137,7 +136,7 @@ pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
     let text = format!(
         "leader: {result} ({leader})\ncaught up: {result} (applied {applied}, committed {committed})\nwrites: {writes}\n{cluster}ready\n"
     );
-    Ok(respond::with_body(StatusCode::OK, respond::TEXT, text))
+    Ok(respond::text(text))
 }
 
 /// `GET /health`
@@ -173,9 +172,9 @@ fn healthy(quota_error: Option<String>) -> Response {
         Some(reason) => json!({"health": true, "writes_refused": reason}),
         None => json!({"health": true}),
     };
-    respond::json(StatusCode::OK, &body)
+    respond::ok(&body)
 }
 
 fn ok() -> Response {
-    respond::with_body(StatusCode::OK, respond::TEXT, "ok\n")
+    respond::text("ok\n")
 }

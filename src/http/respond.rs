@@ -24,8 +24,6 @@ pub(super) const RAW: HeaderValue = HeaderValue::from_static("application/octet-
 pub(super) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// `application/x-ndjson`
 pub(super) const NDJSON: HeaderValue = HeaderValue::from_static("application/x-ndjson");
-/// `text/plain`
-pub(super) const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 
 /// Returns the entity tag of the raw or JSON representation of a key.
 pub(super) fn etag(mod_revision: u64, json: bool) -> HeaderValue {
@@ -71,6 +69,16 @@ pub(crate) fn seal(headers: &mut HeaderMap) {
 pub(crate) fn json(status: StatusCode, value: &impl Serialize) -> Response {
     // Serialization fails only for a map whose keys are not strings.
     with_body(status, JSON, serde_json::to_vec(value).unwrap_or_default())
+}
+
+/// Builds a JSON response with status 200.
+pub(super) fn ok(value: &impl Serialize) -> Response {
+    json(StatusCode::OK, value)
+}
+
+/// Builds a plain text response with status 200.
+pub(super) fn text(text: impl Into<Body>) -> Response {
+    with_body(StatusCode::OK, HeaderValue::from_static("text/plain; charset=utf-8"), text)
 }
 
 /// Adds the headers of a successful write.

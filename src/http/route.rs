@@ -1,18 +1,43 @@
-//! Maps a request target to a [`Route`].
+//! Declares the routes and maps a request target to a [`Route`].
 //!
 //! Keys can contain any byte, so the path is decoded once and matched as bytes. A router that matches the raw path or normalizes it (`//`,
 //! `.`, `%2F`) would confuse keys.
 
 use bytes::Bytes;
 
+use super::call::{HttpCall, Reply};
 use super::error::{ApiError, Problem};
 use super::probes::Check;
+use super::{auth, backup, changes, kv, lease, list, member, ops, probes, txn, ui, watch};
 use crate::v1::percent;
 
-/// Declares each route with its path template and its methods.
+/// The properties of a route.
+#[derive(Clone, Copy, PartialEq)]
+enum Class {
+    /// Needs credentials and accesses the store. Its responses have `Metcd-Revision`.
+    Store,
+    /// Needs credentials.
+    Private,
+    /// Needs credentials except for `GET` and `HEAD`.
+    OpenReads,
+    /// Needs no credentials.
+    Open,
+}
+
+/// Returns the part of the `Allow` header for one method.
+macro_rules! allowed {
+    (GET) => {
+        "GET, HEAD, "
+    };
+    ($method:ident) => {
+        concat!(stringify!($method), ", ")
+    };
+}
+
+/// Declares each route with its path template, its [`Class`] and the handler of each method.
 macro_rules! routes {
-    ($($(#[$doc:meta])* $name:ident $template:literal $allow:literal;)*) => {
-        /// An endpoint. Metrics are listed in this order.
+    ($($(#[$doc:meta])* $name:ident $template:literal $class:ident { $($method:ident $handler:path),* })*) => {
+        /// An endpoint.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
         #[repr(usize)]
         pub(crate) enum Route {
@@ -33,58 +58,78 @@ macro_rules! routes {
             /// Returns the `Allow` header. `GET` implies `HEAD`, and all routes support `OPTIONS`.
             pub(crate) fn allow(self) -> &'static str {
                 match self {
-                    $(Route::$name => $allow,)*
+                    $(Route::$name => concat!($(allowed!($method),)* "OPTIONS"),)*
                 }
+            }
+
+            fn class(self) -> Class {
+                match self {
+                    $(Route::$name => Class::$class,)*
+                }
+            }
+        }
+
+        /// Calls the handler of an authenticated request.
+        pub(crate) async fn handle(call: &mut HttpCall<'_>) -> Reply {
+            let method = if call.parts.method == http::Method::HEAD { "GET" } else { call.parts.method.as_str() };
+            match (call.route, method) {
+                $($((Route::$name, stringify!($method)) => $handler(call).await,)*)*
+                _ => Err(unknown(&call.argument).into()),
             }
         }
     };
 }
 
 routes! {
-    ShortKey    "/{key}"                     "GET, HEAD, PUT, DELETE, OPTIONS";
-    Key         "/v1/kv/{key}"               "GET, HEAD, PUT, DELETE, OPTIONS";
-    Range       "/v1/kv"                     "GET, HEAD, DELETE, OPTIONS";
-    Txn         "/v1/txn"                    "POST, OPTIONS";
-    Watch       "/v1/watch"                  "GET, HEAD, OPTIONS";
-    Leases      "/v1/leases"                 "GET, HEAD, POST, OPTIONS";
-    Lease       "/v1/leases/{id}"            "GET, HEAD, DELETE, OPTIONS";
-    KeepAlive   "/v1/leases/{id}/keepalive"  "POST, OPTIONS";
-    Compact     "/v1/compact"                "POST, OPTIONS";
-    Changes     "/v1/changes"                "GET, HEAD, OPTIONS";
-    Hash        "/v1/hash"                   "GET, HEAD, OPTIONS";
-    Snapshot    "/v1/snapshot"               "GET, HEAD, OPTIONS";
-    Auth        "/v1/auth"                   "GET, HEAD, PUT, OPTIONS";
-    Identity    "/v1/auth/me"                "GET, HEAD, OPTIONS";
-    Login       "/v1/auth/login"             "POST, OPTIONS";
-    Check       "/v1/auth/check"             "POST, OPTIONS";
-    Users       "/v1/auth/users"             "GET, HEAD, OPTIONS";
-    User        "/v1/auth/users/{name}"      "GET, HEAD, PUT, PATCH, DELETE, OPTIONS";
-    Roles       "/v1/auth/roles"             "GET, HEAD, OPTIONS";
-    Role        "/v1/auth/roles/{name}"      "GET, HEAD, PUT, DELETE, OPTIONS";
-    Tokens      "/v1/auth/tokens"            "GET, HEAD, POST, OPTIONS";
-    Token       "/v1/auth/tokens/{id}"       "DELETE, OPTIONS";
-    Members     "/members"                   "GET, HEAD, POST, OPTIONS";
-    Replace     "/members/replace"           "POST, OPTIONS";
-    Member      "/members/{id}"              "PATCH, DELETE, OPTIONS";
-    Promote     "/members/{id}/promote"      "POST, OPTIONS";
-    Leader      "/leader"                    "GET, HEAD, POST, OPTIONS";
-    Root        "/"                          "GET, HEAD, OPTIONS";
-    Health      "/health"                    "GET, HEAD, OPTIONS";
-    Livez       "/livez"                     "GET, HEAD, OPTIONS";
-    LivezCheck  "/livez/{check}"             "GET, HEAD, OPTIONS";
-    Readyz      "/readyz"                    "GET, HEAD, OPTIONS";
-    ReadyzCheck "/readyz/{check}"            "GET, HEAD, OPTIONS";
-    Status      "/status"                    "GET, HEAD, OPTIONS";
-    Version     "/version"                   "GET, HEAD, OPTIONS";
-    Metrics     "/metrics"                   "GET, HEAD, OPTIONS";
-    OpenApi     "/openapi.json"              "GET, HEAD, OPTIONS";
-    DebugLog    "/debug/log"                 "GET, HEAD, PUT, OPTIONS";
+    ShortKey    "/{key}"                    Store     { GET kv::get, PUT kv::put, DELETE kv::delete }
+    Key         "/v1/kv/{key}"              Store     { GET kv::get, PUT kv::put, DELETE kv::delete }
+    Range       "/v1/kv"                    Store     { GET list::list, DELETE list::delete_range }
+    Txn         "/v1/txn"                   Store     { POST txn::txn }
+    Watch       "/v1/watch"                 Store     { GET watch::watch }
+    Leases      "/v1/leases"                Store     { GET lease::list, POST lease::grant }
+    Lease       "/v1/leases/{id}"           Store     { GET lease::show, DELETE lease::revoke }
+    KeepAlive   "/v1/leases/{id}/keepalive" Store     { POST lease::keep_alive }
+    Compact     "/v1/compact"               Store     { POST ops::compact }
+    Changes     "/v1/changes"               Store     { GET changes::changes }
+    Hash        "/v1/hash"                  Store     { GET list::hash }
+    Snapshot    "/v1/snapshot"              Store     { GET backup::snapshot }
+    Auth        "/v1/auth"                  OpenReads { GET auth::status, PUT auth::enable }
+    Identity    "/v1/auth/me"               Private   { GET auth::oneself }
+    Login       "/v1/auth/login"            Open      { POST auth::login }
+    Check       "/v1/auth/check"            Private   { POST auth::check }
+    Users       "/v1/auth/users"            Private   { GET auth::users }
+    User        "/v1/auth/users/{name}"     Private   { GET auth::user, PUT auth::put_user, PATCH auth::put_user, DELETE auth::delete_user }
+    Roles       "/v1/auth/roles"            Private   { GET auth::roles }
+    Role        "/v1/auth/roles/{name}"     Private   { GET auth::role, PUT auth::put_role, DELETE auth::delete_role }
+    Tokens      "/v1/auth/tokens"           Private   { GET auth::tokens, POST auth::create_token }
+    Token       "/v1/auth/tokens/{id}"      Private   { DELETE auth::delete_token }
+    Members     "/members"                  Private   { GET member::list, POST member::add }
+    Replace     "/members/replace"          Private   { POST member::replace }
+    Member      "/members/{id}"             Private   { PATCH member::update, DELETE member::remove }
+    Promote     "/members/{id}/promote"     Private   { POST member::promote }
+    Leader      "/leader"                   Private   { GET member::leader, POST member::transfer }
+    Root        "/"                         Open      { GET ops::welcome }
+    Health      "/health"                   Open      { GET probes::health }
+    Livez       "/livez"                    Open      { GET probes::livez }
+    LivezCheck  "/livez/{check}"            Open      { GET probes::livez }
+    Readyz      "/readyz"                   Open      { GET probes::readyz }
+    ReadyzCheck "/readyz/{check}"           Open      { GET probes::readyz }
+    Status      "/status"                   Private   { GET ops::status }
+    Version     "/version"                  Open      { GET served_by_front }
+    Metrics     "/metrics"                  Private   { GET served_by_front }
+    OpenApi     "/openapi.json"             Open      { GET ops::openapi }
+    DebugLog    "/debug/log"                Private   { GET ops::log_filter, PUT ops::set_log_filter }
     /// The JSON gateway of the etcd API. `front` detects it before [`resolve`].
-    Etcd        "/v3/{call}"                 "POST, OPTIONS";
-    Ui          "/ui"                        "GET, HEAD, OPTIONS";
-    UiFile      "/ui/{file}"                 "GET, HEAD, OPTIONS";
+    Etcd        "/v3/{call}"                Private   { POST served_by_front }
+    Ui          "/ui"                       Open      { GET ui::page }
+    UiFile      "/ui/{file}"                Open      { GET ui::page }
     /// Any other path with a reserved first segment.
-    Unknown     "unknown"                    "OPTIONS";
+    Unknown     "unknown"                   Private   {}
+}
+
+/// Marks a route that involves the etcd API. `front` serves it without calling [`handle`].
+async fn served_by_front(call: &mut HttpCall<'_>) -> Reply {
+    Err(unknown(&call.argument).into())
 }
 
 impl Route {
@@ -93,28 +138,15 @@ impl Route {
         self.allow().split(", ").any(|allowed| allowed == method.as_str())
     }
 
-    /// Returns whether the route needs no credentials while authentication is enabled. New routes need credentials by default.
+    /// Returns whether the route needs no credentials while authentication is enabled.
     pub(crate) fn is_open(self, method: &http::Method) -> bool {
         let reads = method == http::Method::GET || method == http::Method::HEAD;
-        matches!(
-            self,
-            Route::Root
-                | Route::Health
-                | Route::Livez
-                | Route::LivezCheck
-                | Route::Readyz
-                | Route::ReadyzCheck
-                | Route::Version
-                | Route::OpenApi
-                | Route::Ui
-                | Route::UiFile
-                | Route::Login
-        ) || (self == Route::Auth && reads)
+        self.class() == Class::Open || (self.class() == Class::OpenReads && reads)
     }
 
     /// Returns whether the route accesses the store. Its responses then have `Metcd-Revision`.
     pub(crate) fn is_data(self) -> bool {
-        (self as usize) <= (Route::Snapshot as usize)
+        self.class() == Class::Store
     }
 }
 
@@ -154,9 +186,13 @@ pub(crate) fn resolve(raw_path: &str) -> Result<Target, ApiError> {
         b"v1" if path.starts_with(KEY_PATH) => (Route::Key, path.slice(KEY_PATH.len()..)),
         b"v1" | b"v2" | b"v3" | b"members" | b"leader" | b"health" | b"livez" | b"readyz" | b"metrics" | b"status" | b"version" | b"ui"
         | b"openapi.json" | b"debug" | b"favicon.ico" => {
-            let found = Route::ALL
-                .into_iter()
-                .find_map(|route| Some((route, path.slice_ref(argument_of(route, &path)?))));
+            // A template without a placeholder takes precedence: `/members/replace` is not a member.
+            let mut routes = Route::ALL.into_iter();
+            let whole = routes
+                .clone()
+                .find(|route| route.template().as_bytes().strip_prefix(b"/") == Some(&path[..]) && !path.contains(&b'{'));
+            let found = whole.map(|route| (route, Bytes::new()));
+            let found = found.or_else(|| routes.find_map(|route| Some((route, path.slice_ref(argument_of(route, &path)?)))));
             found.unwrap_or((Route::Unknown, path))
         }
         _ => (Route::ShortKey, path),
@@ -164,12 +200,9 @@ pub(crate) fn resolve(raw_path: &str) -> Result<Target, ApiError> {
     Ok(Target { route, argument })
 }
 
-/// If `path` matches the template of a route, returns the value of its placeholder. The value is empty for a template without one.
+/// If `path` matches the template of a route, returns the value of its placeholder.
 fn argument_of(route: Route, path: &[u8]) -> Option<&[u8]> {
-    let template = route.template().strip_prefix('/')?;
-    let Some((before, rest)) = template.split_once('{') else {
-        return (template.as_bytes() == path).then_some(b"");
-    };
+    let (before, rest) = route.template().strip_prefix('/')?.split_once('{')?;
     let argument = path
         .strip_prefix(before.as_bytes())?
         .strip_suffix(rest.split_once('}')?.1.as_bytes())?;
@@ -218,7 +251,7 @@ pub(crate) fn reject_method(target: &Target, method: &http::Method, raw_path: &s
 }
 
 /// Returns the error for an unknown path (without the leading `/`). Suggests a route that differs by a typo or by `/v1`.
-pub(super) fn unknown(path: &[u8]) -> Problem {
+fn unknown(path: &[u8]) -> Problem {
     fn plain(path: &str) -> &str {
         let path = path.trim_matches('/');
         path.strip_prefix("v1/").unwrap_or(path)
@@ -298,6 +331,7 @@ mod tests {
         assert_eq!((target.route, &target.argument[..]), (Route::Member, &b"4"[..]));
         assert_eq!(route("/members/4/promote"), Route::Promote);
         assert_eq!(route("/members/replace"), Route::Replace);
+        assert_eq!(&resolve("/members/{id}").unwrap().argument[..], b"{id}");
         for path in [
             "/members/",
             "/members/4/x",

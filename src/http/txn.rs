@@ -8,7 +8,7 @@ use serde::Deserialize;
 use self::response::Shape;
 use super::call::{HttpCall, Reply};
 use super::error::ApiError;
-use super::json::{self, Object, bytes_of, each, invalid, optional_bytes};
+use super::json::{Object, bytes_of, each, invalid, optional_bytes};
 use super::list::{DEFAULT_LIMIT, MAX_LIMIT};
 use super::params::decimal;
 use super::respond;
@@ -118,11 +118,8 @@ enum OrderJson {
 
 /// `POST /v1/txn`
 pub(super) async fn txn(call: &mut HttpCall<'_>) -> Reply {
-    let context = call.finish_params()?;
-    call.reject_conditions()?;
-    let body = call.read_body(context.deadline).await?;
-    let idempotency = call.idempotency(None, &body)?;
-    let txn = into_command(json::parse(&body)?)?;
+    let (context, txn, idempotency) = call.read_command().await?;
+    let txn = into_command(txn)?;
     api::changes_each_key_once(&txn)?;
     let shape = Shape::of(&txn);
     let applied = call.app.api.txn(&context, txn, idempotency).await?;
@@ -136,8 +133,7 @@ pub(super) fn into_command(txn: TxnJson) -> Result<Txn, ApiError> {
         compare: each("compare", txn.compare, compare)?,
         then: each("then", txn.then, operation)?,
         or_else: each("else", txn.or_else, operation)?,
-        max_response_bytes: 0,
-        max_keys: 0,
+        ..Txn::default()
     })
 }
 
@@ -274,6 +270,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+    use crate::http::json;
 
     fn parse(body: &Value) -> Result<Txn, String> {
         json::parse(body.to_string().as_bytes())

@@ -70,7 +70,7 @@ impl File {
 }
 
 /// `GET /ui` and `GET /ui/{file}`
-pub(super) fn page(call: &mut HttpCall<'_>) -> Reply {
+pub(super) async fn page(call: &mut HttpCall<'_>) -> Reply {
     call.finish_params()?;
     let ui = call.app.config.http.ui;
     let name = std::str::from_utf8(&call.argument).unwrap_or_default();

@@ -14,7 +14,6 @@
 mod patient;
 
 use std::io;
-use std::sync::OnceLock;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -207,9 +206,8 @@ impl Feed {
     /// Closes the stream with an `error` message. An internal error aborts the body instead.
     fn end(&mut self, rejection: RequestError) -> Result<Bytes, io::Error> {
         self.state = FeedState::Ended;
-        let is_internal = rejection == RequestError::Internal;
         let problem = Problem::Refused(rejection);
-        if is_internal {
+        if problem == Problem::Refused(RequestError::Internal) {
             return Err(io::Error::other(problem.code()));
         }
         Ok(self.format.error(&problem))
@@ -226,7 +224,7 @@ impl Feed {
                 let is_whole = small == changes.len();
                 self.next_change += small;
                 if is_whole {
-                    self.format.all(&changes)
+                    self.format.cached(changes.encoded(), || self.format.messages(&changes))
                 } else {
                     self.format.messages(&rest[..small])
                 }
@@ -296,21 +294,12 @@ impl Format {
         }
     }
 
-    /// Returns the cache slot for this format. `keys_only` output is not cached.
-    fn slot<'a>(&self, encoded: &'a Encoded) -> Option<&'a OnceLock<Bytes>> {
+    /// Returns the cached encoding in this format. The first watcher calls `encode`. `keys_only` output is not cached.
+    fn cached(&self, encoded: &Encoded, encode: impl FnOnce() -> Bytes) -> Bytes {
         match self.keys_only {
-            true => None,
-            false if self.is_ndjson() => Some(&encoded.json_lines),
-            false => Some(&encoded.event_stream),
-        }
-    }
-
-    /// Encodes a complete batch. The first watcher caches the result.
-    fn all(&self, changes: &Changes) -> Bytes {
-        let put_together = || self.messages(changes);
-        match self.slot(changes.encoded()) {
-            Some(slot) => slot.get_or_init(put_together).clone(),
-            None => put_together(),
+            true => encode(),
+            false if self.is_ndjson() => encoded.json_lines.get_or_init(encode).clone(),
+            false => encoded.event_stream.get_or_init(encode).clone(),
         }
     }
 
@@ -329,7 +318,7 @@ impl Format {
 
     /// Encodes one change. The first watcher caches the result.
     fn message(&self, change: &RevisionEvents) -> Bytes {
-        let encode = || {
+        self.cached(&change.encoded, || {
             let mut out = Vec::with_capacity(256);
             self.begin_change(&mut out, change.revision);
             for (at, event) in change.events.iter().enumerate() {
@@ -340,11 +329,7 @@ impl Format {
             }
             self.end_change(&mut out);
             out.into()
-        };
-        match self.slot(&change.encoded) {
-            Some(slot) => slot.get_or_init(encode).clone(),
-            None => encode(),
-        }
+        })
     }
 
     fn begin_change(&self, out: &mut Vec<u8>, revision: u64) {

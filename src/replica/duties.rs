@@ -110,10 +110,8 @@ impl<F> Replica<F> {
     /// Proposes a command without waiting for its result.
     pub(super) fn propose_duty(&mut self, body: Body) {
         let command = Command {
-            seq: 0,
-            idempotency: None,
-            caller: None,
             body: Some(body),
+            ..Command::default()
         };
         match Proposal::new(&command, self.reader.feature_level(), Arc::new(Gate::default()), PROPOSAL_TICKS) {
             Ok(proposal) => {

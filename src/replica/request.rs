@@ -6,7 +6,7 @@ use crate::consensus::PeerProgress;
 use crate::state::outcome::ConflictCode;
 
 /// A member to add.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewMember {
     /// Requested ID. If `None`, the cluster assigns an ID.
     pub id: Option<u64>,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::runtime::{NodeShared, Phase};
+use crate::runtime::NodeShared;
 use crate::state::command::{Body, MemberRecord, MemberUpdate};
 use crate::transport::Transport;
 
@@ -27,14 +27,10 @@ const UNREACHED_FOR: Duration = Duration::from_secs(2);
 
 /// Runs on every member until it stops.
 pub async fn keep_addresses(shared: Arc<NodeShared>, transport: Transport) {
-    let mut phases = shared.phases();
     let mut moved = BTreeMap::new();
     let mut unreached = Unreached::default();
     for round in (0..IDLE_INTERVALS).cycle() {
-        tokio::select! {
-            () = tokio::time::sleep(INTERVAL) => {}
-            _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
-        }
+        tokio::time::sleep(INTERVAL).await;
         unreached.poll(&shared);
         if round == 0 || !moved.is_empty() {
             moved = poll(&shared, &transport, &moved).await;
@@ -54,7 +50,7 @@ async fn poll(shared: &NodeShared, transport: &Transport, before: &BTreeMap<(u64
         let Some(named) = transport.address_named_by(member.id) else {
             continue;
         };
-        if is_same(&named, &member.peer_url) {
+        if is_same_url(&named, &member.peer_url) {
             if named != member.peer_url && !is_taken(&members, member.id, &named) {
                 register(shared, &members, member, &named);
             }
@@ -92,7 +88,7 @@ fn is_taken(members: &[MemberRecord], id: u64, url: &str) -> bool {
     members.iter().any(|other| other.id != id && other.peer_url == url)
 }
 
-fn is_same(a: &str, b: &str) -> bool {
+pub(super) fn is_same_url(a: &str, b: &str) -> bool {
     a.trim_end_matches('/') == b.trim_end_matches('/')
 }
 
@@ -104,11 +100,10 @@ impl Unreached {
     fn poll(&mut self, shared: &NodeShared) {
         let by = BTreeSet::from_iter(shared.unreached.lasting(UNREACHED_FOR));
         if !by.is_subset(&self.0) {
-            let members = shared.reader.members();
-            let own = members.iter().find(|member| member.id == shared.id);
+            let own = shared.reader.member(shared.id);
             tracing::warn!(
                 members = ?by,
-                address = own.map_or("", |own| &own.peer_url),
+                address = own.as_ref().map_or("", |own| &own.peer_url),
                 "peers cannot reach this member and their messages are lost: open the peer port, or restart with a reachable \
                  --listen-peer address (--advertise-peer-url behind a proxy); peers learn the new address automatically"
             );

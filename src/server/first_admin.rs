@@ -15,8 +15,8 @@ use crate::api::node::Node;
 use crate::config::AuthConfig;
 use crate::datadir::{ADMIN_TOKEN, origin};
 use crate::disk::{NewFile, temporary_name};
-use crate::runtime::{Phase, Stages};
-use crate::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, PutUser, RoleNames};
+use crate::runtime::Stages;
+use crate::state::auth::command::{AuthChange, AuthCommand, CallerId, CreateToken, PutUser};
 use crate::state::auth::needs::BuiltIn;
 use crate::state::auth::{hash_of, hash_of_first_token, local_token_text, new_secret};
 use crate::state::command::Body;
@@ -59,7 +59,6 @@ pub fn read_root_token(config: &AuthConfig) -> Result<Option<[u8; 32]>, String> 
 
 /// Enables authentication in a new or restored cluster. `awaits_auth` blocks requests until that succeeds or turns out not to apply.
 pub async fn bootstrap_auth(node: Node, hash: [u8; 32], is_restored: bool, awaits_auth: Arc<AtomicBool>) {
-    let mut phases = node.shared().phases();
     let (begun, mut has_warned) = (Instant::now(), false);
     while !try_bootstrap(&node, hash, is_restored).await {
         if !has_warned && begun.elapsed() > WARN_AFTER {
@@ -70,7 +69,7 @@ pub async fn bootstrap_auth(node: Node, hash: [u8; 32], is_restored: bool, await
             // Another member has succeeded. A retry could undo a subsequent `auth disable`.
             () = node.reader().wait_auth_enabled() => break,
             () = sleep(RETRY) => {}
-            _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
+            () = node.shutting_down() => return,
         }
     }
     awaits_auth.store(false, Ordering::Relaxed);
@@ -78,12 +77,8 @@ pub async fn bootstrap_auth(node: Node, hash: [u8; 32], is_restored: bool, await
 
 /// Clears `awaits_auth` once the state has arrived. A join token implies that the cluster requires authentication.
 pub async fn learn_users(node: Node, awaits_auth: Arc<AtomicBool>) {
-    let mut phases = node.shared().phases();
     while node.ensure_serving().is_err() {
-        tokio::select! {
-            () = sleep(RETRY) => {}
-            _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
-        }
+        sleep(RETRY).await;
     }
     awaits_auth.store(false, Ordering::Relaxed);
 }
@@ -138,14 +133,7 @@ async fn enable_after_restore(node: &Node, hash: [u8; 32]) -> Option<()> {
     if node.reader().is_auth_enabled() {
         return Some(());
     }
-    let user = PutUser {
-        name: root.to_owned(),
-        roles: Some(RoleNames {
-            names: vec![root.to_owned()],
-        }),
-        ..PutUser::default()
-    };
-    change(node, None, AuthChange::PutUser(user)).await?;
+    change(node, None, AuthChange::PutUser(PutUser::root())).await?;
     if tokens().is_empty() {
         let token = CreateToken {
             user: root.to_owned(),
@@ -157,13 +145,9 @@ async fn enable_after_restore(node: &Node, hash: [u8; 32]) -> Option<()> {
     }
     let enabled = change(node, None, AuthChange::Enable(true)).await;
     // A duplicate would keep the secret valid after the token is revoked.
-    let local = CallerId {
-        is_local: true,
-        ..CallerId::default()
-    };
     for id in tokens().into_iter().skip(1) {
         // Fails if another member has deleted it.
-        let _ = change(node, Some(local), AuthChange::DeleteToken(id)).await;
+        let _ = change(node, Some(CallerId::local()), AuthChange::DeleteToken(id)).await;
     }
     enabled?;
     match tokens().first()? {

@@ -1,9 +1,10 @@
 //! Rejects writes that grow the store (507) while disk space is low. Writes resume automatically.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::config::Config;
 use crate::datadir::reserve;
 use crate::disk::{self, Space};
 use crate::runtime::NodeShared;
@@ -11,19 +12,20 @@ use crate::runtime::NodeShared;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Monitors the free space of the file system that contains `path`.
-pub async fn watch(shared: Arc<NodeShared>, path: PathBuf, configured: Option<u64>) {
+pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {
+    let path = &config.node.data_dir;
     let mut ticker = tokio::time::interval(INTERVAL);
     let mut failed = false;
     loop {
         ticker.tick().await;
-        let space = match disk::space(&path) {
+        let space = match disk::space(path) {
             Ok(space) => space,
             Err(error) => {
                 tracing::warn!(%error, "cannot determine the free space of the data directory");
                 continue;
             }
         };
-        let min_free = space.min_free(configured);
+        let min_free = space.min_free(config.limits.min_free_disk);
         if let Some(reason) = rejection(space, min_free) {
             if !failed {
                 tracing::warn!(free = space.free, min_free, "writes fail with 507: {reason}");
@@ -38,7 +40,7 @@ pub async fn watch(shared: Arc<NodeShared>, path: PathBuf, configured: Option<u6
             shared.quota.set_disk_error(None);
         }
         // Recreate a deleted reserve file, unless that would bring free space below the limit.
-        if space.free >= min_free + 2 * reserve::BYTES && !reserve::exists(&path) {
+        if space.free >= min_free + 2 * reserve::BYTES && !reserve::exists(path) {
             let path = path.clone();
             tokio::task::spawn_blocking(move || keep_reserve(&path));
         }

@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use raft::eraftpb::Message;
 use serde::Deserialize;
-use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::cluster_check::probe;
@@ -24,6 +23,7 @@ use crate::runtime::Event;
 use crate::runtime::{NodeShared, Phase};
 use crate::text;
 use crate::transport::{FetchError, Identity, Peer, PeerEvents, SenderIdentity, Transport, TransportLimits};
+use crate::v1::AddMember;
 
 /// Interval between attempts to join.
 const RETRY: Duration = Duration::from_secs(1);
@@ -163,42 +163,30 @@ async fn found(config: &Config, data_dir: &DataDir) -> Result<FirstStart, Server
     let own_incarnation = data_dir.identity().incarnation;
     let transport = probing_transport(config, data_dir, cluster_id)?;
     for member in config.cluster.members.iter().filter(|member| member.id != id) {
-        match transport.fetch_members(&member.peer_url, PROBE_TIMEOUT).await {
+        let (path, peer, url) = (data_dir.path().display(), member.id, &member.peer_url);
+        let rejection = |what: String| ServerError::Refused(format!("{path} is empty, and member {peer} at {url} {what}"));
+        match transport.fetch_members(url, PROBE_TIMEOUT).await {
             Ok(table) => {
                 let Err(what) = check_is_new(&table, id, own_incarnation) else {
                     continue;
                 };
                 let client_urls = client_urls_of_peers(&table, config);
                 if config.cluster.replace_lost_members && !client_urls.is_empty() {
-                    tracing::warn!(
-                        "the data directory is empty, and member {} {what}; joining with a new ID",
-                        member.id
-                    );
+                    tracing::warn!("the data directory is empty, and member {peer} {what}; joining with a new ID");
                     return Ok(FirstStart::Lost { client_urls });
                 }
-                return Err(ServerError::Refused(format!(
-                    "{} is empty, and member {} at {} {what}: a member that lost its data must not vote again. Run `metcd member \
-                     remove {id}`, then start this member with a new ID and --join",
-                    data_dir.path().display(),
-                    member.id,
-                    member.peer_url,
+                return Err(rejection(format!(
+                    "{what}: a member that lost its data must not vote again. Run `metcd member remove {id}`, then start this member \
+                     with a new ID and --join"
                 )));
             }
-            Err(FetchError::Unreachable(error)) => tracing::debug!(member = member.id, error, "initial member is not reachable yet"),
+            Err(FetchError::Unreachable(error)) => tracing::debug!(member = peer, error, "initial member is not reachable yet"),
             // Empty members could otherwise form a second cluster with the same configuration.
             Err(FetchError::Refused { code, .. }) if code == "cluster_mismatch" => {
-                let remote = probe::peer(&transport, cluster_id, &member.peer_url).await;
-                return Err(ServerError::Refused(format!(
-                    "{} is empty, and member {} at {} {}",
-                    data_dir.path().display(),
-                    member.id,
-                    member.peer_url,
-                    describe_mismatch(id, member.id, remote)
-                )));
+                let remote = probe::peer(&transport, cluster_id, url).await;
+                return Err(rejection(describe_mismatch(id, peer, remote)));
             }
-            Err(error) => tracing::warn!(
-                member = member.id,
-                url = member.peer_url,
+            Err(error) => tracing::warn!(member = peer, url,
                 %error,
                 "cannot get the member list from an initial member"
             ),
@@ -247,32 +235,23 @@ fn check_is_new(table: &serde_json::Value, id: u64, own_incarnation: u64) -> Res
     if table.removed.contains(&id) {
         return Err(format!("knows member {id} as removed"));
     }
-    let known = table
-        .members
-        .iter()
-        .find(|there| there.id == id)
-        .map_or(0, |there| there.incarnation);
-    if known != 0 && known != own_incarnation {
+    let known = table.members.iter().find(|there| there.id == id);
+    if known.is_some_and(|known| ![0, own_incarnation].contains(&known.incarnation)) {
         return Err(format!("knows member {id} with another data directory"));
     }
     Ok(())
 }
 
 async fn register(config: &Config, urls: &[String], id: Option<u64>, incarnation: u64, client: &Client) -> Result<(u64, u64), ServerError> {
-    let mut request = json!({
-        "peer_url": config.advertise.peer_url,
-        "client_url": config.advertise.client_url,
-        "incarnation": incarnation.to_string(),
-    });
-    if let Some(id) = id {
-        request["id"] = json!(id);
-    }
-    if let Some(name) = config.name() {
-        request["name"] = json!(name);
-    }
-    if config.node.witness {
-        request["witness"] = json!(true);
-    }
+    let mut request = AddMember {
+        id,
+        peer_url: config.advertise.peer_url.clone(),
+        client_url: Some(config.advertise.client_url.clone()),
+        name: config.name(),
+        role: None,
+        incarnation: Some(incarnation.to_string()),
+        witness: config.node.witness,
+    };
     let mut said = BTreeMap::new();
     loop {
         for url in urls {
@@ -295,7 +274,7 @@ async fn register_at(
     config: &Config,
     client: &Client,
     url: &str,
-    request: &mut serde_json::Value,
+    request: &mut AddMember,
 ) -> Result<Result<(u64, u64), String>, ServerError> {
     let client = client
         .with_endpoints([url])
@@ -304,8 +283,8 @@ async fn register_at(
         Ok(member) => member.id,
         // The conflict ends when the old member stops, a majority returns or the leader is upgraded.
         Err(ClientError::Refused(problem)) if config.cluster.replace_lost_members && problem.status == 409 => {
-            if let ("member_exists" | "member_id_used", Some(fields)) = (problem.code.as_str(), request.as_object_mut()) {
-                fields.remove("id");
+            if matches!(problem.code.as_str(), "member_exists" | "member_id_used") {
+                request.id = None;
             }
             return Ok(Err(problem.detail));
         }
@@ -401,6 +380,7 @@ pub async fn find_peers(config: Arc<Config>, cluster_id: u64, shared: Arc<NodeSh
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn initial_member_is_new_unless_its_id_is_bound_or_removed() {

@@ -1,12 +1,11 @@
 //! Advertises the feature level of this member and persists the level of the cluster.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::ClusterConfig;
+use crate::config::{ClusterConfig, Config};
 use crate::datadir::DataDir;
-use crate::runtime::{NodeShared, Phase};
+use crate::runtime::NodeShared;
 use crate::state::command::FEATURE_LEVEL;
 use crate::state::level;
 
@@ -19,15 +18,12 @@ pub fn advertised(config: &ClusterConfig) -> u32 {
 }
 
 /// Records the cluster's feature level in the data directory, so that an older release rejects the directory before opening it.
-pub async fn follow(shared: Arc<NodeShared>, data_dir: PathBuf, advertised: u32) {
-    let mut phases = shared.phases();
+pub async fn follow(config: Arc<Config>, shared: Arc<NodeShared>) {
+    let advertised = advertised(&config.cluster);
     let mut ticker = tokio::time::interval(INTERVAL);
     let mut noted = level::FIRST;
     loop {
-        tokio::select! {
-            _ = ticker.tick() => {}
-            _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
-        }
+        ticker.tick().await;
         let reached = shared.reader.feature_level();
         if reached <= noted {
             continue;
@@ -43,7 +39,7 @@ pub async fn follow(shared: Arc<NodeShared>, data_dir: PathBuf, advertised: u32)
                 "cluster.feature_level is below the level of the cluster and has no effect"
             );
         }
-        let path = data_dir.clone();
+        let path = config.node.data_dir.clone();
         let written = tokio::task::spawn_blocking(move || DataDir::note_feature_level(&path, reached)).await;
         match written {
             Ok(Ok(())) => noted = reached,

@@ -35,6 +35,7 @@ use join::Settled;
 use peer_thread::PeerThread;
 use stop::Running;
 
+use self::first_admin::bootstrap_auth;
 use crate::api::node::Node;
 use crate::api::{Administration, Api};
 use crate::backup;
@@ -139,8 +140,7 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     };
     let started = match settled {
         Ok(Some(settled)) => start(config, log, &mut data_dir, settled, &clients).await.map(Some),
-        Ok(None) => Ok(None),
-        Err(error) => Err(error),
+        not_settled => not_settled.map(|_| None),
     };
     let (member, api, backup) = match started {
         Ok(Some(started)) => started,
@@ -199,7 +199,7 @@ async fn start(
     clients: &Clients,
 ) -> Result<(Running, front::Service, Option<backup::Service>), ServerError> {
     let config = Arc::new(config);
-    let id = settled.id;
+    let Settled { id, cluster_id, founds } = settled;
     clients.set_member(id);
     let mut peer_listeners = vec![bind("peers", "--listen-peer", config.listen.peer).await?.into_std()?];
     for address in &config.listen.extra_peers {
@@ -212,14 +212,14 @@ async fn start(
     let name = config.node.name.clone().unwrap_or_else(|| crate::config::default_name(id));
     log.set_node(&name);
     data_dir.check_log()?;
-    let found = recovery::open(&config, data_dir, settled.founds.then_some(settled.cluster_id))?;
-    if settled.founds || found.state.applied().index == 0 {
+    let found = recovery::open(&config, data_dir, founds.then_some(cluster_id))?;
+    if founds || found.state.applied().index == 0 {
         told(&config, &name).write_first(data_dir.path())?;
     }
-    data_dir.set_cluster(settled.cluster_id, id)?;
+    data_dir.set_cluster(cluster_id, id)?;
     data_dir.note_log()?;
     let identity = Identity {
-        cluster_id: settled.cluster_id,
+        cluster_id,
         member: id,
         incarnation: data_dir.identity().incarnation,
         boot: data_dir.boot(),
@@ -254,36 +254,16 @@ async fn start(
             .spawn(serve_peers(peer_listeners, peer_tls, peer_app, limits, peer_stats, shared.clone()));
 
     tokio::spawn(peers::ask_unknown_peers(shared.clone(), transport.clone(), unknown_peers_rx));
-    tokio::spawn(release_memory(shared.clone()));
+    spawn_while_running(&shared, release_memory());
     if applied_index == 0 {
-        tokio::spawn(join::find_peers(
-            config.clone(),
-            settled.cluster_id,
-            shared.clone(),
-            transport.clone(),
-        ));
+        tokio::spawn(join::find_peers(config.clone(), cluster_id, shared.clone(), transport.clone()));
     }
-    tokio::spawn(peers::ask_who_departed(shared.clone(), transport.clone()));
-    tokio::spawn(free_space::watch(
-        shared.clone(),
-        data_dir.path().to_owned(),
-        config.limits.min_free_disk,
-    ));
-    tokio::spawn(keep_addresses(shared.clone(), transport.clone()));
-    tokio::spawn(open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
-    tokio::spawn(level::follow(
-        shared.clone(),
-        data_dir.path().to_owned(),
-        level::advertised(&config.cluster),
-    ));
-    cluster_check::start(
-        config.clone(),
-        settled.cluster_id,
-        committed_index,
-        shared.clone(),
-        transport.clone(),
-    )
-    .await;
+    spawn_while_running(&shared, peers::ask_who_departed(shared.clone(), transport.clone()));
+    tokio::spawn(free_space::watch(config.clone(), shared.clone()));
+    spawn_while_running(&shared, keep_addresses(shared.clone(), transport.clone()));
+    spawn_while_running(&shared, open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
+    spawn_while_running(&shared, level::follow(config.clone(), shared.clone()));
+    cluster_check::start(config.clone(), cluster_id, committed_index, shared.clone(), transport.clone()).await;
     tracing::info!(id, client = %config.advertise.client_url, peer = %config.advertise.peer_url, "serving");
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = Api::new(node.clone(), config.clone(), administration);
@@ -304,10 +284,7 @@ async fn start(
 fn administration(config: &Config, data_dir: &std::path::Path, first_token: Option<[u8; 32]>, node: &Node) -> Administration {
     if config.node.witness {
         // A witness has no users.
-        return Administration {
-            local_token: None,
-            awaits_auth: None,
-        };
+        return Administration::default();
     }
     let local_token = first_admin::write_local_token(data_dir)
         .inspect_err(|error| tracing::warn!(%error, "cannot write admin-token into the data directory: `metcd --local` does not work"))
@@ -320,13 +297,8 @@ fn administration(config: &Config, data_dir: &std::path::Path, first_token: Opti
     let awaits_auth = (!is_known).then(|| Arc::new(AtomicBool::new(true)));
     if let Some(awaits_auth) = awaits_auth.clone() {
         match first_token {
-            Some(hash) => drop(tokio::spawn(first_admin::bootstrap_auth(
-                node.clone(),
-                hash,
-                is_restored,
-                awaits_auth,
-            ))),
-            None => drop(tokio::spawn(first_admin::learn_users(node.clone(), awaits_auth))),
+            Some(hash) => drop(tokio::spawn(bootstrap_auth(node.clone(), hash, is_restored, awaits_auth))),
+            None => spawn_while_running(node.shared(), first_admin::learn_users(node.clone(), awaits_auth)),
         }
     }
     tokio::spawn(open_ports::warn_without_authentication(
@@ -398,7 +370,7 @@ fn start_protocol(
     let transport = Transport::start(
         identity.clone(),
         transport_limits(config),
-        Arc::new(peers::Events::new(shared.clone(), intake.clone())),
+        intake.clone(),
         peer_thread.handle().clone(),
         security,
     )
@@ -513,12 +485,11 @@ fn transport_limits(config: &Config) -> TransportLimits {
     // The floor covers the largest value and etcd request that any member can be configured to accept (32 MiB), plus its batch.
     let max_entry_bytes = (2 * config.limits.max_request_bytes).max(36 << 20);
     let max_body_bytes = (max_entry_bytes + config.raft.max_message_bytes + (1 << 20)) as usize;
-    let defaults = TransportLimits::default();
     TransportLimits {
         max_body_bytes,
         control_timeout: election_timeout(config),
         append_timeout: 4 * election_timeout(config),
-        ..defaults
+        ..TransportLimits::default()
     }
 }
 
@@ -565,13 +536,10 @@ fn replica_options(config: &Config, identity: &Identity, name: &str, data_dir: &
 
 /// Makes the allocator return freed memory. mimalloc purges after one second, but only when a page-sized block is freed. An idle member
 /// would otherwise keep its peak memory.
-async fn release_memory(shared: Arc<NodeShared>) {
-    let mut phases = shared.phases();
+async fn release_memory() {
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(Duration::from_secs(1)) => drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20))),
-            _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
-        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        drop(std::hint::black_box(Vec::<u8>::with_capacity(1 << 20)));
     }
 }
 
@@ -592,4 +560,16 @@ fn slog_bridge() -> slog::Logger {
         }
     }
     slog::Logger::root(Bridge, slog::o!())
+}
+
+/// Runs a background task until the shutdown begins.
+fn spawn_while_running(shared: &NodeShared, task: impl Future<Output = ()> + Send + 'static) {
+    let mut phases = shared.phases();
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            _ = phases.wait_for(|phase| *phase != Phase::Running) => {}
+            () = task => {}
+        }
+    });
 }

@@ -5,20 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::runtime::{NodeShared, Phase};
+use crate::runtime::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Logs the warnings once authentication is enabled.
 pub async fn warn_of(warnings: Vec<String>, shared: Arc<NodeShared>) {
-    if warnings.is_empty() {
-        return;
-    }
-    let mut phases = shared.phases();
-    tokio::select! {
-        () = shared.reader.wait_auth_enabled() => {}
-        _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
-    }
+    shared.reader.wait_auth_enabled().await;
     for warning in warnings {
         tracing::warn!("{warning}");
     }

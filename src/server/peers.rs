@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use crate::api::node::Node;
 use crate::replica::admission::{Introduction, MemberTable, REINCARNATED};
 use crate::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
-use crate::runtime::{Event, NodeShared, Phase, Queued};
+use crate::runtime::{Event, NodeShared, Queued};
 use crate::snapshot::{self, SnapshotError};
 use crate::state::reader::Admission;
 use crate::transport::{Busy, PeerEvents, PeerRejection, PeerService, SenderIdentity, Transport};
@@ -23,19 +23,7 @@ use crate::transport::{Busy, PeerEvents, PeerRejection, PeerService, SenderIdent
 /// Limit of queued peer messages. Above it, the sender gets `429` and treats this member as unreachable.
 const MAX_QUEUED_MESSAGES: usize = 16_384;
 
-/// Converts transport events to replica events.
-pub struct Events {
-    shared: Arc<NodeShared>,
-    intake: Arc<Intake>,
-}
-
-impl Events {
-    pub fn new(shared: Arc<NodeShared>, intake: Arc<Intake>) -> Events {
-        Events { shared, intake }
-    }
-}
-
-impl PeerEvents for Events {
+impl PeerEvents for Intake {
     fn unreachable(&self, peer: u64) {
         self.shared.send(Event::Replica(replica::Event::Unreachable(peer)));
     }
@@ -50,8 +38,8 @@ impl PeerEvents for Events {
 
     fn answered(&self, sender: &SenderIdentity<'_>, messages: Vec<Message>) {
         // Rejected messages are dropped. Raft retransmits them if necessary.
-        if self.intake.admit(sender).is_ok() {
-            let _ = self.intake.step(messages);
+        if self.admit(sender).is_ok() {
+            let _ = self.step(messages);
         }
     }
 
@@ -79,32 +67,20 @@ const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Asks the leader whether removed members that contact this follower can exit.
 pub async fn ask_who_departed(shared: Arc<NodeShared>, transport: Transport) {
-    let mut phases = shared.phases();
     loop {
-        tokio::select! {
-            () = tokio::time::sleep(ASK_INTERVAL) => {}
-            _ = phases.wait_for(|phase| *phase != Phase::Running) => return,
-        }
+        tokio::time::sleep(ASK_INTERVAL).await;
         if !shared.admissions.lock().take_wish_for_departed() {
             continue;
         }
-        let Some(url) = leader_url(&shared) else { continue };
-        match transport
-            .fetch_members(&url, ASK_INTERVAL)
-            .await
-            .map_err(|error| error.to_string())
-            .and_then(parse_table)
-        {
+        let leader = shared.view().leader.and_then(|leader| shared.reader.member(leader));
+        let Some(url) = leader.map(|leader| leader.peer_url) else {
+            continue;
+        };
+        match fetch_table(&transport, &url, ASK_INTERVAL).await {
             Ok(table) => shared.admissions.lock().learn_departed(&table),
             Err(error) => tracing::debug!(url, error, "cannot get the departed members from the leader"),
         }
     }
-}
-
-fn leader_url(shared: &NodeShared) -> Option<String> {
-    let leader = shared.view().leader?;
-    let members = shared.reader.members();
-    members.into_iter().find(|member| member.id == leader).map(|member| member.peer_url)
 }
 
 /// Minimum interval between requests to unknown peers.
@@ -122,8 +98,7 @@ pub struct UnknownPeer {
 /// Fetches the member tables of unknown peers, sequentially and at a limited rate.
 pub async fn ask_unknown_peers(shared: Arc<NodeShared>, transport: Transport, mut unknown_peers: mpsc::Receiver<UnknownPeer>) {
     while let Some(peer) = unknown_peers.recv().await {
-        let response = transport.fetch_members(&peer.peer_url, INTRODUCTION_TIMEOUT).await;
-        match response.map_err(|error| error.to_string()).and_then(parse_table) {
+        match fetch_table(&transport, &peer.peer_url, INTRODUCTION_TIMEOUT).await {
             Ok(table) => introduce(&shared, &peer, table),
             Err(error) => tracing::debug!(?peer, error, "cannot get the member table of an unknown peer"),
         }
@@ -131,7 +106,9 @@ pub async fn ask_unknown_peers(shared: Arc<NodeShared>, transport: Transport, mu
     }
 }
 
-fn parse_table(response: serde_json::Value) -> Result<MemberTable, String> {
+/// Gets the member table of a peer.
+pub(super) async fn fetch_table(transport: &Transport, url: &str, timeout: Duration) -> Result<MemberTable, String> {
+    let response = transport.fetch_members(url, timeout).await.map_err(|error| error.to_string())?;
     MemberTable::deserialize(response).map_err(|error| error.to_string())
 }
 
@@ -238,8 +215,8 @@ impl PeerService for Service {
     }
 
     fn members(&self) -> serde_json::Value {
-        let stopping = *self.node.shared().phases().borrow() != Phase::Running;
         let shared = self.node.shared();
+        let stopping = !shared.life.is_running();
         let table = shared.admissions.lock().table(&shared.reader, || shared.view(), stopping);
         let mut table = serde_json::to_value(table).unwrap_or_default();
         table["check"] = serde_json::json!(shared.cluster_check.report());

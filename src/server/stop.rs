@@ -10,14 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde::Deserialize as _;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, timeout};
 
 use super::failed;
 use super::peer_thread::PeerThread;
+use super::peers::fetch_table;
 use crate::api::node::Node;
-use crate::replica::admission::MemberTable;
 use crate::replica::reconcile::sound_successor;
 use crate::replica::{Fatal, LeaderRequest};
 use crate::runtime::{self, Event, NodeShared};
@@ -64,28 +63,17 @@ pub(super) async fn drain(shared: &NodeShared, time: Duration) -> Option<Fatal> 
 
 /// Shuts the member down gracefully.
 pub(super) async fn shut_down(running: Running, mut client_server: JoinHandle<()>) {
-    let Running {
-        shared,
-        node,
-        transport,
-        peer_server,
-        threads,
-        peer_thread,
-    } = running;
+    let shared = &running.shared;
     shared.life.begin_stop();
-    let others = Others {
-        shared: &shared,
-        transport: &transport,
-    };
     let drained = async {
-        others.transfer_leadership(&node).await;
+        running.transfer_leadership().await;
         log_join((&mut client_server).await);
         // This member may have become the leader during the wait.
-        others.transfer_leadership(&node).await;
+        running.transfer_leadership().await;
     };
     let is_quorum_lost = tokio::select! {
         () = drained => false,
-        () = others.until_quorum_loss() => true,
+        () = running.until_quorum_loss() => true,
     };
     if is_quorum_lost {
         tracing::info!("quorum lost during shutdown; failing pending requests");
@@ -95,10 +83,10 @@ pub(super) async fn shut_down(running: Running, mut client_server: JoinHandle<()
         }
     }
     shared.send(Event::Stop);
-    threads.join().await;
+    running.threads.join().await;
     shared.life.close();
-    log_join(peer_server.await);
-    peer_thread.stop().await;
+    log_join(running.peer_server.await);
+    running.peer_thread.stop().await;
 }
 
 fn log_join(result: Result<(), JoinError>) {
@@ -107,13 +95,7 @@ fn log_join(result: Result<(), JoinError>) {
     }
 }
 
-/// The peers of a stopping member.
-struct Others<'a> {
-    shared: &'a NodeShared,
-    transport: &'a Transport,
-}
-
-impl Others<'_> {
+impl Running {
     /// Polls all other voters concurrently.
     async fn poll(&self) -> BTreeMap<u64, PeerState> {
         let voters = self.shared.view().voters;
@@ -126,24 +108,20 @@ impl Others<'_> {
     }
 
     async fn poll_peer(&self, url: &str) -> PeerState {
-        let response = self.transport.fetch_members(url, POLL_TIMEOUT).await.ok();
-        match response.and_then(|response| MemberTable::deserialize(response).ok()) {
-            Some(table) if table.stopping => PeerState::Stopping,
-            Some(_) => PeerState::Serving,
-            None => PeerState::Gone,
+        match fetch_table(&self.transport, url, POLL_TIMEOUT).await {
+            Ok(table) if table.stopping => PeerState::Stopping,
+            Ok(_) => PeerState::Serving,
+            Err(_) => PeerState::Gone,
         }
     }
 
     /// Transfers leadership to a voter that is not stopping, if this member is the leader.
-    async fn transfer_leadership(&self, node: &Node) {
+    async fn transfer_leadership(&self) {
         let deadline = Instant::now() + TRANSFER_TIMEOUT;
         while Instant::now() < deadline && self.shared.leader() == Some(self.shared.id) {
-            let seen = self.poll().await;
-            let candidates: Vec<u64> = seen
-                .into_iter()
-                .filter(|(_, seen)| *seen == PeerState::Serving)
-                .map(|(id, _)| id)
-                .collect();
+            let mut seen = self.poll().await;
+            seen.retain(|_, state| *state == PeerState::Serving);
+            let candidates = Vec::from_iter(seen.into_keys());
             if candidates.is_empty() {
                 return;
             }
@@ -153,7 +131,7 @@ impl Others<'_> {
                 return;
             };
             tokio::select! {
-                result = node.execute_relayed(LeaderRequest::Transfer { to }, deadline) => return match result {
+                result = self.node.execute_relayed(LeaderRequest::Transfer { to }, deadline) => return match result {
                     Ok(_) => tracing::info!("transferred leadership"),
                     Err(error) => tracing::info!(%error, "leadership transfer failed; the remaining members will elect a leader"),
                 },

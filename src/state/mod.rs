@@ -57,6 +57,7 @@ pub use self::snapshot::tally::ContentTally;
 pub use self::snapshot::view::{Record, SnapshotView};
 use self::tables::divergence::Due;
 pub use self::tables::lease::LeaseChange;
+use self::tables::member::conflict;
 use self::tables::meta::ConfRecord;
 pub use self::tables::{divergence, lease};
 use crate::store::KvStore;
@@ -292,16 +293,10 @@ impl State {
                 .check_known(entry.index, change.feature_level, change, &raft_change.context)?;
         }
         let conf = &self.core.meta.conf;
-        let reject = |code, detail: &str| {
-            Err(CommandError::Conflict {
-                code,
-                detail: detail.into(),
-            })
-        };
         let verdict = match &change {
             _ if raft_change.leave_joint() && conf.is_joint() => Ok(()),
-            _ if raft_change.leave_joint() => reject(ConflictCode::UnsafeChange, "there is no joint configuration to leave"),
-            None => reject(ConflictCode::UnsafeChange, "the configuration change contains no membership data"),
+            _ if raft_change.leave_joint() => conflict(ConflictCode::UnsafeChange, "there is no joint configuration to leave"),
+            None => conflict(ConflictCode::UnsafeChange, "the configuration change contains no membership data"),
             Some(change) => self.core.members.check(&self.core.meta, &raft_change, change),
         };
         Ok(Conf {

@@ -17,7 +17,7 @@ use super::tables::idempotency;
 use super::tables::lease::Leases;
 use super::tables::member::Members;
 use super::tables::meta::{MetaRecord, Samples};
-use super::watch::hub::Hub;
+use super::watch::hub::{Group, Hub};
 use crate::store::KvStore;
 
 /// Shared by the state, its readers, watchers and pins.
@@ -32,19 +32,19 @@ pub(super) struct StateShared {
     compacted_revision: AtomicU64,
     /// See [`MetaRecord::oldest_changes`].
     oldest_changes: AtomicU64,
-    applied_index: AtomicU64,
+    pub(super) applied_index: AtomicU64,
     published: RwLock<Published>,
     progress: watch::Sender<Progress>,
     /// Revision up to which garbage collection is complete.
-    collected: watch::Sender<u64>,
+    pub(super) collected: watch::Sender<u64>,
     pins: Mutex<BTreeMap<u64, usize>>,
     /// Incremented at the start and end of a snapshot installation. Odd during the installation.
     epoch: AtomicU64,
-    is_auth_enabled: AtomicBool,
+    pub(super) is_auth_enabled: AtomicBool,
     /// The published [`AuthMeta::stamp`], stored before any newer revision.
-    auth_stamp: AtomicU64,
+    pub(super) auth_stamp: AtomicU64,
     /// Notifies waiters when `is_auth_enabled` changes.
-    users: watch::Sender<bool>,
+    pub(super) users: watch::Sender<bool>,
     pub(super) hub: Mutex<Hub>,
 }
 
@@ -70,13 +70,19 @@ pub(super) struct Published {
     pub(super) idempotency: idempotency::IdempotencyStats,
 }
 
+impl Progress {
+    fn of(meta: &MetaRecord) -> Progress {
+        Progress {
+            applied_index: meta.applied_index,
+            revision: meta.revision,
+        }
+    }
+}
+
 impl StateShared {
     pub(super) fn new(store: Arc<dyn KvStore>, counts: Counts, published: Published) -> StateShared {
         let meta = &published.meta;
-        let progress = Progress {
-            applied_index: meta.applied_index,
-            revision: meta.revision,
-        };
+        let progress = Progress::of(meta);
         StateShared {
             store,
             counts,
@@ -109,27 +115,6 @@ impl StateShared {
         self.oldest_changes.load(Ordering::Acquire)
     }
 
-    pub(super) fn applied_index(&self) -> u64 {
-        self.applied_index.load(Ordering::Acquire)
-    }
-
-    /// Whether authentication is enabled.
-    pub(super) fn is_auth_enabled(&self) -> bool {
-        self.is_auth_enabled.load(Ordering::Relaxed)
-    }
-
-    /// Waits until authentication is enabled.
-    pub(super) async fn wait_auth_enabled(&self) {
-        let mut users = self.users.subscribe();
-        // Cannot fail, because `self` owns the sender.
-        let _ = users.wait_for(|is_auth_enabled| *is_auth_enabled).await;
-    }
-
-    /// Changes whenever users, roles or tokens change. If it is equal before and after a read, the authorization is still valid.
-    pub(super) fn auth_stamp(&self) -> u64 {
-        self.auth_stamp.load(Ordering::Relaxed)
-    }
-
     fn publish_users(&self, auth: &AuthMeta) {
         let is_auth_enabled = auth.enabled;
         self.auth_stamp.store(auth.stamp(), Ordering::Relaxed);
@@ -149,10 +134,7 @@ impl StateShared {
             let mut published = self.published.write();
             update(&mut published);
             self.publish_users(&published.auth.meta);
-            Progress {
-                applied_index: published.meta.applied_index,
-                revision: published.meta.revision,
-            }
+            Progress::of(&published.meta)
         };
         // Under the hub's lock, so that no watcher delivers a revision that readers do not see yet.
         let touched = {
@@ -161,10 +143,7 @@ impl StateShared {
             self.store_progress(progress);
             touched
         };
-        for group in touched {
-            group.wake();
-        }
-        self.progress.send_replace(progress);
+        self.wake(&touched, progress);
     }
 
     // ---- replacement by a snapshot
@@ -172,6 +151,13 @@ impl StateShared {
     /// Returns the current epoch. Call it before reading the store, and [`check_epoch`](Self::check_epoch) afterwards.
     pub(super) fn epoch(&self) -> Epoch {
         Epoch(self.epoch.load(Ordering::Acquire))
+    }
+
+    fn wake(&self, groups: &[Arc<Group>], progress: Progress) {
+        for group in groups {
+            group.wake();
+        }
+        self.progress.send_replace(progress);
     }
 
     /// Fails if a snapshot installation was in progress at any time since `epoch`.
@@ -202,10 +188,7 @@ impl StateShared {
     /// Publishes a state that was replaced by a snapshot, and discards the buffered watch events.
     pub(super) fn republish(&self, published: Published) {
         self.begin_replacement();
-        let progress = Progress {
-            applied_index: published.meta.applied_index,
-            revision: published.meta.revision,
-        };
+        let progress = Progress::of(&published.meta);
         {
             let mut old = self.published.write();
             self.publish_users(&published.auth.meta);
@@ -218,10 +201,7 @@ impl StateShared {
             self.end_replacement();
             touched
         };
-        for group in touched {
-            group.wake();
-        }
-        self.progress.send_replace(progress);
+        self.wake(&touched, progress);
     }
 
     fn store_progress(&self, progress: Progress) {
@@ -244,12 +224,6 @@ impl StateShared {
     pub(super) fn publish_collected(&self, revision: u64) {
         self.collected
             .send_if_modified(|known| std::mem::replace(known, revision) != revision);
-    }
-
-    /// Waits until garbage collection has reached `revision`.
-    pub(super) async fn wait_collected(&self, revision: u64) {
-        let mut collected = self.collected.subscribe();
-        let _ = collected.wait_for(|known| *known >= revision).await;
     }
 
     // ---- pins

@@ -12,23 +12,16 @@ use tracing_subscriber::registry::LookupSpan;
 /// The member name. A joining member sets it after it receives its ID.
 pub type NodeName = Arc<RwLock<String>>;
 
+/// Adds the member name to a format of `tracing_subscriber`.
+pub struct NodeLines<F> {
+    /// The member name.
+    pub node: NodeName,
+    /// Formats the rest of the line.
+    pub rest: Format<F>,
+}
+
 /// `node1 2026-11-21T00:15:00.123456Z  INFO metcd::server: message field=value`
-pub struct TextLines {
-    node: NodeName,
-    rest: Format<Full>,
-}
-
-impl TextLines {
-    /// Creates the format for a member.
-    pub fn new(node: NodeName) -> Self {
-        Self {
-            node,
-            rest: Format::default(),
-        }
-    }
-}
-
-impl<S, N> FormatEvent<S, N> for TextLines
+impl<S, N> FormatEvent<S, N> for NodeLines<Full>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -40,22 +33,7 @@ where
 }
 
 /// `{"node":"node1","timestamp":…,"level":…,"fields":{…},"target":…}`
-pub struct JsonLines {
-    node: NodeName,
-    rest: Format<Json>,
-}
-
-impl JsonLines {
-    /// Creates the format for a member.
-    pub fn new(node: NodeName) -> Self {
-        Self {
-            node,
-            rest: Format::default().json(),
-        }
-    }
-}
-
-impl<S> FormatEvent<S, JsonFields> for JsonLines
+impl<S> FormatEvent<S, JsonFields> for NodeLines<Json>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
 {

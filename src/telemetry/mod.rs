@@ -27,7 +27,7 @@ use crate::config::{LogConfig, LogFormat, parse_filter};
 pub use audit::admit_rejection;
 use files::RotatingFile;
 pub use files::reopen_files;
-use format::{JsonLines, NodeName, TextLines};
+use format::{NodeLines, NodeName};
 pub use histogram::{Histogram, HistogramView};
 
 /// Target of access log events.
@@ -167,9 +167,10 @@ fn layers(config: &LogConfig, node: &str) -> Result<(Vec<BoxedLayer>, LogHandle)
 
 fn layer_of(format: LogFormat, node: &NodeName, writer: NonBlocking) -> BoxedLayer {
     let layer = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(writer);
+    let (node, rest) = (node.clone(), tracing_subscriber::fmt::format());
     match format {
-        LogFormat::Text => layer.event_format(TextLines::new(node.clone())).boxed(),
-        LogFormat::Json => layer.json().event_format(JsonLines::new(node.clone())).boxed(),
+        LogFormat::Text => layer.event_format(NodeLines { node, rest }).boxed(),
+        LogFormat::Json => layer.json().event_format(NodeLines { node, rest: rest.json() }).boxed(),
     }
 }
 

@@ -71,13 +71,8 @@ pub enum CertError {
         error: std::io::Error,
     },
     /// A file lacks the expected PEM section.
-    #[error("{} holds no {what} in PEM form", path.display())]
-    Empty {
-        /// The file.
-        path: PathBuf,
-        /// The expected content.
-        what: &'static str,
-    },
+    #[error("{} holds no certificate in PEM form", .0.display())]
+    Empty(PathBuf),
     /// The revocation list cannot be parsed.
     #[error("{} is not a certificate revocation list in PEM or DER form", .0.display())]
     RevocationList(PathBuf),
@@ -211,10 +206,7 @@ impl CertFiles {
 }
 
 fn no_certificate(path: &Path) -> CertError {
-    CertError::Empty {
-        path: path.to_owned(),
-        what: "certificate",
-    }
+    CertError::Empty(path.to_owned())
 }
 
 #[cfg(test)]

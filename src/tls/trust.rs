@@ -128,7 +128,11 @@ impl Trust {
             Some((certificate, key)) => self.with_identity(certificate, key)?,
             None => self.clone(),
         };
-        trust.changed(|config| config.alpn_protocols = vec![b"h2".to_vec()])
+        let mut config = (*trust.config()?).clone();
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let trust = trust.presenting(trust.0.identity.clone());
+        let _ = trust.0.config.set(Ok(Arc::new(config)));
+        Ok(trust)
     }
 
     /// Returns a copy that presents a client certificate. Both arguments are PEM.
@@ -154,15 +158,6 @@ impl Trust {
     fn presenting(&self, identity: Option<Arc<CertifiedKey>>) -> Trust {
         let (anchors, config) = (self.0.anchors.clone(), OnceLock::new());
         Trust(Arc::new(Inner { anchors, identity, config }))
-    }
-
-    fn changed(&self, change: impl FnOnce(&mut ClientConfig)) -> Result<Trust, TrustError> {
-        let mut config = (*self.config()?).clone();
-        change(&mut config);
-        let trust = self.presenting(self.0.identity.clone());
-        // Cannot fail, because the cell is new.
-        let _ = trust.0.config.set(Ok(Arc::new(config)));
-        Ok(trust)
     }
 
     pub(super) fn config(&self) -> Result<Arc<ClientConfig>, TrustError> {

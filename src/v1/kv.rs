@@ -23,17 +23,15 @@ pub struct KeyValue {
     pub lease: Option<u64>,
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Wire {
     key: Option<String>,
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
-    #[serde(default)]
     create_revision: u64,
-    #[serde(default)]
     mod_revision: u64,
-    #[serde(default)]
     version: u64,
     lease: Option<String>,
 }

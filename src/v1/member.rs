@@ -80,3 +80,67 @@ pub struct Leader {
 pub(crate) struct Transfer {
     pub(crate) id: u64,
 }
+
+/// The body of `POST /members`. [`NewMember`] is the released subset for applications.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AddMember {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<u64>,
+    pub(crate) peer_url: String,
+    pub(crate) client_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) role: Option<MemberRole>,
+    /// The decimal ID of the data directory. Sent by a member that registers itself.
+    pub(crate) incarnation: Option<String>,
+    /// Sent by a witness that registers itself. Older members reject the field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) witness: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum MemberRole {
+    Voter,
+    Learner,
+}
+
+/// The body of `PATCH /members/{id}`.
+#[derive(Default, PartialEq, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct UpdateMember {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) peer_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) client_url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) name: Option<String>,
+}
+
+/// The body of `POST /members/replace`.
+#[derive(Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReplaceMember<A> {
+    pub(crate) remove: u64,
+    pub(crate) add: A,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_member_is_a_valid_request() {
+        let member = NewMember {
+            id: Some(4),
+            peer_url: "http://a:1".to_owned(),
+            client_url: Some("http://a:2".to_owned()),
+            name: Some("a".to_owned()),
+            role: Some("learner"),
+        };
+        let request: AddMember = serde_json::from_value(serde_json::json!(member)).unwrap();
+        assert!(request.id == member.id && request.name == member.name && request.role == Some(MemberRole::Learner));
+    }
+}

@@ -14,12 +14,7 @@ pub(crate) fn decode(raw: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn hex_digit(digit: u8) -> Option<u8> {
-    match digit {
-        b'0'..=b'9' => Some(digit - b'0'),
-        b'a'..=b'f' => Some(digit - b'a' + 10),
-        b'A'..=b'F' => Some(digit - b'A' + 10),
-        _ => None,
-    }
+    char::from(digit).to_digit(16).map(|value| value as u8)
 }
 
 /// Encodes bytes for a path or a query value. `/` is not escaped, for readability.

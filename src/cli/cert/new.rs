@@ -100,10 +100,7 @@ fn member(text: &str) -> Result<Member, String> {
         .authority()
         .filter(|_| uri.path() == "/" && uri.query().is_none())
         .ok_or_else(wrong)?;
-    let peer_port = match authority.port() {
-        None => DEFAULT_PEER_PORT,
-        Some(port) => port.as_u16(),
-    };
+    let peer_port = authority.port_u16().unwrap_or(DEFAULT_PEER_PORT);
     let is_known = matches!(uri.scheme_str(), Some("http" | "https")) && !authority.as_str().contains('@');
     let id = id
         .trim()
@@ -144,8 +141,8 @@ pub(super) fn run(args: &NewArgs) -> Result<(), CliError> {
 
 fn create_members(args: &NewArgs) -> Result<(), CliError> {
     if args.members.is_empty() && !args.renew {
-        return Err(CliError::Usage(
-            "no members specified: use --member 1=https://10.0.0.1:3380 once per member".to_owned(),
+        return Err(CliError::usage(
+            "no members specified: use --member 1=https://10.0.0.1:3380 once per member",
         ));
     }
     if args.members.is_empty() && members_in(&args.dir)?.is_empty() {

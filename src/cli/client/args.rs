@@ -80,10 +80,10 @@ pub struct ClientArgs {
     output: Option<Format>,
     /// Time limit including retries, such as 500ms or 1m. If no endpoint accepts connections, the command fails immediately [default: 5s].
     #[arg(long, global = true, overrides_with = "timeout", value_parser = duration, value_name = "TIME", help_heading = CLIENT_OPTIONS)]
-    timeout: Option<Duration>,
+    pub(super) timeout: Option<Duration>,
     /// Read the local state of the member. Works without a quorum, but the result can be stale.
     #[arg(long, global = true, help_heading = CLIENT_OPTIONS)]
-    serializable: bool,
+    pub(super) serializable: bool,
 }
 
 pub(super) fn file_or_variable(flag: Option<&PathBuf>, variable: &str) -> Option<PathBuf> {
@@ -182,7 +182,7 @@ impl ClientArgs {
         let (cert, key) = match (cert, file_or_variable(self.client_key.as_ref(), KEY_VARIABLE)) {
             (Some(cert), Some(key)) => (cert, key),
             (None, None) => return self.server_trust(),
-            (Some(_), None) => return Err(CliError::Usage("--cert requires --key, the file with its private key".to_owned())),
+            (Some(_), None) => return Err(CliError::usage("--cert requires --key, the file with its private key")),
             (None, Some(_)) => {
                 let message = "--key is the private key of a client certificate and requires --cert. A key of the store is an argument";
                 return Err(CliError::Usage(message.to_owned()));
@@ -246,17 +246,9 @@ impl ClientArgs {
         self.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 
-    pub(super) fn timeout(&self) -> Option<Duration> {
-        self.timeout
-    }
-
     /// Returns the output format.
     pub fn format(&self) -> Format {
         self.output.unwrap_or(Format::Plain)
-    }
-
-    pub(super) fn serializable(&self) -> bool {
-        self.serializable
     }
 }
 
@@ -304,7 +296,7 @@ impl PrefixFlag {
     /// Returns the range of the positional prefix or of the flag. Defaults to all keys.
     pub(super) fn or_all(&self, begins: Option<&OsString>) -> Result<Range, CliError> {
         match (begins, self.prefix.as_ref().and_then(Option::as_ref)) {
-            (Some(_), Some(_)) => Err(CliError::Usage("the prefix is specified twice: see --help".to_owned())),
+            (Some(_), Some(_)) => Err(CliError::usage("the prefix is specified twice: see --help")),
             (begins, flag) => Ok(prefix(begins.or(flag))),
         }
     }
@@ -314,11 +306,9 @@ impl PrefixFlag {
         match (key, &self.prefix) {
             (Some(key), None) => Ok(Keys::One(key)),
             (Some(prefix), Some(None)) | (None, Some(Some(prefix))) => Ok(Keys::Prefix(prefix)),
-            (None, None) => Err(CliError::Usage("specify a key or --prefix PREFIX: see --help".to_owned())),
-            (None, Some(None)) => Err(CliError::Usage(
-                "missing prefix: use --prefix PREFIX, or --prefix '' for every key".to_owned(),
-            )),
-            (Some(_), Some(Some(_))) => Err(CliError::Usage("specify either a key or a prefix: see --help".to_owned())),
+            (None, None) => Err(CliError::usage("specify a key or --prefix PREFIX: see --help")),
+            (None, Some(None)) => Err(CliError::usage("missing prefix: use --prefix PREFIX, or --prefix '' for every key")),
+            (Some(_), Some(Some(_))) => Err(CliError::usage("specify either a key or a prefix: see --help")),
         }
     }
 }
@@ -337,7 +327,7 @@ pub(super) fn bytes(argument: &(impl AsRef<OsStr> + ?Sized)) -> &[u8] {
 /// Returns the bytes of a key argument. Rejects the empty key.
 pub(super) fn key(argument: &(impl AsRef<OsStr> + ?Sized)) -> Result<&[u8], CliError> {
     match bytes(argument) {
-        b"" => Err(CliError::Usage("the key must not be empty".to_owned())),
+        b"" => Err(CliError::usage("the key must not be empty")),
         key => Ok(key),
     }
 }

@@ -12,7 +12,7 @@ use super::args::{Keys, PrefixFlag, bytes, duration, warn_of_wildcard};
 use super::output::{self, Format, argument, hint, warn};
 use super::{Session, password, print};
 use crate::cli::CliError;
-use crate::client::{NewToken, Role, Token, User};
+use crate::client::{Client, ClientError, NewToken, Role, Token, User};
 use crate::v1::{Access, set_bytes};
 
 /// Name of the administrator role and of the first administrator.
@@ -259,18 +259,12 @@ async fn check(session: &Session, user: Option<&str>, permission: &Value) -> Res
 async fn enable(session: &Session) -> Result<(), CliError> {
     let client = &session.client;
     if client.auth_status().await?["enabled"] == true {
-        return Err(CliError::Failed(
-            "authentication is already enabled: use `metcd token new` to create another token".to_owned(),
+        return Err(CliError::failed(
+            "authentication is already enabled: use `metcd token new` to create another token",
         ));
     }
     if client.add_user(ROOT, &[ROOT.to_owned()]).await?.is_none() {
-        client
-            .edit_roles_of(ROOT, |roles| {
-                if !roles.iter().any(|role| role == ROOT) {
-                    roles.push(ROOT.to_owned());
-                }
-            })
-            .await?;
+        grant(client, ROOT, ROOT).await?;
     }
     let token = client.new_token(Some(ROOT), "metcd auth enable", None).await?;
     // Print the token first, so that a later failure cannot lock out the administrator.
@@ -307,15 +301,7 @@ pub(super) async fn user(session: &Session, command: &UserCommand) -> Result<(),
         }
         UserCommand::Certificate { name, disable } => client.set_certificate_auth(name, !disable).await?,
         UserCommand::Password { name } => password::set(session, name.as_deref()).await?,
-        UserCommand::Grant { name, role } => {
-            client
-                .edit_roles_of(name, |roles| {
-                    if !roles.contains(role) {
-                        roles.push(role.clone());
-                    }
-                })
-                .await?
-        }
+        UserCommand::Grant { name, role } => grant(client, name, role).await?,
         UserCommand::Revoke { name, role } => client.edit_roles_of(name, |roles| roles.retain(|has| has != role)).await?,
         UserCommand::Remove { name } => {
             client.remove_user(name).await?;
@@ -447,4 +433,13 @@ pub(super) fn say(session: &Session, text: &str, value: &Value) -> Result<(), Cl
         Format::Json => output::json(value),
         Format::Plain | Format::Table => print(&format!("{text}\n")),
     }
+}
+
+async fn grant(client: &Client, user: &str, role: &str) -> Result<User, ClientError> {
+    let add = |roles: &mut Vec<String>| {
+        if !roles.iter().any(|has| has == role) {
+            roles.push(role.to_owned());
+        }
+    };
+    client.edit_roles_of(user, add).await
 }

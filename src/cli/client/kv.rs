@@ -9,7 +9,7 @@ use clap::Args;
 use futures_util::future::join_all;
 
 use super::args::{Keys, PrefixFlag, bytes, duration, key, lease_id, prefix, read_input, warn_of_unmatched_wildcard, wildcard_hint};
-use super::list::{Listing, list, print_all};
+use super::list::{list, print_all};
 use super::output::{self, Format, Table, size, visible};
 use super::{Session, print, undo};
 use crate::cli::CliError;
@@ -180,8 +180,8 @@ pub(super) async fn put(session: &Session, args: &PutArgs) -> Result<(), CliErro
 
 pub(super) async fn get(session: &Session, args: &GetArgs) -> Result<(), CliError> {
     let typed = match args.keys.as_slice() {
-        [_, _, ..] if args.prefix.is_given() => return Err(CliError::Usage("specify either keys or a prefix: see --help".to_owned())),
-        [_, _, ..] if args.wait.is_some() => return Err(CliError::Usage("--wait supports only one key".to_owned())),
+        [_, _, ..] if args.prefix.is_given() => return Err(CliError::usage("specify either keys or a prefix: see --help")),
+        [_, _, ..] if args.wait.is_some() => return Err(CliError::usage("--wait supports only one key")),
         keys @ [_, _, ..] => return get_several(session, keys, args.revision).await,
         keys => match args.prefix.or_key(keys.first())? {
             Keys::One(key) => key,
@@ -241,7 +241,11 @@ async fn get_several(session: &Session, keys: &[OsString], mut revision: Option<
 }
 
 async fn get_prefix(session: &Session, typed: &OsStr, revision: Option<u64>) -> Result<(), CliError> {
-    match list(session, &prefix(Some(typed)), &Listing::of_values(revision)).await? {
+    let options = ListOptions {
+        revision,
+        ..ListOptions::default()
+    };
+    match list(session, &prefix(Some(typed)), options).await? {
         0 => Err(CliError::NotMet(format!(
             "no keys with the prefix {}{}",
             session.key_as_typed(bytes(typed)),
@@ -280,13 +284,7 @@ pub(super) async fn similar_key_hint(session: &Session, key: &[u8]) -> String {
         async move { client.list(&Range::Prefix(beginning), options).await }
     });
     let found = join_all(looks).await.into_iter().flatten().flat_map(|page| page.kvs);
-    let bare = |key: &[u8]| {
-        key.trim_ascii()
-            .trim_ascii_start()
-            .strip_prefix(b"/")
-            .unwrap_or(key.trim_ascii())
-            .to_vec()
-    };
+    let bare = |key: &[u8]| key.trim_ascii().strip_prefix(b"/").unwrap_or(key.trim_ascii()).to_vec();
     let alike = found.map(|kv| kv.key).find(|found| found != key && bare(found) == bare(key));
     alike.map_or_else(String::new, |found| format!(" (did you mean {}?)", session.key_as_typed(&found)))
 }

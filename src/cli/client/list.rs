@@ -61,73 +61,44 @@ impl LsArgs {
     }
 }
 
-/// Options of a key listing.
-#[derive(Debug, Default)]
-pub(super) struct Listing {
-    revision: Option<u64>,
-    values: bool,
-    limit: Option<u64>,
-    descending: bool,
-    count: bool,
-}
-
-impl Listing {
-    /// Lists keys with their values at `revision`.
-    pub(super) fn of_values(revision: Option<u64>) -> Listing {
-        Listing {
-            revision,
-            values: true,
-            ..Listing::default()
-        }
-    }
-}
-
 pub(super) async fn ls(session: &Session, args: &LsArgs) -> Result<(), CliError> {
-    let listing = Listing {
-        revision: args.revision,
-        values: args.values,
+    let options = ListOptions {
         limit: args.limit,
+        after: None,
+        revision: args.revision,
+        keys_only: !args.values,
+        count_only: args.count,
         descending: args.desc,
-        count: args.count,
     };
     let range = args.range()?;
-    let count = list(session, &range, &listing).await?;
+    let count = list(session, &range, options).await?;
     warn_of_unmatched_wildcard(&range, count);
     Ok(())
 }
 
 /// Prints the keys. Returns the number of keys in the range.
-pub(super) async fn list(session: &Session, range: &Range, listing: &Listing) -> Result<u64, CliError> {
-    let with_values = listing.values || session.format == Format::Table;
-    let mut options = ListOptions {
-        limit: Some(listing.limit.unwrap_or(PAGE).min(PAGE)),
-        revision: listing.revision,
-        keys_only: !with_values,
-        count_only: listing.count,
-        descending: listing.descending,
-        after: None,
-    };
-    if listing.count {
-        options.limit = None;
-    }
-    let mut left = listing.limit.unwrap_or(u64::MAX);
+pub(super) async fn list(session: &Session, range: &Range, mut options: ListOptions) -> Result<u64, CliError> {
+    let (limit, values) = (options.limit, !options.keys_only);
+    let mut left = limit.unwrap_or(u64::MAX);
+    options.limit = (!options.count_only).then_some(left.min(PAGE));
+    options.keys_only &= session.format != Format::Table;
     let mut all = Vec::new();
     loop {
         let page = session.client.list(range, &options).await?;
-        if listing.count {
+        if options.count_only {
             return count(session, page.revision, page.count).map(|()| page.count);
         }
         left = left.saturating_sub(page.kvs.len() as u64);
         if session.format == Format::Plain {
-            print_plain(&page.kvs, listing.values)?;
+            print_plain(&page.kvs, values)?;
         } else {
             all.extend(page.kvs);
         }
         if left == 0 || page.next.is_none() {
             if session.format != Format::Plain {
-                print_all(session, listing.values, page.revision, page.count, &all)?;
+                print_all(session, values, page.revision, page.count, &all)?;
             }
-            if let Some(hint) = not_all(listing.limit, page.count) {
+            if let Some(hint) = not_all(limit, page.count) {
                 output::hint(&hint);
             }
             return Ok(page.count);
@@ -169,7 +140,7 @@ pub(super) fn print_all(session: &Session, values: bool, revision: u64, count: u
         Format::Plain => print_plain(all, values),
         Format::Table => table(all),
         Format::Json => {
-            let mut kvs = serde_json::to_value(all).map_err(|error| CliError::Failed(error.to_string()))?;
+            let mut kvs = serde_json::to_value(all).map_err(CliError::failed)?;
             if !values {
                 // Omit the field, so that it is not mistaken for an empty value.
                 for kv in kvs.as_array_mut().into_iter().flatten() {

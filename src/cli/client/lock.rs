@@ -18,7 +18,7 @@ use super::args::{bytes, duration, duration_or_none, key};
 use super::holder::{self, DETAIL_TIMEOUT};
 use super::lease::renewal;
 use super::output::{self, Format};
-use super::process::{Command, Ended, interrupted};
+use super::process::{Ended, interrupted, spawn};
 use crate::cli::CliError;
 use crate::client::watch::{EventKind, Message, WatchOptions};
 use crate::client::{Client, ClientError, Condition, KeyValue, Lease, ListOptions, PutOptions, Range};
@@ -97,9 +97,7 @@ pub(super) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), Cli
                 Format::Table => super::kv::table(&[leader]),
             }
         }
-        None => Err(CliError::Usage(
-            "a candidate needs a value: metcd elect NAME VALUE -- CMD".to_owned(),
-        )),
+        None => Err(CliError::usage("a candidate needs a value: metcd elect NAME VALUE -- CMD")),
     }
 }
 
@@ -163,11 +161,11 @@ async fn hold(
             _ = &mut stop => Ok(()),
         };
     }
-    let mut command = Command::new(&args.command)?;
-    command.env("METCD_FENCING_TOKEN", claim.token.to_string());
-    command.env("METCD_LEASE_ID", &claim.lease);
-    command.env("METCD_LOCK_KEY", OsStr::from_bytes(&claim.key));
-    let mut running = command.spawn()?;
+    let mut running = spawn(&args.command, |command| {
+        command.env("METCD_FENCING_TOKEN", claim.token.to_string());
+        command.env("METCD_LEASE_ID", &claim.lease);
+        command.env("METCD_LOCK_KEY", OsStr::from_bytes(&claim.key));
+    })?;
     let ended = tokio::select! {
         ended = running.wait() => return passed_on(ended?),
         why = &mut *lost => lease_lost(why),
@@ -278,7 +276,7 @@ async fn wait_for_turn(client: &Client, queue: &[u8], claim: &Claim) -> Result<(
 async fn predecessors(client: &Client, queue: &[u8], claim: &Claim) -> Result<(u64, Vec<KeyValue>), CliError> {
     let (revision, mut kvs) = candidates(client, queue).await?;
     if !kvs.iter().any(|kv| kv.key == claim.key) {
-        return Err(CliError::Failed("the key of this candidate was deleted while waiting".to_owned()));
+        return Err(CliError::failed("the key of this candidate was deleted while waiting"));
     }
     kvs.retain(|kv| kv.create_revision < claim.token);
     kvs.sort_by_key(|kv| kv.create_revision);
@@ -302,7 +300,7 @@ async fn candidates(client: &Client, queue: &[u8]) -> Result<(u64, Vec<KeyValue>
 }
 
 /// Returns when a key that existed at `revision` has been deleted, or may have been.
-async fn wait_for_end(client: &Client, key: &[u8], revision: u64) -> Result<(), CliError> {
+async fn wait_for_end(client: &Client, key: &[u8], revision: u64) -> Result<(), ClientError> {
     let mut options = WatchOptions::key(key);
     options.from_revision = Some(revision + 1);
     options.only = Some(EventKind::Delete);
@@ -316,10 +314,9 @@ async fn wait_for_end(client: &Client, key: &[u8], revision: u64) -> Result<(), 
         }
     };
     match message.await {
-        Ok(()) => Ok(()),
         // The caller reads the queue again.
         Err(error) if ClientError::code(&error) == Some("compacted") => Ok(()),
-        Err(error) => Err(error.into()),
+        ended => ended,
     }
 }
 
@@ -327,14 +324,11 @@ async fn wait_for_end(client: &Client, key: &[u8], revision: u64) -> Result<(), 
 async fn taken_away(client: &Client, claim: &Claim) {
     let mut seen = claim.token;
     loop {
-        let looked = match wait_for_end(client, &claim.key, seen).await {
-            Ok(()) => client
-                .list(&Range::Prefix(claim.key.clone()), &ListOptions::default())
-                .await
-                .map_err(CliError::from),
-            Err(error) => Err(error),
+        let looked = async {
+            wait_for_end(client, &claim.key, seen).await?;
+            client.list(&Range::Prefix(claim.key.clone()), &ListOptions::default()).await
         };
-        match looked {
+        match looked.await {
             Ok(page) if page.kvs.iter().any(|kv| kv.key == claim.key && kv.create_revision == claim.token) => seen = page.revision,
             Ok(_) => return,
             Err(_) => sleep(RETRY).await,

@@ -1,12 +1,12 @@
 //! `member …` and `leader …`.
 
 use clap::{Args, Subcommand};
-use serde_json::{Map, Value};
 
 use super::output::{self, Format, Table};
 use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::{ClientError, Leader, Member, Members, NewMember, peer_spelled_out, spelled_out};
+use crate::v1::UpdateMember;
 
 /// `metcd member …`
 #[derive(Debug, Subcommand)]
@@ -172,26 +172,18 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<()
         }
         MemberCommand::Promote { id } => show(session, "promoted", &client.promote_member(*id).await.map_err(change_failed)?),
         MemberCommand::Update(args) => {
-            let fields = [
-                ("peer_url", args.peer_url.as_deref().map(peer_url)),
-                ("client_url", args.described.client_url.as_deref().map(client_url)),
-                ("name", args.described.name.clone()),
-            ];
-            let fields = fields
-                .into_iter()
-                .filter_map(|(name, value)| Some((name.to_owned(), Value::from(value?))));
-            let fields = fields.collect::<Map<_, _>>();
-            if fields.is_empty() {
-                return Err(CliError::Usage(
-                    "nothing to update: specify at least one of --peer-url, --client-url and --name".to_owned(),
+            let update = UpdateMember {
+                peer_url: args.peer_url.as_deref().map(peer_url),
+                client_url: args.described.client_url.as_deref().map(client_url),
+                name: args.described.name.clone(),
+            };
+            if update == UpdateMember::default() {
+                return Err(CliError::usage(
+                    "nothing to update: specify at least one of --peer-url, --client-url and --name",
                 ));
             }
-            let fields = Value::Object(fields);
-            show(
-                session,
-                "updated",
-                &client.update_member(args.id, &fields).await.map_err(change_failed)?,
-            )
+            let updated = client.update_member(args.id, &serde_json::json!(update)).await;
+            show(session, "updated", &updated.map_err(change_failed)?)
         }
         MemberCommand::Replace(args) => {
             let add = new_member(args.id, args.address.url(), &args.described, false);

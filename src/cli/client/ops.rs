@@ -58,6 +58,12 @@ struct MemberRow {
     known: Option<Member>,
 }
 
+impl MemberRow {
+    fn reported_id(&self) -> Option<u64> {
+        self.status.as_ref().ok()?["id"].as_u64()
+    }
+}
+
 pub(super) async fn status(session: &Session) -> Result<(), CliError> {
     let seen = query_all_members(session).await?;
     if seen.iter().all(|seen| seen.status.is_err()) {
@@ -151,10 +157,7 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
     });
     let mut seen = seen?;
     let (members, others) = rest?;
-    let responded: Vec<u64> = seen
-        .iter()
-        .filter_map(|seen| seen.status.as_ref().ok()?.get("id")?.as_u64())
-        .collect();
+    let responded: Vec<u64> = seen.iter().filter_map(MemberRow::reported_id).collect();
     // Skip members that already responded at another URL.
     seen.extend(others.filter(|(id, _)| !responded.contains(id)).map(|(_, seen)| seen));
     for seen in seen.iter_mut().filter(|seen| seen.status.is_err()) {
@@ -169,8 +172,9 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
         known: Some(member),
     }));
     seen.sort_by_key(|seen| {
-        let responded = seen.status.as_ref().ok().and_then(|status| status.get("id")?.as_u64());
-        responded.or(seen.known.as_ref().map(|member| member.id)).unwrap_or(u64::MAX)
+        seen.reported_id()
+            .or(seen.known.as_ref().map(|member| member.id))
+            .unwrap_or(u64::MAX)
     });
     Ok(seen)
 }

@@ -156,12 +156,7 @@ pub(super) fn hint(text: &str) {
 
 /// Returns a progress bar on stderr. It is hidden unless stderr is a terminal.
 pub(super) fn progress_bar(name: &str, length: Option<u64>, template: &str) -> ProgressBar {
-    let target = if io::stderr().is_terminal() {
-        ProgressDrawTarget::stderr()
-    } else {
-        ProgressDrawTarget::hidden()
-    };
-    let bar = ProgressBar::with_draw_target(length, target);
+    let bar = ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr());
     if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style);
     }

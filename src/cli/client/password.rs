@@ -23,7 +23,7 @@ pub(super) async fn login(session: &Session, user: &str) -> Result<(), CliError>
 pub(super) async fn logout(session: &Session) -> Result<(), CliError> {
     let ended = session.client.logout().await;
     if matches!(ended, Err(ClientError::Invalid(_))) {
-        return Err(CliError::Usage("METCD_TOKEN contains no token to revoke".to_owned()));
+        return Err(CliError::usage("METCD_TOKEN contains no token to revoke"));
     }
     let id = ended?;
     say(session, &format!("token {id} revoked"), &json!({"id": id, "removed": true}))
@@ -36,8 +36,7 @@ pub(super) async fn set(session: &Session, name: Option<&str>) -> Result<User, C
         return Ok(client.set_password(name, None, &read_new(name)?).await?);
     }
     let own = client.own_name().await?;
-    let own =
-        own.ok_or_else(|| CliError::Usage("specify a user name: there is no current user because authentication is disabled".to_owned()))?;
+    let own = own.ok_or_else(|| CliError::usage("specify a user name: there is no current user because authentication is disabled"))?;
     let old = read(&format!("Old password of {own}: "))?;
     Ok(client.set_password(&own, Some(&old), &read_new(&own)?).await?)
 }
@@ -46,7 +45,7 @@ pub(super) async fn set(session: &Session, name: Option<&str>) -> Result<User, C
 pub(super) fn read_new(user: &str) -> Result<String, CliError> {
     let password = read(&format!("New password of {user}: "))?;
     if io::stdin().is_terminal() && read("Repeat the password: ")? != password {
-        return Err(CliError::Failed("the passwords do not match".to_owned()));
+        return Err(CliError::failed("the passwords do not match"));
     }
     Ok(password)
 }
@@ -61,8 +60,8 @@ pub(super) fn read(prompt: &str) -> Result<String, CliError> {
     };
     let password = read.map_err(|error| CliError::Failed(format!("the password cannot be read: {error}")))?;
     match password.trim_start_matches(BOM).trim_end_matches(['\r', '\n']) {
-        "" => Err(CliError::Usage(
-            "the password is empty: enter it at the terminal or as a line of standard input".to_owned(),
+        "" => Err(CliError::usage(
+            "the password is empty: enter it at the terminal or as a line of standard input",
         )),
         password => Ok(password.to_owned()),
     }

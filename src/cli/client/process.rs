@@ -3,7 +3,7 @@
 use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal as _, Write as _};
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
@@ -17,11 +17,6 @@ use crate::cli::signals::{is_ignored, is_in_foreground};
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time from the first signal to SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
-
-pub(super) struct Command {
-    name: OsString,
-    inner: std::process::Command,
-}
 
 /// A child process, killed on drop.
 pub(super) struct Running {
@@ -45,39 +40,23 @@ fn cannot_run(name: &OsStr, error: &std::io::Error) -> CliError {
     })
 }
 
-impl Command {
-    pub(super) fn new(command: &[OsString]) -> Result<Command, CliError> {
-        let (name, args) = command
-            .split_first()
-            .ok_or_else(|| CliError::Usage("no command given after --".to_owned()))?;
-        let mut inner = std::process::Command::new(name);
-        inner.args(args);
-        Ok(Command { name: name.clone(), inner })
+/// Starts the command in a new process group, so that its descendants can be stopped too. At a terminal, the command stays in the
+/// foreground group, which can read the terminal and receives Ctrl-C.
+pub(super) fn spawn(words: &[OsString], configure: impl FnOnce(&mut Command)) -> Result<Running, CliError> {
+    let (name, args) = words.split_first().ok_or_else(|| CliError::usage("no command given after --"))?;
+    let mut command = Command::new(name);
+    configure(command.args(args));
+    let leads_group = !std::io::stdin().is_terminal();
+    if leads_group {
+        command.process_group(0);
     }
-
-    pub(super) fn env(&mut self, name: &str, value: impl AsRef<OsStr>) {
-        self.inner.env(name, value);
-    }
-
-    pub(super) fn stdin(&mut self, stdin: Stdio) {
-        self.inner.stdin(stdin);
-    }
-
-    /// Starts the command in a new process group, so that its descendants can be stopped too. At a terminal, the command stays in the
-    /// foreground group, which can read the terminal and receives Ctrl-C.
-    pub(super) fn spawn(mut self) -> Result<Running, CliError> {
-        let leads_group = !std::io::stdin().is_terminal();
-        if leads_group {
-            self.inner.process_group(0);
-        }
-        let child = self.inner.spawn().map_err(|error| cannot_run(&self.name, &error))?;
-        Ok(Running {
-            name: self.name,
-            child,
-            ended: false,
-            leads_group,
-        })
-    }
+    let child = command.spawn().map_err(|error| cannot_run(name, &error))?;
+    Ok(Running {
+        name: name.clone(),
+        child,
+        ended: false,
+        leads_group,
+    })
 }
 
 impl Running {

@@ -43,10 +43,9 @@ pub struct SaveArgs {
 
 pub(super) async fn save(session: &Session, args: &SaveArgs) -> Result<(), CliError> {
     if args.file.as_os_str() == "-" {
-        return Err(CliError::Usage(
+        return Err(CliError::usage(
             "a backup needs a file, because it is verified after the download: specify a file (./- for the name -), or pipe `curl \
-             -f http://…/v1/snapshot` and verify the result with `metcd snapshot status`"
-                .to_owned(),
+             -f http://…/v1/snapshot` and verify the result with `metcd snapshot status`",
         ));
     }
     let meta = unless_interrupted(write(session, &args.file)).await?;

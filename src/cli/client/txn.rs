@@ -47,8 +47,8 @@ pub(super) fn parse(text: &[u8]) -> Result<Value, CliError> {
     let txn: Value = serde_json::from_slice(&text).map_err(|error| wrong(&error))?;
     match txn.is_object() {
         true => Ok(txn),
-        false => Err(CliError::Usage(
-            "a transaction must be an object: {\"compare\": […], \"then\": […], \"else\": […]}".to_owned(),
+        false => Err(CliError::usage(
+            "a transaction must be an object: {\"compare\": […], \"then\": […], \"else\": […]}",
         )),
     }
 }

@@ -29,7 +29,7 @@ pub(super) async fn confirm(session: &Session, range: &Range) -> Result<(), CliE
     let keys = if count == 1 { "key" } else { "keys" };
     match yes(&format!("This deletes all {count} {keys}. Continue? [y/N] "))? {
         true => Ok(()),
-        false => Err(CliError::Failed("nothing was deleted".to_owned())),
+        false => Err(CliError::failed("nothing was deleted")),
     }
 }
 

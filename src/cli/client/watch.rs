@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::args::{Keys, PrefixFlag, bytes, key, prefix, warn_of_wildcard};
 use super::kv::shortened;
 use super::output::{self, Format, visible};
-use super::process::Command;
+use super::process::spawn;
 use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::watch::{Event, EventKind, Message, WatchOptions};
@@ -197,17 +197,18 @@ async fn run_for_each(
     use std::os::unix::ffi::OsStringExt as _;
     let mut failed = 0;
     for event in events {
-        let mut child = Command::new(command)?;
-        child.env("METCD_EVENT", event.kind.name());
-        child.env("METCD_REVISION", revision.to_string());
-        // Environment variables cannot contain NUL, so such keys are percent-encoded.
-        let key = match event.kv.key.contains(&0) {
-            true => crate::client::percent_encode(&event.kv.key).into_bytes(),
-            false => event.kv.key.clone(),
-        };
-        child.env("METCD_KEY", OsString::from_vec(key));
-        child.stdin(Stdio::piped());
-        let mut running = child.spawn()?.feed(event.kv.value.clone());
+        let running = spawn(command, |child| {
+            child.env("METCD_EVENT", event.kind.name());
+            child.env("METCD_REVISION", revision.to_string());
+            // Environment variables cannot contain NUL, so such keys are percent-encoded.
+            let key = match event.kv.key.contains(&0) {
+                true => crate::client::percent_encode(&event.kv.key).into_bytes(),
+                false => event.kv.key.clone(),
+            };
+            child.env("METCD_KEY", OsString::from_vec(key));
+            child.stdin(Stdio::piped());
+        });
+        let mut running = running?.feed(event.kv.value.clone());
         let ended = tokio::select! {
             ended = running.wait() => ended?,
             signal = &mut stop => {

@@ -97,7 +97,7 @@ pub(super) fn read(args: &[OsString], env: &[(OsString, OsString)]) -> Result<Re
     };
     let name = Path::new(&file).display().to_string();
     let text = crate::text::read_file(Path::new(&file)).map_err(|error| CliError::Failed(format!("{name}: cannot be read: {error}")))?;
-    let mut from_file = from_yaml(&name, &text).map_err(|error| CliError::Failed(error.to_string()))?;
+    let mut from_file = from_yaml(&name, &text).map_err(CliError::failed)?;
     let others = input.given.values().filter(|given| given.flag.name != "config-file");
     let others = others.map(|given| format!("{} is ignored, because {name} replaces all flags", given.origin));
     from_file.warnings.extend(others);

@@ -42,7 +42,7 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
         )),
         Request::Serve(input) => {
             let (loaded, notes) = load(&input, env).map_err(CliError::Failed)?;
-            serve::run_with(loaded, &notes).map_err(|error| CliError::Failed(error.to_string()))
+            serve::run_with(loaded, &notes).map_err(CliError::failed)
         }
     }
 }

@@ -24,7 +24,7 @@ use crate::client::{Client, Member};
 use crate::config::Config;
 use crate::datadir::origin::Origin;
 use crate::replica::{self, Fatal};
-use crate::runtime::{CheckReport, CheckState, Event, NodeShared, Phase};
+use crate::runtime::{CheckReport, CheckState, Event, NodeShared};
 use crate::transport::Transport;
 use rules::{Action, Local, Observations};
 
@@ -58,14 +58,7 @@ pub async fn start(config: Arc<Config>, cluster_id: u64, committed_index: u64, s
         let _ = timeout(REPLAY_TIMEOUT, checker.shared.reader.wait_applied(committed_index)).await;
         checker.check().await;
     }
-    let mut phases = checker.shared.phases();
-    tokio::spawn(async move {
-        tokio::select! {
-            biased;
-            _ = phases.wait_for(|phase| *phase != Phase::Running) => {}
-            () = checker.run() => {}
-        }
-    });
+    super::spawn_while_running(&checker.shared.clone(), checker.run());
 }
 
 struct Checker {

@@ -12,29 +12,20 @@ use crate::transport::{FetchError, Transport};
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The server that responded at a peer URL.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Deserialize)]
 pub struct Remote {
+    #[serde(skip)]
     pub cluster_id: u64,
+    #[serde(default)]
     pub applied_index: u64,
     pub members: Vec<MemberRecord>,
+    #[serde(default)]
     pub removed: Vec<u64>,
     /// Removed members whose votes are no longer needed.
+    #[serde(default)]
     pub departed: Vec<u64>,
+    #[serde(rename = "check", default = "serving")]
     pub report: CheckReport,
-}
-
-/// The relevant fields of `GET /raft/members`.
-#[derive(Deserialize)]
-struct Table {
-    #[serde(default)]
-    applied_index: u64,
-    members: Vec<MemberRecord>,
-    #[serde(default)]
-    removed: Vec<u64>,
-    #[serde(default)]
-    departed: Vec<u64>,
-    /// Missing in release 0.1.0, which never blocks requests.
-    check: Option<CheckReport>,
 }
 
 /// Probes a peer URL. Returns `None` if no member of any cluster responds.
@@ -47,25 +38,16 @@ pub async fn peer(transport: &Transport, own_cluster: u64, url: &str) -> Option<
         }
         Err(_) => return None,
     };
-    let Table {
-        applied_index,
-        members,
-        removed,
-        departed,
-        check,
-    } = Table::deserialize(table).ok()?;
-    let report = check.unwrap_or(CheckReport {
+    let remote = Remote::deserialize(table).ok()?;
+    Some(Remote { cluster_id, ..remote })
+}
+
+/// Returns the report of release 0.1.0, which sends none and never blocks requests.
+fn serving() -> CheckReport {
+    CheckReport {
         state: CheckState::Serving,
         ..CheckReport::default()
-    });
-    Some(Remote {
-        cluster_id,
-        applied_index,
-        members,
-        removed,
-        departed,
-        report,
-    })
+    }
 }
 
 /// All releases put both cluster IDs into the detail of `cluster_mismatch`.

@@ -7,6 +7,7 @@ use crate::config::{Config, InitialMember};
 use crate::datadir::initial_cluster_id;
 use crate::datadir::origin::Origin;
 use crate::runtime::CheckState;
+use crate::server::addresses::is_same_url;
 use crate::state::command::MemberRecord;
 
 const REJOIN: &str = "stop this member, move its data directory away and start it with --join CLIENT_URL";
@@ -247,8 +248,4 @@ impl Local<'_> {
         });
         !self.has_served && is_initial_member && self.lacks_listed_majority() && has_rival
     }
-}
-
-fn is_same_url(a: &str, b: &str) -> bool {
-    a.trim_end_matches('/') == b.trim_end_matches('/')
 }

@@ -7,35 +7,36 @@ use crate::state::error::StateError;
 use crate::state::log::outcome::{CommandError, Success};
 use crate::state::mvcc::key::{row_key, split_row_key};
 use crate::state::mvcc::row::Row;
+use crate::state::mvcc::txn::Stop;
 use crate::state::tables::meta::MetaRecord;
 use crate::store::{KvStore, Order, Table};
 
 impl Batch<'_> {
-    pub(super) fn compact(&mut self, revision: u64) -> Result<Result<Success, CommandError>, StateError> {
+    pub(super) fn compact(&mut self, revision: u64) -> Result<Success, Stop> {
         let MetaRecord {
             revision: current,
             compacted_revision,
             ..
         } = self.core.meta;
         if revision > current {
-            return Ok(Err(CommandError::FutureRevision { current }));
+            return Err(CommandError::FutureRevision { current }.into());
         }
         if revision <= compacted_revision {
-            return Ok(Err(CommandError::Compacted { compacted_revision }));
+            return Err(CommandError::Compacted { compacted_revision }.into());
         }
         self.core.meta.forgotten_bytes = self.dead_bytes_at(revision)?;
         self.core.meta.compact(revision, true);
         self.core.samples.forget_before(revision);
-        Ok(Ok(Success::Compact {
+        Ok(Success::Compact {
             compacted_revision: revision,
-        }))
+        })
     }
 
-    pub(super) fn leap(&mut self, revision: u64) -> Result<Result<Success, CommandError>, StateError> {
+    pub(super) fn leap(&mut self, revision: u64) -> Result<Success, Stop> {
         let meta = &mut self.core.meta;
         if revision <= meta.revision {
             let compacted_revision = meta.compacted_revision;
-            return Ok(Ok(Success::Compact { compacted_revision }));
+            return Ok(Success::Compact { compacted_revision });
         }
         meta.revision = revision;
         let forgotten_bytes = meta.forgotten_bytes;
@@ -48,7 +49,7 @@ impl Batch<'_> {
 
     /// Returns the logical bytes that are dead at the uncompacted `revision`, as recorded in its last row.
     fn dead_bytes_at(&self, revision: u64) -> Result<u64, StateError> {
-        if let Some((revision, row)) = self.events.iter().rev().find(|(made, _)| *made <= revision) {
+        if let Some((revision, row)) = self.gathered.events.iter().rev().find(|(made, _)| *made <= revision) {
             return Ok(Row::checked(*revision, row)?.dead_bytes);
         }
         dead_bytes_until(self.store, revision)
@@ -59,15 +60,11 @@ impl Batch<'_> {
 pub(in crate::state) fn dead_bytes_until(store: &dyn KvStore, revision: u64) -> Result<u64, StateError> {
     let mut found = Ok(0);
     let end = row_key(revision, u32::MAX);
-    store.scan(
-        Table::Revision,
-        (Bound::Unbounded, Bound::Included(&end)),
-        Order::Desc,
-        &mut |key, record| {
-            let revision = split_row_key(key).map_or(revision, |(revision, _)| revision);
-            found = Row::checked(revision, record).map(|row| row.dead_bytes);
-            ControlFlow::Break(())
-        },
-    )?;
+    let range = (Bound::Unbounded, Bound::Included(&end[..]));
+    store.scan(Table::Revision, range, Order::Desc, &mut |key, record| {
+        let revision = split_row_key(key).map_or(revision, |(revision, _)| revision);
+        found = Row::checked(revision, record).map(|row| row.dead_bytes);
+        ControlFlow::Break(())
+    })?;
     found
 }

@@ -27,7 +27,7 @@ use super::mvcc::counts::{Counts, Life};
 use super::mvcc::key::{descending, push_escaped, row_key};
 use super::mvcc::keyspace::{Changed, Current, Keyspace, Pending};
 use super::mvcc::row::{Origin, RowEvent, Version};
-use super::mvcc::txn::response_size;
+use super::mvcc::txn::{Stop, response_size};
 use super::tables::session::SequenceStatus;
 use crate::store::{KvStore, Table, WriteBatch};
 
@@ -49,14 +49,8 @@ pub(super) struct Batch<'a> {
     store: &'a dyn KvStore,
     counts: &'a Counts,
     pub(super) core: &'a mut Core,
-    write: WriteBatch,
+    gathered: Gathered,
     changed: Changed,
-    /// Key changes, in order.
-    events: Vec<RowEvent>,
-    /// Key creations and deletions, in order.
-    lives: Vec<Life>,
-    /// Changes of users, roles and tokens.
-    accounts: Vec<AccountChange>,
     /// Number of key changes by the current command. If not 0, the revision is incremented after the command.
     position: u32,
     /// Term of the current entry.
@@ -77,11 +71,8 @@ impl<'a> Batch<'a> {
             store,
             counts,
             core,
-            write: WriteBatch::default(),
+            gathered: Gathered::default(),
             changed: Changed::new(),
-            events: Vec::new(),
-            lives: Vec::new(),
-            accounts: Vec::new(),
             position: 0,
             term: 0,
             user: 0,
@@ -93,12 +84,7 @@ impl<'a> Batch<'a> {
     }
 
     pub(super) fn finish(self) -> Gathered {
-        Gathered {
-            write: self.write,
-            events: self.events,
-            lives: self.lives,
-            accounts: self.accounts,
-        }
+        self.gathered
     }
 
     /// Applies one normal entry and appends its results to `results`.
@@ -118,7 +104,7 @@ impl<'a> Batch<'a> {
             return Ok(());
         }
         results.reserve(payload.commands.len());
-        self.write.ops.reserve(payload.commands.len() * 2 + 4);
+        self.gathered.write.ops.reserve(payload.commands.len() * 2 + 4);
         for command in &payload.commands {
             if self.core.meta.revision >= self.core.last_revision {
                 break;
@@ -162,14 +148,9 @@ impl<'a> Batch<'a> {
     fn again(&self, command: &Command, known: CommandResult) -> Result<CommandResult, StateError> {
         match &command.idempotency {
             Some(wanted) if known.result == Err(CommandError::AlreadyApplied) => {
-                match self
-                    .core
-                    .idempotency
-                    .answer(wanted, self.record_owner(command, wanted), None, known.revision)?
-                {
-                    Some(recorded) if recorded.replayed => Ok(recorded),
-                    Some(_) | None => Ok(known),
-                }
+                let owner = self.record_owner(command, wanted);
+                let recorded = self.core.idempotency.answer(wanted, owner, None, known.revision)?;
+                Ok(recorded.filter(|recorded| recorded.replayed).unwrap_or(known))
             }
             Some(_) | None => Ok(known),
         }
@@ -217,7 +198,7 @@ impl<'a> Batch<'a> {
         }
         let outcome = self.execute(body, command.caller)?;
         if let Body::Auth(_) = body {
-            self.accounts.extend(self.core.auth.take_changes(command.caller.as_ref()));
+            self.gathered.accounts.extend(self.core.auth.take_changes(command.caller.as_ref()));
         }
         if let Some(wanted) = &command.idempotency {
             let now_ms = self.core.meta.cluster_time_ms;
@@ -250,36 +231,7 @@ impl<'a> Batch<'a> {
 
     fn execute(&mut self, body: &Body, caller: Option<CallerId>) -> Result<CommandResult, StateError> {
         self.position = 0;
-        let result = match body {
-            Body::Put(put) => self.put(put)?,
-            Body::Delete(delete) => self.delete(delete)?,
-            Body::DeleteRange(delete) => self.delete_range(delete)?,
-            Body::Txn(txn) => self.txn(txn)?,
-            Body::LeaseGrant(grant) => self.lease_grant(grant),
-            Body::LeaseRevoke(revoke) => self.lease_end(revoke.id)?,
-            Body::LeaseExpire(expire) if expire.term != self.term && !mutant!(ExpireInAnyTerm) => Err(CommandError::Void),
-            Body::LeaseExpire(expire) => self.lease_end(expire.id)?,
-            Body::Compact(compact) => self.compact(compact.revision)?,
-            Body::RevisionJump(leap) => self.leap(leap.revision)?,
-            Body::Evict(evict) if evict.term != self.term => Err(CommandError::Void),
-            Body::Evict(evict) => {
-                self.core.idempotency.evict(evict.up_to_stamp);
-                Ok(Success::Done)
-            }
-            Body::MemberUpdate(update) => match self.core.members.update(update) {
-                Ok(()) => {
-                    self.core.raise_feature_level();
-                    self.core.check_own_level()?;
-                    Ok(Success::Done)
-                }
-                Err(rejection) => Err(rejection),
-            },
-            Body::HashReport(report) => {
-                self.core.reports.note(report);
-                Ok(Success::Done)
-            }
-            Body::Auth(command) => self.core.change_auth(command, caller),
-        };
+        let result = Stop::split(self.dispatch(body, caller))?;
         if self.position > 0 {
             self.core.meta.revision += 1;
             if mutant!(TwoRevisions) && self.position > 1 {
@@ -287,6 +239,37 @@ impl<'a> Batch<'a> {
             }
         }
         Ok(self.core.result(result))
+    }
+
+    fn dispatch(&mut self, body: &Body, caller: Option<CallerId>) -> Result<Success, Stop> {
+        match body {
+            Body::Put(put) => self.put(put),
+            Body::Delete(delete) => self.delete(delete),
+            Body::DeleteRange(delete) => self.delete_range(delete),
+            Body::Txn(txn) => self.txn(txn),
+            Body::LeaseGrant(grant) => Ok(self.lease_grant(grant)?),
+            Body::LeaseRevoke(revoke) => self.lease_end(revoke.id),
+            Body::LeaseExpire(expire) if expire.term != self.term && !mutant!(ExpireInAnyTerm) => Err(CommandError::Void.into()),
+            Body::LeaseExpire(expire) => self.lease_end(expire.id),
+            Body::Compact(compact) => self.compact(compact.revision),
+            Body::RevisionJump(leap) => self.leap(leap.revision),
+            Body::Evict(evict) if evict.term != self.term => Err(CommandError::Void.into()),
+            Body::Evict(evict) => {
+                self.core.idempotency.evict(evict.up_to_stamp);
+                Ok(Success::Done)
+            }
+            Body::MemberUpdate(update) => {
+                self.core.members.update(update)?;
+                self.core.raise_feature_level();
+                self.core.check_own_level()?;
+                Ok(Success::Done)
+            }
+            Body::HashReport(report) => {
+                self.core.reports.note(report);
+                Ok(Success::Done)
+            }
+            Body::Auth(command) => Ok(self.core.change_auth(command, caller)?),
+        }
     }
 
     // ---- reads that include the pending changes
@@ -297,19 +280,15 @@ impl<'a> Batch<'a> {
             counts: self.counts,
             at: u64::MAX,
             changed: &self.changed,
-            events: &self.events,
+            events: &self.gathered.events,
         }
     }
 
     fn current(&mut self, key: &[u8]) -> Result<Option<Current>, StateError> {
-        let keys = Keyspace {
-            store: self.store,
-            counts: self.counts,
-            at: u64::MAX,
-            changed: &self.changed,
-            events: &self.events,
-        };
-        keys.current(key, &mut self.escaped)
+        let mut escaped = std::mem::take(&mut self.escaped);
+        let current = self.keys().current(key, &mut escaped);
+        self.escaped = escaped;
+        current
     }
 
     fn load_if(&self, is_wanted: bool, current: Option<&Current>) -> Result<Option<KeyValue>, StateError> {
@@ -371,7 +350,7 @@ impl<'a> Batch<'a> {
         push_escaped(&mut self.escaped, key);
         self.escaped.extend_from_slice(&descending(version.revision));
         version.encode_index(&mut self.scratch);
-        self.write.put(Table::Index, &self.escaped[..], &self.scratch[..]);
+        self.gathered.write.put(Table::Index, &self.escaped[..], &self.scratch[..]);
 
         let origin = Origin {
             time_ms: self.time_ms,
@@ -379,12 +358,13 @@ impl<'a> Batch<'a> {
         };
         version.encode_row(key, value, meta.dead_bytes, origin, &mut self.scratch);
         let row: Arc<[u8]> = self.scratch[..].into();
-        self.write
+        self.gathered
+            .write
             .put(Table::Revision, row_key(version.revision, version.position), row.clone());
-        self.events.push((version.revision, row.clone()));
+        self.gathered.events.push((version.revision, row.clone()));
         self.position += 1;
         if old.is_none() || version.is_tombstone {
-            self.lives.push(Life {
+            self.gathered.lives.push(Life {
                 key: key.clone(),
                 begins: !version.is_tombstone,
             });
@@ -407,24 +387,22 @@ impl<'a> Batch<'a> {
 
     // ---- commands
 
-    fn put(&mut self, put: &Put) -> Result<Result<Success, CommandError>, StateError> {
+    fn put(&mut self, put: &Put) -> Result<Success, Stop> {
         let current = self.current(&put.key)?;
-        if let Err(rejection) = check_conditions(put.conditions.as_ref(), current.as_ref()) {
-            return Ok(Err(rejection));
-        }
+        check_conditions(put.conditions.as_ref(), current.as_ref())?;
         if let Some(id) = self.missing_lease(put) {
-            return Ok(Err(CommandError::LeaseNotFound { id }));
+            return Err(CommandError::LeaseNotFound { id }.into());
         }
         if (put.keep_value || put.keep_lease) && current.is_none() {
-            return Ok(Err(CommandError::NotFound));
+            return Err(CommandError::NotFound.into());
         }
         let prev = self.load_if(put.want_prev, current.as_ref())?;
         let lease = self.put_key(put, current.as_ref())?;
-        Ok(Ok(Success::Put(PutResult {
+        Ok(Success::Put(PutResult {
             created: current.is_none(),
             prev,
             lease,
-        })))
+        }))
     }
 
     /// Returns the lease that a put requests if it cannot be attached.
@@ -449,31 +427,27 @@ impl<'a> Batch<'a> {
         Ok(lease)
     }
 
-    fn delete(&mut self, delete: &Delete) -> Result<Result<Success, CommandError>, StateError> {
+    fn delete(&mut self, delete: &Delete) -> Result<Success, Stop> {
         let current = self.current(&delete.key)?;
-        if let Err(rejection) = check_conditions(delete.conditions.as_ref(), current.as_ref()) {
-            return Ok(Err(rejection));
-        }
-        let Some(current) = current else {
-            return Ok(Err(CommandError::NotFound));
-        };
+        check_conditions(delete.conditions.as_ref(), current.as_ref())?;
+        let current = current.ok_or(CommandError::NotFound)?;
         let prev = self.load_if(delete.want_prev, Some(&current))?;
         self.delete_key(&delete.key, &current.version);
-        Ok(Ok(Success::Delete(DeleteResult { prev })))
+        Ok(Success::Delete(DeleteResult { prev }))
     }
 
-    fn delete_range(&mut self, delete: &DeleteRange) -> Result<Result<Success, CommandError>, StateError> {
+    fn delete_range(&mut self, delete: &DeleteRange) -> Result<Success, Stop> {
         if delete.max_keys != 0 {
             let (keys, max) = (self.keys().count(&delete.span)?, delete.max_keys);
             if keys > max {
-                return Ok(Err(CommandError::RangeTooLarge { keys, max }));
+                return Err(CommandError::RangeTooLarge { keys, max }.into());
             }
         }
         let keys = self.keys().list(&delete.span, false, usize::MAX)?;
         if delete.want_prev && delete.max_response_bytes != 0 {
             let max = delete.max_response_bytes;
             if keys.iter().map(|(key, current)| response_size(key, &current.version)).sum::<u64>() > max {
-                return Ok(Err(CommandError::ResponseTooLarge { max }));
+                return Err(CommandError::ResponseTooLarge { max }.into());
             }
         }
         let prev = self.load_all_if(delete.want_prev, &keys)?;
@@ -483,10 +457,10 @@ impl<'a> Batch<'a> {
             }
             self.delete_key(key, &current.version);
         }
-        Ok(Ok(Success::DeleteRange(DeleteRangeResult {
+        Ok(Success::DeleteRange(DeleteRangeResult {
             deleted: keys.len() as u64,
             prev,
-        })))
+        }))
     }
 
     fn new_lease(&mut self, ttl_ms: u64, is_owned: bool) -> u64 {
@@ -516,9 +490,9 @@ impl<'a> Batch<'a> {
     }
 
     /// Deletes a revoked or expired lease and its keys in one revision.
-    fn lease_end(&mut self, id: u64) -> Result<Result<Success, CommandError>, StateError> {
+    fn lease_end(&mut self, id: u64) -> Result<Success, Stop> {
         if self.core.leases.get(id).is_none() {
-            return Ok(Err(CommandError::LeaseNotFound { id }));
+            return Err(CommandError::LeaseNotFound { id }.into());
         }
         let keys = self.core.leases.keys(id);
         for key in &keys {
@@ -527,9 +501,9 @@ impl<'a> Batch<'a> {
             self.delete_key(key, &current.version);
         }
         self.core.leases.remove(id);
-        Ok(Ok(Success::LeaseRevoke {
+        Ok(Success::LeaseRevoke {
             deleted: keys.len() as u64,
-        }))
+        })
     }
 }
 

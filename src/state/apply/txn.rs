@@ -8,16 +8,12 @@ use crate::state::mvcc::keyspace::Keyspace;
 use crate::state::mvcc::txn::{self, Bounds, Path, Step, Stop};
 
 impl Batch<'_> {
-    pub(super) fn txn(&mut self, txn: &Txn) -> Result<Result<Success, CommandError>, StateError> {
-        let path = match self.plan_txn(txn) {
-            Ok(path) => path,
-            Err(Stop::Refused(rejection)) => return Ok(Err(rejection)),
-            Err(Stop::Failed(error)) => return Err(error),
-        };
-        Ok(Ok(Success::Txn(TxnResult {
+    pub(super) fn txn(&mut self, txn: &Txn) -> Result<Success, Stop> {
+        let path = self.plan_txn(txn)?;
+        Ok(Success::Txn(TxnResult {
             succeeded: path.succeeded,
             responses: self.run(&path)?,
-        })))
+        }))
     }
 
     /// Evaluates the comparisons and validates the selected operations.
@@ -73,11 +69,10 @@ impl Batch<'_> {
             }))
         };
         let result = match &command.body {
-            Some(Body::Txn(txn)) if revision >= compacted_revision => self.keys().at(Some(revision), |keys| match read(keys, txn) {
-                Ok(success) => Ok(Ok(success)),
-                Err(Stop::Refused(_)) => Ok(Err(CommandError::AlreadyApplied)),
-                Err(Stop::Failed(error)) => Err(error),
-            })?,
+            Some(Body::Txn(txn)) if revision >= compacted_revision => {
+                let result = self.keys().at(Some(revision), |keys| Stop::split(read(keys, txn)))?;
+                result.or(Err(CommandError::AlreadyApplied))
+            }
             _ => Err(CommandError::AlreadyApplied),
         };
         Ok(CommandResult {

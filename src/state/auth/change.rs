@@ -58,11 +58,7 @@ impl Auth {
     }
 
     fn run(&mut self, command: &AuthCommand, at: Moment) -> Result<AuthDone, AuthError> {
-        let nothing = AuthDone {
-            revision: 0,
-            created: false,
-            token: 0,
-        };
+        let nothing = AuthDone::default();
         let done = |()| nothing;
         match &command.change {
             Some(AuthChange::Enable(enabled)) => {
@@ -410,13 +406,7 @@ impl Auth {
         if at.revision != 1 || self.meta != super::AuthMeta::default() {
             return Err(AuthError::Invalid("the cluster already contains keys or users"));
         }
-        let root = PutUser {
-            name: BuiltIn::Root.name().to_owned(),
-            roles: Some(crate::state::log::auth_command::RoleNames {
-                names: vec![BuiltIn::Root.name().to_owned()],
-            }),
-            ..PutUser::default()
-        };
+        let root = PutUser::root();
         self.put_user(&root)?;
         self.meta.enabled = true;
         let create = CreateToken {

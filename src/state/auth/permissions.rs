@@ -18,20 +18,12 @@ pub(super) struct PermissionSet {
 
 impl PermissionSet {
     pub(super) fn of<'a>(permissions: impl Iterator<Item = &'a Permission>) -> PermissionSet {
-        let (mut read, mut write) = (Vec::new(), Vec::new());
-        for permission in permissions {
-            match permission.access() {
-                PermissionType::Read => read.push(&permission.span),
-                PermissionType::Write => write.push(&permission.span),
-                PermissionType::ReadWrite => {
-                    read.push(&permission.span);
-                    write.push(&permission.span);
-                }
-            }
-        }
+        let permissions = Vec::from_iter(permissions);
+        let without = |excluded| permissions.iter().filter(move |permission| permission.access() != excluded);
+        let union = |excluded| Ranges::union(without(excluded).map(|permission| &permission.span).collect());
         PermissionSet {
-            read: Ranges::union(read),
-            write: Ranges::union(write),
+            read: union(PermissionType::Write),
+            write: union(PermissionType::Read),
         }
     }
 
@@ -68,29 +60,22 @@ pub(in crate::state) enum Reach<'a> {
 
 /// Sorted ranges that neither overlap nor touch. A covered key range therefore lies within a single range.
 #[derive(Debug, Clone, Default, PartialEq)]
-struct Ranges(Vec<Range>);
-
-/// A half-open range. `end` is `None` if unbounded.
-#[derive(Debug, Clone, PartialEq)]
-struct Range {
-    start: Bytes,
-    end: Option<Bytes>,
-}
+struct Ranges(Vec<KeySpan>);
 
 impl Ranges {
     fn union(mut spans: Vec<&KeySpan>) -> Ranges {
         spans.retain(|span| span.end.as_ref().is_none_or(|end| &end[..] > begin(&span.start)));
         spans.sort_unstable_by_key(|span| begin(&span.start));
-        let mut ranges: Vec<Range> = Vec::new();
+        let mut ranges: Vec<KeySpan> = Vec::new();
         for span in spans {
             match ranges.last_mut() {
-                Some(Range { end: None, .. }) => break,
-                Some(Range { end: Some(end), .. }) if begin(&span.start) <= &end[..] => {
+                Some(KeySpan { end: None, .. }) => break,
+                Some(KeySpan { end: Some(end), .. }) if begin(&span.start) <= &end[..] => {
                     if span.end.as_ref().is_none_or(|further| further > end) {
                         ranges.last_mut().into_iter().for_each(|last| last.end.clone_from(&span.end));
                     }
                 }
-                Some(_) | None => ranges.push(Range {
+                Some(_) | None => ranges.push(KeySpan {
                     start: Bytes::copy_from_slice(begin(&span.start)),
                     end: span.end.clone(),
                 }),

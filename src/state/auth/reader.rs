@@ -65,21 +65,6 @@ pub struct KnownPassword {
 }
 
 impl StateReader {
-    /// Returns whether authentication is enabled. Costs one relaxed load.
-    pub fn is_auth_enabled(&self) -> bool {
-        self.shared.is_auth_enabled()
-    }
-
-    /// Waits until authentication is enabled.
-    pub async fn wait_auth_enabled(&self) {
-        self.shared.wait_auth_enabled().await;
-    }
-
-    /// Returns a value that changes with users, roles and tokens. Costs one relaxed load.
-    pub fn auth_stamp(&self) -> u64 {
-        self.shared.auth_stamp()
-    }
-
     /// Returns whether authentication is enabled, and the auth revision.
     pub fn auth(&self) -> (bool, u64) {
         self.shared
@@ -214,11 +199,8 @@ impl StateReader {
             user,
             ..CallerId::default()
         });
-        let local = CallerId {
-            is_local: true,
-            ..CallerId::default()
-        };
-        let mut keys = users.chain([local]).map(|owner| own_key(key, Some(owner)).into_owned());
+        let owners = users.chain([CallerId::local()]);
+        let mut keys = owners.map(|owner| own_key(key, Some(owner)).into_owned());
         let is_answered = |key: &String| {
             let record = self.shared.store.get(Table::Idempotency, key.as_bytes());
             record.is_ok_and(|record| record.is_some_and(|record| is_answer_to(fingerprint, &record)))

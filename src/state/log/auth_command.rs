@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::command::{Conditions, KeySpan};
+use super::needs::BuiltIn;
 
 /// The caller of a command. Uses IDs, because a name may belong to a different user when the command is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
@@ -19,6 +20,13 @@ pub struct CallerId {
 }
 
 impl CallerId {
+    /// Returns the caller that uses the admin token from the data directory.
+    pub fn local() -> CallerId {
+        CallerId {
+            is_local: true,
+            ..CallerId::default()
+        }
+    }
     /// Returns whether a client certificate authenticated the user. Requires feature level 3.
     pub fn is_certificate(&self) -> bool {
         self.user != 0 && self.token == 0
@@ -208,4 +216,16 @@ pub enum PermissionType {
     Write = 1,
     /// Both.
     ReadWrite = 2,
+}
+
+impl PutUser {
+    /// Returns the command that gives the user `root` the role `root`.
+    pub fn root() -> PutUser {
+        let name = BuiltIn::Root.name().to_owned();
+        PutUser {
+            roles: Some(RoleNames { names: vec![name.clone()] }),
+            name,
+            ..PutUser::default()
+        }
+    }
 }

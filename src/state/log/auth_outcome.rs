@@ -7,7 +7,7 @@ use super::command::KeySpan;
 use super::needs::{BuiltIn, End, Need, Span};
 
 /// The result of a change to users, roles or tokens.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AuthDone {
     /// The auth revision after the change.
     pub revision: u64,

@@ -7,7 +7,7 @@
 use std::ops::{Bound, ControlFlow};
 
 use super::key::{ROW_KEY_LEN, descending, escaped, last_of, row_key, split_row_key};
-use super::kv::version_of;
+use super::kv::{break_if, version_of};
 use super::row::Row;
 use super::rows::corrupt_row;
 use crate::state::error::StateError;
@@ -107,11 +107,7 @@ impl Cursor {
                 key: row.key.to_vec(),
                 is_first: row.version == 1 && !row.is_tombstone,
             });
-            Ok(if candidates.len() >= budget {
-                ControlFlow::Break(())
-            } else {
-                ControlFlow::Continue(())
-            })
+            Ok(break_if(candidates.len() >= budget))
         })?;
         Ok(candidates)
     }

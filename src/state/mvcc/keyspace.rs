@@ -84,6 +84,15 @@ impl<'a> Keyspace<'a> {
         key_value(current.version.revision, &share(self.row(current)?))
     }
 
+    /// Loads the keys, without their values if `keys_only` is set.
+    pub(in crate::state) fn load_all(&self, keys: Vec<(Bytes, Current)>, keys_only: bool) -> Result<Vec<KeyValue>, StateError> {
+        let load = |(key, current): (Bytes, Current)| match keys_only {
+            true => Ok(current.version.without_value(key)),
+            false => self.load(&current),
+        };
+        keys.into_iter().map(load).collect()
+    }
+
     fn row(&self, current: &Current) -> Result<Arc<[u8]>, StateError> {
         match &current.row {
             Some(row) => Ok(row.clone()),

@@ -80,13 +80,8 @@ pub(in crate::state) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending
         at,
         is_descending,
         wants_dead: counts.is_none(),
-        dead_records: 0,
-        user: Vec::new(),
-        run: 0,
         is_decided: true,
-        candidate: None,
-        resume: Resume::Done,
-        error: None,
+        ..Walk::default()
     };
     while !span.is_empty() {
         let mut seen = 0;
@@ -151,8 +146,10 @@ pub(in crate::state) fn walk(index: AsOf<'_>, mut span: IndexSpan, is_descending
 }
 
 /// Continuation after a store scan.
+#[derive(Default)]
 enum Resume {
     /// The span is finished.
+    #[default]
     Done,
     /// The visitor stopped the scan.
     Stopped,
@@ -164,6 +161,7 @@ enum Resume {
     Resolve,
 }
 
+#[derive(Default)]
 struct Walk {
     at: u64,
     is_descending: bool,
@@ -254,11 +252,7 @@ pub(in crate::state) fn list(index: AsOf<'_>, span: IndexSpan, is_descending: bo
             Some(key) => hits.push(Hit { key, version }),
             None => is_corrupted = true,
         }
-        if is_corrupted || hits.len() >= limit {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
+        break_if(is_corrupted || hits.len() >= limit)
     })?;
     if is_corrupted { Err(corrupt_index()) } else { Ok(hits) }
 }
@@ -268,11 +262,16 @@ pub(in crate::state) fn count_within(index: AsOf<'_>, span: IndexSpan, max: u64)
     let mut keys = 0;
     walk(index, span, false, &mut |_, _| {
         keys += 1;
-        if keys > max {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
+        break_if(keys > max)
     })?;
     Ok(keys)
+}
+
+/// Ends a scan if `is_done` is set.
+pub(in crate::state) fn break_if(is_done: bool) -> ControlFlow<()> {
+    if is_done {
+        ControlFlow::Break(())
+    } else {
+        ControlFlow::Continue(())
+    }
 }

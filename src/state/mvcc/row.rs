@@ -36,7 +36,7 @@ pub(in crate::state) struct Origin<'a> {
 }
 
 /// Metadata of one version of a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::state) struct Version {
     pub(in crate::state) revision: u64,
     pub(in crate::state) position: u32,
@@ -54,12 +54,8 @@ impl Version {
         Version {
             revision,
             position,
-            create_revision: 0,
-            version: 0,
-            lease: 0,
-            value_len: 0,
-            value_digest: 0,
             is_tombstone: true,
+            ..Version::default()
         }
     }
 

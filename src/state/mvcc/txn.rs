@@ -22,15 +22,26 @@ pub(in crate::state) enum Stop {
     Failed(StateError),
 }
 
+impl From<StateError> for Stop {
+    fn from(error: StateError) -> Stop {
+        Stop::Failed(error)
+    }
+}
+
 impl From<CommandError> for Stop {
     fn from(rejection: CommandError) -> Stop {
         Stop::Refused(rejection)
     }
 }
 
-impl From<StateError> for Stop {
-    fn from(error: StateError) -> Stop {
-        Stop::Failed(error)
+impl Stop {
+    /// Separates a failure of the store, which is the outer error, from the result of a command.
+    pub(in crate::state) fn split<T>(result: Result<T, Stop>) -> Result<Result<T, CommandError>, StateError> {
+        match result {
+            Ok(success) => Ok(Ok(success)),
+            Err(Stop::Refused(rejection)) => Ok(Err(rejection)),
+            Err(Stop::Failed(error)) => Err(error),
+        }
     }
 }
 
@@ -262,15 +273,8 @@ pub(in crate::state) fn get(keys: Keyspace<'_>, get: &TxnGet) -> Result<TxnRespo
             });
         }
         let chosen = keys.choose(&get.span, &choice(get))?;
-        let key_value = |(key, current): &(bytes::Bytes, Current)| {
-            if get.keys_only {
-                Ok(current.version.without_value(key.clone()))
-            } else {
-                keys.load(current)
-            }
-        };
         Ok(TxnResponse::Get {
-            kvs: chosen.keys.iter().map(key_value).collect::<Result<_, _>>()?,
+            kvs: keys.load_all(chosen.keys, get.keys_only)?,
             count: chosen.count,
             more: chosen.more,
         })

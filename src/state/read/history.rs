@@ -99,10 +99,8 @@ impl StateReader {
 
     fn changes_of(&self, rows: Rows, query: &HistoryQuery) -> Result<Vec<PastChange>, StateError> {
         let filter = WatchFilter {
-            span: query.span.clone(),
-            puts: true,
-            deletes: true,
             want_prev: query.want_prev,
+            ..WatchFilter::of(query.span.clone())
         };
         let mut changes = Vec::with_capacity(rows.len());
         for (revision, rows) in rows {
@@ -135,10 +133,7 @@ impl StateReader {
                 }
                 versions.push(version);
             }
-            Ok(match version.revision <= kept.pin.revision {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
-            })
+            Ok(kv::break_if(version.revision <= kept.pin.revision))
         })?;
         let (mut rows, mut bytes) = (Rows::new(), 0);
         for version in versions {

@@ -1,13 +1,11 @@
 //! Range reads and read-only transactions.
 
-use bytes::Bytes;
-
 use super::reader::StateReader;
 use crate::state::error::{ReadError, StateError};
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy, Txn};
 use crate::state::log::outcome::{CommandError, KeyValue, Success, TxnResult};
 use crate::state::mvcc::key::IndexSpan;
-use crate::state::mvcc::keyspace::{Changed, Choice, Current, Keyspace};
+use crate::state::mvcc::keyspace::{Changed, Choice, Keyspace};
 use crate::state::mvcc::kv::{self, Hit};
 use crate::state::mvcc::row::{Version, key_value, missing_row, share};
 use crate::state::mvcc::txn::{self, Bounds, Stop};
@@ -56,6 +54,22 @@ impl RangeQuery {
             filter: None,
         }
     }
+
+    /// Truncates a page to `max_bytes` and returns whether it dropped keys. The first key is always kept.
+    fn cut<T>(&self, page: &mut Vec<T>, size: impl Fn(&T) -> u64) -> bool {
+        if self.keys_only {
+            return false;
+        }
+        let mut bytes = 0u64;
+        let fits = |(n, key): &(usize, &T)| {
+            bytes = bytes.saturating_add(size(key));
+            *n == 0 || bytes <= self.max_bytes as u64
+        };
+        let fitting = page.iter().enumerate().take_while(fits).count();
+        let is_cut = fitting < page.len();
+        page.truncate(fitting);
+        is_cut
+    }
 }
 
 /// Result of a [`RangeQuery`].
@@ -99,14 +113,7 @@ impl StateReader {
         let mut hits = kv::list(self.index(at), page_span, query.descending, query.limit.saturating_add(1))?;
         let mut more = hits.len() > query.limit;
         hits.truncate(query.limit);
-        let sizes = hits.iter().map(|hit| hit.key.len() as u64 + hit.version.value_len);
-        let fitting = if query.keys_only {
-            hits.len()
-        } else {
-            fitting(sizes, query.max_bytes)
-        };
-        let is_cut = fitting < hits.len();
-        hits.truncate(fitting);
+        let is_cut = query.cut(&mut hits, |hit| hit.key.len() as u64 + hit.version.value_len);
         more |= is_cut;
         let kvs = self.load(hits, query.keys_only)?;
         let count = if query.with_count && (more || query.after.is_some()) {
@@ -139,27 +146,10 @@ impl StateReader {
             limit: query.limit,
         };
         let mut chosen = keys.choose(&query.span, &choice)?;
-        let sizes = chosen
-            .keys
-            .iter()
-            .map(|(key, current)| key.len() as u64 + current.version.value_len);
-        let fitting = if query.keys_only {
-            chosen.keys.len()
-        } else {
-            fitting(sizes, query.max_bytes)
-        };
-        let is_cut = fitting < chosen.keys.len();
-        chosen.keys.truncate(fitting);
-        let load = |(key, current): (Bytes, Current)| {
-            if query.keys_only {
-                Ok(current.version.without_value(key))
-            } else {
-                keys.load(&current)
-            }
-        };
+        let is_cut = query.cut(&mut chosen.keys, |(key, current)| key.len() as u64 + current.version.value_len);
         Ok(RangePage {
             revision: at,
-            kvs: chosen.keys.into_iter().map(load).collect::<Result<_, StateError>>()?,
+            kvs: keys.load_all(chosen.keys, query.keys_only)?,
             count: chosen.count,
             more: chosen.more || is_cut,
             is_cut,
@@ -171,11 +161,7 @@ impl StateReader {
         let pin = self.pin(None)?;
         let result = self.read_txn_at(txn, pin.revision);
         pin.check()?;
-        match result {
-            Ok(success) => Ok((pin.revision, Ok(success))),
-            Err(Stop::Refused(rejection)) => Ok((pin.revision, Err(rejection))),
-            Err(Stop::Failed(error)) => Err(error.into()),
-        }
+        Ok((pin.revision, Stop::split(result)?))
     }
 
     fn read_txn_at(&self, txn: &Txn, at: u64) -> Result<Success, Stop> {
@@ -221,14 +207,4 @@ impl StateReader {
             events: &[],
         }
     }
-}
-
-/// Returns how many leading items fit into `max_bytes`. The first item always fits.
-fn fitting(sizes: impl Iterator<Item = u64>, max_bytes: usize) -> usize {
-    let mut bytes = 0u64;
-    let fits = |(n, size): &(usize, u64)| {
-        bytes = bytes.saturating_add(*size);
-        *n == 0 || bytes <= max_bytes as u64
-    };
-    sizes.enumerate().take_while(fits).count()
 }

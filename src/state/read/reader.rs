@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 pub use super::range::{RangePage, RangeQuery};
 pub use crate::state::error::ReadError;
@@ -69,7 +70,28 @@ impl StateReader {
 
     /// Index of the last applied entry: an atomic load.
     pub fn applied_index(&self) -> u64 {
-        self.shared.applied_index()
+        self.shared.applied_index.load(Ordering::Acquire)
+    }
+
+    /// Returns whether authentication is enabled. Costs one relaxed load.
+    pub fn is_auth_enabled(&self) -> bool {
+        self.shared.is_auth_enabled.load(Ordering::Relaxed)
+    }
+
+    /// Changes with users, roles and tokens. If it is equal before and after a read, the authorization is still valid.
+    pub fn auth_stamp(&self) -> u64 {
+        self.shared.auth_stamp.load(Ordering::Relaxed)
+    }
+
+    /// Waits until authentication is enabled.
+    pub async fn wait_auth_enabled(&self) {
+        // The sender lives as long as this reader.
+        let _ = self.shared.users.subscribe().wait_for(|is_enabled| *is_enabled).await;
+    }
+
+    /// Waits until local garbage collection has reached `revision`.
+    pub async fn wait_collected(&self, revision: u64) {
+        let _ = self.shared.collected.subscribe().wait_for(|known| *known >= revision).await;
     }
 
     /// Returns once the applied index is at least `index`.
@@ -183,6 +205,22 @@ impl StateReader {
     /// Returns all members, ordered by ID.
     pub fn members(&self) -> Vec<MemberRecord> {
         self.shared.with(|published| published.members.present.values().cloned().collect())
+    }
+
+    /// Returns the record of a current member.
+    pub fn member(&self, id: u64) -> Option<MemberRecord> {
+        self.shared.with(|published| published.members.present.get(&id).cloned())
+    }
+
+    /// Waits until a condition on the state holds. It is checked again after each applied batch.
+    pub async fn wait_until(&self, holds: impl Fn() -> bool) {
+        loop {
+            let next = self.applied_index() + 1;
+            if holds() {
+                return;
+            }
+            self.wait_applied(next).await;
+        }
     }
 
     /// Returns the newest boot ID seen in each member's proposals.
@@ -314,10 +352,5 @@ impl StateReader {
     /// Like [`watch`](Self::watch), but accepts a future revision and delivers no events until then.
     pub fn watch_ahead(&self, filter: WatchFilter, after_revision: u64) -> Result<Watcher, ReadError> {
         Watcher::open(self.shared.clone(), filter, after_revision)
-    }
-
-    /// Waits until local garbage collection has reached `revision`.
-    pub async fn wait_collected(&self, revision: u64) {
-        self.shared.wait_collected(revision).await;
     }
 }

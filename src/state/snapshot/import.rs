@@ -166,11 +166,7 @@ impl StateImport {
     /// The entry is corrupted.
     pub fn index_record(entry: &[u8]) -> Result<Record, StateError> {
         let (key, value) = split(entry).ok_or_else(undecodable)?;
-        Ok(Record {
-            table: Table::Index,
-            key: key.to_vec(),
-            value: value.into(),
-        })
+        Ok(Record::new(Table::Index, key, value))
     }
 
     /// Returns the first state of a cluster at `revision`, without the index and the history.
@@ -201,11 +197,7 @@ impl RowEncoder {
         let value: &[u8] = if entry.is_deletion { &[] } else { &entry.kv.value };
         let version = Version { lease, ..version(entry) };
         version.encode_row(&entry.kv.key, value, self.dead_bytes, Origin::default(), &mut self.row);
-        Some(Record {
-            table: Table::Revision,
-            key: key.to_vec(),
-            value: self.row[..].into(),
-        })
+        Some(Record::new(Table::Revision, &key, &self.row[..]))
     }
 }
 

@@ -38,6 +38,13 @@ pub struct Record {
     pub value: Arc<[u8]>,
 }
 
+impl Record {
+    pub(super) fn new(table: Table, key: &[u8], value: impl Into<Arc<[u8]>>) -> Record {
+        let (key, value) = (key.to_vec(), value.into());
+        Record { table, key, value }
+    }
+}
+
 impl From<Vec<Record>> for WriteBatch {
     fn from(records: Vec<Record>) -> Self {
         let ops = records
@@ -64,7 +71,8 @@ pub struct SnapshotView {
     core: Core,
     shared: Arc<StateShared>,
     pin: Pin,
-    stage: Stage,
+    /// The tables that are not completely read.
+    tables: &'static [Table],
     /// Key of the last record scanned in the current stage.
     after: Option<Vec<u8>>,
     /// Whether the scan has reached the current key's version at the compacted revision.
@@ -73,36 +81,18 @@ pub struct SnapshotView {
     rows_due: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    Meta,
-    Session,
-    Lease,
-    LeaseKey,
-    Idempotency,
-    Member,
-    Auth,
-    Index,
-    /// The rows that were live at the compacted revision, and the history.
-    Revision,
-    End,
-}
-
-impl Stage {
-    fn next(self) -> Stage {
-        match self {
-            Stage::Meta => Stage::Session,
-            Stage::Session => Stage::Lease,
-            Stage::Lease => Stage::LeaseKey,
-            Stage::LeaseKey => Stage::Idempotency,
-            Stage::Idempotency => Stage::Member,
-            Stage::Member => Stage::Auth,
-            Stage::Auth => Stage::Index,
-            Stage::Index => Stage::Revision,
-            Stage::Revision | Stage::End => Stage::End,
-        }
-    }
-}
+/// The tables in the order of a snapshot.
+const TABLES: &[Table] = &[
+    Table::Meta,
+    Table::Session,
+    Table::Lease,
+    Table::LeaseKey,
+    Table::Idempotency,
+    Table::Member,
+    Table::Auth,
+    Table::Index,
+    Table::Revision,
+];
 
 impl SnapshotView {
     pub(in crate::state) fn new(core: Core, applied: LogPosition, shared: Arc<StateShared>, pin: Pin) -> SnapshotView {
@@ -115,7 +105,7 @@ impl SnapshotView {
             core,
             shared,
             pin,
-            stage: Stage::Meta,
+            tables: TABLES,
             after: None,
             is_key_done: false,
             rows_due: 0,
@@ -140,7 +130,11 @@ impl SnapshotView {
     /// Like [`fork`](Self::fork), but positioned at the index or at the history.
     pub(super) fn fork_at_keys(&self, with_index: bool) -> SnapshotView {
         SnapshotView {
-            stage: if with_index { Stage::Index } else { Stage::Revision },
+            tables: if with_index {
+                &[Table::Index, Table::Revision]
+            } else {
+                &[Table::Revision]
+            },
             ..self.fork()
         }
     }
@@ -164,24 +158,15 @@ impl SnapshotView {
     fn read_records(&mut self, max_bytes: usize) -> Result<Option<Vec<Record>>, StateError> {
         let mut records = Vec::new();
         let mut bytes = 0;
-        while self.stage != Stage::End && bytes < max_bytes {
+        while let Some((&table, rest)) = self.tables.split_first()
+            && bytes < max_bytes
+        {
             let before = records.len();
-            let has_more = match self.stage {
-                Stage::Meta => self.read_meta(&mut records),
-                Stage::Session | Stage::Lease | Stage::LeaseKey | Stage::Idempotency | Stage::Member | Stage::Auth => {
-                    self.read_small(&mut records)
-                }
-                Stage::Index => self.read_index(&mut records, max_bytes - bytes)?,
-                Stage::Revision => self.read_revisions(&mut records, max_bytes - bytes)?,
-                Stage::End => false,
-            };
-            bytes += records
-                .iter()
-                .skip(before)
-                .map(|record| record.key.len() + record.value.len())
-                .sum::<usize>();
+            let has_more = self.read_table(table, &mut records, max_bytes - bytes)?;
+            let sizes = records[before..].iter().map(|record| record.key.len() + record.value.len());
+            bytes += sizes.sum::<usize>();
             if !has_more {
-                self.stage = self.stage.next();
+                self.tables = rest;
                 self.after = None;
             }
         }
@@ -189,13 +174,7 @@ impl SnapshotView {
     }
 
     fn read_meta(&self, records: &mut Vec<Record>) -> bool {
-        let mut push = |key: &[u8], value: Vec<u8>| {
-            records.push(Record {
-                table: Table::Meta,
-                key: key.to_vec(),
-                value: value.into(),
-            })
-        };
+        let mut push = |key: &[u8], value: Vec<u8>| records.push(Record::new(Table::Meta, key, value));
         push(META_KEY, self.core.meta.encode_to_vec());
         push(SAMPLES_KEY, self.core.samples.encode());
         push(REPORTS_KEY, self.core.reports.encode());
@@ -206,26 +185,28 @@ impl SnapshotView {
         false
     }
 
-    /// One record of a table that is held in memory.
-    fn read_small(&mut self, records: &mut Vec<Record>) -> bool {
+    /// Reads the next records of a table. Returns whether it may have more.
+    fn read_table(&mut self, table: Table, records: &mut Vec<Record>, max_bytes: usize) -> Result<bool, StateError> {
         let after = self.after.as_deref();
         let owned = |record: Option<(Vec<u8>, Vec<u8>)>| record.map(|(key, value)| (key, value.into()));
-        let (table, record) = match self.stage {
-            Stage::Session if mutant!(SnapshotWithoutSessions) => return false,
-            Stage::Lease if mutant!(SnapshotWithoutLeases) => return false,
-            Stage::Idempotency if mutant!(SnapshotWithoutIdempotency) => return false,
-            Stage::Session => (Table::Session, owned(self.core.sessions.record_after(after))),
-            Stage::Lease => (Table::Lease, owned(self.core.leases.record_after(after))),
-            Stage::LeaseKey => (Table::LeaseKey, owned(self.core.leases.key_record_after(after))),
-            Stage::Idempotency => (Table::Idempotency, self.core.idempotency.record_after(after)),
-            Stage::Member => (Table::Member, owned(self.core.members.record_after(after))),
-            Stage::Auth => (Table::Auth, self.core.auth.record_after(after)),
-            Stage::Meta | Stage::Index | Stage::Revision | Stage::End => return false,
+        let record = match table {
+            Table::Meta => return Ok(self.read_meta(records)),
+            Table::Index => return self.read_index(records, max_bytes),
+            Table::Revision => return self.read_revisions(records, max_bytes),
+            Table::Session if mutant!(SnapshotWithoutSessions) => None,
+            Table::Lease if mutant!(SnapshotWithoutLeases) => None,
+            Table::Idempotency if mutant!(SnapshotWithoutIdempotency) => None,
+            Table::Session => owned(self.core.sessions.record_after(after)),
+            Table::Lease => owned(self.core.leases.record_after(after)),
+            Table::LeaseKey => owned(self.core.leases.key_record_after(after)),
+            Table::Idempotency => self.core.idempotency.record_after(after),
+            Table::Member => owned(self.core.members.record_after(after)),
+            Table::Auth => self.core.auth.record_after(after),
         };
-        let Some((key, value)) = record else { return false };
+        let Some((key, value)) = record else { return Ok(false) };
         self.after = Some(key.clone());
         records.push(Record { table, key, value });
-        true
+        Ok(true)
     }
 
     fn lower_bound(after: Option<&[u8]>) -> Bound<&[u8]> {
@@ -258,11 +239,7 @@ impl SnapshotView {
             let version = Version::decode_index(made, record).ok_or_else(corrupt_index)?;
             is_key_done = made <= compacted;
             if made >= oldest_changes || !version.is_tombstone {
-                records.push(Record {
-                    table: Table::Index,
-                    key: key.to_vec(),
-                    value: record.into(),
-                });
+                records.push(Record::new(Table::Index, key, record));
                 bytes += key.len() + record.len();
             }
             rows_due += u64::from(made < oldest_changes && !version.is_tombstone);
@@ -276,24 +253,16 @@ impl SnapshotView {
     fn read_revisions(&mut self, records: &mut Vec<Record>, max_bytes: usize) -> Result<bool, StateError> {
         let end = row_key(self.revision, u32::MAX);
         let (mut rows, mut bytes, mut has_more) = (Vec::new(), 0, false);
-        self.shared.store.scan(
-            Table::Revision,
-            (Self::lower_bound(self.after.as_deref()), Bound::Included(&end)),
-            Order::Asc,
-            &mut |key, record| {
-                if rows.len() >= STEP || bytes >= max_bytes {
-                    has_more = true;
-                    return ControlFlow::Break(());
-                }
-                bytes += key.len() + record.len();
-                rows.push(Record {
-                    table: Table::Revision,
-                    key: key.to_vec(),
-                    value: record.into(),
-                });
-                ControlFlow::Continue(())
-            },
-        )?;
+        let range = (Self::lower_bound(self.after.as_deref()), Bound::Included(&end[..]));
+        self.shared.store.scan(Table::Revision, range, Order::Asc, &mut |key, record| {
+            if rows.len() >= STEP || bytes >= max_bytes {
+                has_more = true;
+                return ControlFlow::Break(());
+            }
+            bytes += key.len() + record.len();
+            rows.push(Record::new(Table::Revision, key, record));
+            ControlFlow::Continue(())
+        })?;
         if let Some(last) = rows.last() {
             self.after = Some(last.key.clone());
         }

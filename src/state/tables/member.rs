@@ -30,8 +30,10 @@ pub(in crate::state) struct Members {
     dirty: BTreeSet<u64>,
 }
 
-fn conflict(code: ConflictCode, detail: String) -> CommandError {
-    CommandError::Conflict { code, detail }
+/// Rejects a membership change.
+pub(in crate::state) fn conflict(code: ConflictCode, detail: impl Into<String>) -> Result<(), CommandError> {
+    let detail = detail.into();
+    Err(CommandError::Conflict { code, detail })
 }
 
 impl Members {
@@ -122,7 +124,7 @@ impl Members {
                     "member {} is bound to another data directory; remove it and join under a new id",
                     update.id
                 );
-                return Err(conflict(ConflictCode::MemberIdUsed, detail));
+                return conflict(ConflictCode::MemberIdUsed, detail);
             }
             member.incarnation = incarnation;
         }
@@ -151,10 +153,10 @@ impl Members {
 
     fn check_peer_url(&self, id: u64, peer_url: &str) -> Result<(), CommandError> {
         match self.present.values().find(|other| other.id != id && other.peer_url == peer_url) {
-            Some(other) => Err(conflict(
+            Some(other) => conflict(
                 ConflictCode::MemberExists,
                 format!("member {} has the address {peer_url} already", other.id),
-            )),
+            ),
             None => Ok(()),
         }
     }
@@ -168,10 +170,7 @@ impl Members {
     ) -> Result<(), CommandError> {
         let conf = &meta.conf;
         if conf.is_joint() {
-            return Err(conflict(
-                ConflictCode::ChangeInProgress,
-                "another membership change is in progress".into(),
-            ));
+            return conflict(ConflictCode::ChangeInProgress, "another membership change is in progress");
         }
         for member in &change.add {
             self.check_add(member)?;
@@ -185,40 +184,37 @@ impl Members {
                 return Err(CommandError::MemberNotFound { id: *id });
             }
             if !conf.learners.contains(id) {
-                return Err(conflict(ConflictCode::NotALearner, format!("member {id} is not a learner")));
+                return conflict(ConflictCode::NotALearner, format!("member {id} is not a learner"));
             }
         }
-        for id in &change.remove {
-            if !self.present.contains_key(id) {
-                return Err(CommandError::MemberNotFound { id: *id });
-            }
-        }
-        if change.replaces != 0 && !self.present.contains_key(&change.replaces) {
-            return Err(CommandError::MemberNotFound { id: change.replaces });
+        let mut leaving = change
+            .remove
+            .iter()
+            .copied()
+            .chain((change.replaces != 0).then_some(change.replaces));
+        if let Some(id) = leaving.find(|id| !self.present.contains_key(id)) {
+            return Err(CommandError::MemberNotFound { id });
         }
         check_agreement(raft_change, change)?;
         let keeps_a_voter = conf.voters.iter().any(|id| !change.remove.contains(id)) || !change.promote.is_empty();
         if !keeps_a_voter {
-            return Err(conflict(
-                ConflictCode::UnsafeChange,
-                "the cluster would be left without a voter".into(),
-            ));
+            return conflict(ConflictCode::UnsafeChange, "the cluster would be left without a voter");
         }
         Ok(())
     }
 
     fn check_add(&self, member: &MemberRecord) -> Result<(), CommandError> {
         if member.id == 0 {
-            return Err(conflict(ConflictCode::UnsafeChange, "0 is not a valid member ID".into()));
+            return conflict(ConflictCode::UnsafeChange, "0 is not a valid member ID");
         }
         if self.removed.contains(&member.id) {
-            return Err(conflict(
+            return conflict(
                 ConflictCode::MemberIdUsed,
                 format!("id {} was removed once and is never used again", member.id),
-            ));
+            );
         }
         if self.present.contains_key(&member.id) {
-            return Err(conflict(ConflictCode::MemberExists, format!("member {} exists already", member.id)));
+            return conflict(ConflictCode::MemberExists, format!("member {} exists already", member.id));
         }
         Ok(())
     }
@@ -269,19 +265,14 @@ fn record_key(kind: u8, id: u64) -> Vec<u8> {
 
 /// Checks that the Raft change and the membership change are equivalent and name each ID once.
 fn check_agreement(raft_change: &ConfChangeV2, change: &MembershipChange) -> Result<(), CommandError> {
-    let ids_of = |kind| {
-        let changes = raft_change.get_changes().iter();
-        let mut ids: Vec<u64> = changes
-            .filter(|single| single.get_change_type() == kind)
-            .map(|single| single.node_id)
-            .collect();
-        ids.sort_unstable();
-        ids
-    };
     let sorted = |ids: &mut dyn Iterator<Item = u64>| {
         let mut ids: Vec<u64> = ids.collect();
         ids.sort_unstable();
         ids
+    };
+    let ids_of = |kind| {
+        let changes = raft_change.get_changes().iter().filter(|single| single.get_change_type() == kind);
+        sorted(&mut changes.map(|single| single.node_id))
     };
     let entering = sorted(&mut change.add.iter().map(|member| member.id));
     let promoted = sorted(&mut change.promote.iter().copied());
@@ -293,7 +284,7 @@ fn check_agreement(raft_change: &ConfChangeV2, change: &MembershipChange) -> Res
     let is_unique = all.len() == entering.len() + promoted.len() + removed.len();
     let urls: BTreeSet<&str> = change.add.iter().map(|member| member.peer_url.as_str()).collect();
     if !is_same || !is_unique || all.is_empty() || urls.len() != change.add.len() {
-        return Err(conflict(ConflictCode::UnsafeChange, "the change contradicts itself".into()));
+        return conflict(ConflictCode::UnsafeChange, "the change contradicts itself");
     }
     Ok(())
 }

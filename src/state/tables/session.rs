@@ -22,7 +22,7 @@ use crate::store::{KvStore, Table, WriteBatch};
 const BLOCK: u64 = 256;
 
 /// Compact encoding of a result.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 #[repr(u8)]
 enum Code {
     /// Applied, but the result is not kept.
@@ -39,19 +39,6 @@ enum Code {
 }
 
 impl Code {
-    fn from_byte(byte: u8) -> Code {
-        match byte {
-            1 => Code::Created,
-            2 => Code::Replaced,
-            3 => Code::Deleted,
-            4 => Code::NotFound,
-            5 => Code::Done,
-            6 => Code::Kept,
-            7 => Code::Read,
-            _ => Code::Unknown,
-        }
-    }
-
     fn of(command: &Command, outcome: &CommandResult) -> Code {
         let wants_prev = match &command.body {
             Some(Body::Put(put)) => put.want_prev,
@@ -134,15 +121,9 @@ impl Block {
                 let outcome = record.and_then(OutcomeRecord::into_outcome);
                 outcome.map_or(Err(CommandError::AlreadyApplied), |outcome| outcome.result)
             }
-            Code::Created => Ok(Success::Put(PutResult {
-                created: true,
-                prev: None,
-                lease: 0,
-            })),
-            Code::Replaced => Ok(Success::Put(PutResult {
-                created: false,
-                prev: None,
-                lease: 0,
+            Code::Created | Code::Replaced => Ok(Success::Put(PutResult {
+                created: done.code == Code::Created,
+                ..PutResult::default()
             })),
             Code::Deleted => Ok(Success::Delete(DeleteResult { prev: None })),
             Code::NotFound => Err(CommandError::NotFound),
@@ -326,13 +307,10 @@ impl Sessions {
     fn encode(&self, member: u64, block: Option<u64>) -> Option<Vec<u8>> {
         let session = self.by_member.get(&member)?;
         match block {
-            None => Some(
-                HeaderRecord {
-                    boot: session.boot,
-                    low_water: session.low_water,
-                }
-                .encode_to_vec(),
-            ),
+            None => {
+                let Session { boot, low_water, .. } = *session;
+                Some(HeaderRecord { boot, low_water }.encode_to_vec())
+            }
             Some(block) => session.blocks.get(&block).map(encode_block),
         }
     }
@@ -398,7 +376,7 @@ fn decode_block(mut record: &[u8]) -> Option<Block> {
         previous = previous.wrapping_add(decode_varint(&mut record).ok()?);
         let done = Done {
             offset: *offset,
-            code: Code::from_byte(*code),
+            code: Code::try_from(i32::from(*code)).unwrap_or(Code::Unknown),
             revision: previous,
         };
         if done.code == Code::Kept {

@@ -37,6 +37,7 @@ pub(in crate::state) struct Group {
     pub(in crate::state) state: Mutex<GroupState>,
 }
 
+#[derive(Default)]
 pub(in crate::state) struct GroupState {
     /// `revisions` is complete after this revision.
     pub(in crate::state) base: u64,
@@ -83,6 +84,7 @@ impl Kind {
 }
 
 /// The writer's side of all watches, protected by one briefly held lock.
+#[derive(Default)]
 pub(in crate::state) struct Hub {
     /// The newest appended revision, watched or not.
     head: u64,
@@ -99,17 +101,7 @@ pub(in crate::state) struct Hub {
 
 impl Hub {
     pub(in crate::state) fn new(head: u64) -> Hub {
-        Hub {
-            head,
-            ring: VecDeque::new(),
-            ring_bytes: 0,
-            taken: VecDeque::new(),
-            taken_bytes: 0,
-            singles: BTreeMap::new(),
-            prefixes: BTreeMap::new(),
-            prefix_lengths: BTreeMap::new(),
-            ranges: Vec::new(),
-        }
+        Hub { head, ..Hub::default() }
     }
 
     pub(in crate::state) fn head(&self) -> u64 {
@@ -313,9 +305,7 @@ impl Hub {
 fn new_group(span: &KeySpan, head: u64) -> Arc<Group> {
     let state = GroupState {
         base: head,
-        revisions: VecDeque::new(),
-        watchers: 0,
-        is_touched: false,
+        ..GroupState::default()
     };
     // Copy the bounds, so that they do not keep a request buffer alive.
     let span = KeySpan {

@@ -44,6 +44,15 @@ pub struct WatchFilter {
 }
 
 impl WatchFilter {
+    /// Selects all changes of a key range, without previous values.
+    pub fn of(span: KeySpan) -> WatchFilter {
+        WatchFilter {
+            span,
+            puts: true,
+            deletes: true,
+            want_prev: false,
+        }
+    }
     fn passes(&self, event: &Event) -> bool {
         let is_kind_wanted = match event.kind {
             EventKind::Put => self.puts,
@@ -493,15 +502,11 @@ impl Watcher {
     fn read_revision(&self, revision: u64) -> Result<Shareable, ReadError> {
         let mut rows = Vec::new();
         let span = (row_key(revision, 0), row_key(revision, u32::MAX));
-        self.shared.store.scan(
-            Table::Revision,
-            (Bound::Included(&span.0), Bound::Included(&span.1)),
-            Order::Asc,
-            &mut |_, record| {
-                rows.push(record.into());
-                ControlFlow::Continue(())
-            },
-        )?;
+        let range = (Bound::Included(&span.0[..]), Bound::Included(&span.1[..]));
+        self.shared.store.scan(Table::Revision, range, Order::Asc, &mut |_, record| {
+            rows.push(record.into());
+            ControlFlow::Continue(())
+        })?;
         check_history(&self.shared, revision - 1)?;
         Ok(Shareable::new(revision, rows))
     }

@@ -64,12 +64,8 @@ fn run_load(args: &ClientArgs, name: &str, load: &LoadArgs, reads: u8) -> Result
 
 fn plan(args: &ClientArgs, load: &LoadArgs, reads: u8) -> Result<Plan, CliError> {
     let trust = args.trust()?;
-    let bases = args.endpoints();
-    let token = args.token();
-    let bases = bases
-        .iter()
-        .map(|url| base(url, &trust, token.clone()))
-        .collect::<Result<Vec<_>, _>>()?;
+    let bases = args.endpoints().into_iter().map(|url| base(&url, &trust, args.token()));
+    let bases = bases.collect::<Result<Vec<_>, _>>()?;
     if usize::from(load.key_size) < load.prefix.len() + 1 {
         return Err(CliError::Usage(format!(
             "--key-size {} is too small for the prefix {:?}",
@@ -88,8 +84,8 @@ fn plan(args: &ClientArgs, load: &LoadArgs, reads: u8) -> Result<Plan, CliError>
             Choice::Zipf if load.theta > 0.0 => Distribution::Zipf(Zipf::new(load.keys, load.theta)),
             Choice::Zipf | Choice::Uniform => Distribution::Uniform { keys: load.keys },
         },
-        get_query: if args.serializable() { "?consistency=serializable" } else { "" },
-        timeout: args.timeout().unwrap_or(load::TIMEOUT),
+        get_query: if args.serializable { "?consistency=serializable" } else { "" },
+        timeout: args.timeout.unwrap_or(load::TIMEOUT),
     })
 }
 
@@ -230,7 +226,7 @@ fn conclude(
     ended?;
     match (tally.succeeded, tally.failure()) {
         (0, Some(failure)) => Err(CliError::Failed(format!("no request succeeded ({failure}): check `metcd status`"))),
-        (0, None) => Err(CliError::Failed("all requests timed out: check `metcd status`".to_owned())),
+        (0, None) => Err(CliError::failed("all requests timed out: check `metcd status`")),
         _ => Ok(()),
     }
 }

@@ -33,7 +33,7 @@ impl Kind {
 /// Latencies, in microseconds, and results.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    pub(super) latencies: BTreeMap<Kind, Latencies>,
+    pub(super) latencies: BTreeMap<Kind, Histogram<u64>>,
     /// Connection failures by message.
     results: BTreeMap<String, u64>,
     statuses: BTreeMap<u16, u64>,
@@ -61,10 +61,6 @@ impl Lateness {
         self.most = self.most.max(late);
     }
 }
-
-/// A histogram in microseconds with three significant digits. Saturates at one minute.
-#[derive(Debug, Clone)]
-pub(super) struct Latencies(Histogram<u64>);
 
 const HIGHEST: u64 = 60_000_000;
 const QUANTILES: [(&str, f64); 8] = [
@@ -94,17 +90,6 @@ const COLUMNS: [&str; 13] = [
     "MAX",
 ];
 
-impl Latencies {
-    fn new() -> Option<Latencies> {
-        Histogram::new_with_bounds(1, HIGHEST, 3).ok().map(Latencies)
-    }
-
-    fn record(&mut self, latency: Duration) {
-        self.0
-            .saturating_record(u64::try_from(latency.as_micros()).unwrap_or(HIGHEST).max(1));
-    }
-}
-
 impl Tally {
     /// Records a request. The latency of a failed request is ignored.
     pub(super) fn note(&mut self, kind: Kind, result: Result<u16, String>, ok: bool, latency: Duration) {
@@ -118,7 +103,7 @@ impl Tally {
         }
         self.succeeded += 1;
         if let Some(latencies) = self.latencies_of(kind) {
-            latencies.record(latency);
+            latencies.saturating_record(u64::try_from(latency.as_micros()).unwrap_or(HIGHEST).max(1));
         }
     }
 
@@ -127,10 +112,10 @@ impl Tally {
         self.lateness.get_or_insert_default()
     }
 
-    fn latencies_of(&mut self, kind: Kind) -> Option<&mut Latencies> {
+    fn latencies_of(&mut self, kind: Kind) -> Option<&mut Histogram<u64>> {
         match self.latencies.entry(kind) {
             Entry::Occupied(known) => Some(known.into_mut()),
-            Entry::Vacant(new) => Some(new.insert(Latencies::new()?)),
+            Entry::Vacant(new) => Some(new.insert(Histogram::new_with_bounds(1, HIGHEST, 3).ok()?)),
         }
     }
 
@@ -138,7 +123,7 @@ impl Tally {
         for (&kind, latencies) in &other.latencies {
             if let Some(own) = self.latencies_of(kind) {
                 // Cannot fail, because both histograms have the same bounds.
-                let _ = own.0.add(&latencies.0);
+                let _ = own.add(latencies);
             }
         }
         for (&status, count) in &other.statuses {
@@ -167,7 +152,7 @@ impl Tally {
         let latencies: serde_json::Map<String, Value> = self
             .latencies
             .iter()
-            .map(|(kind, Latencies(histogram))| {
+            .map(|(kind, histogram)| {
                 let mut of_kind = json!({"count": histogram.len(), "per_second": round(histogram.len() as f64 / seconds), "min": histogram.min(), "mean": round(histogram.mean())});
                 for (name, quantile) in QUANTILES {
                     of_kind[name] = histogram.value_at_quantile(quantile).into();
@@ -193,7 +178,7 @@ impl Tally {
     /// Prints a table of latencies and, if there were failures, a table of their causes.
     pub(super) fn print_tables(&self, seconds: f64) -> Result<(), CliError> {
         let mut table = Table::new(&COLUMNS);
-        for (kind, Latencies(histogram)) in &self.latencies {
+        for (kind, histogram) in &self.latencies {
             let quantiles = QUANTILES.map(|(_, quantile)| time(histogram.value_at_quantile(quantile) as f64));
             let counts = [
                 kind.name().to_owned(),
@@ -234,14 +219,11 @@ impl Tally {
 
     pub(super) fn to_text(&self, seconds: f64, bold: impl Fn(&str) -> String) -> String {
         let mut out = format!("{} requests in {seconds:.1} s, {} failed\n", self.succeeded, self.failed);
-        out.push_str(&format!(
-            "{}\n",
-            bold(&format!("{:.0} requests/s", self.succeeded as f64 / seconds))
-        ));
+        out += &(bold(&format!("{:.0} requests/s", self.succeeded as f64 / seconds)) + "\n");
         for (what, count) in self.troubles() {
             out.push_str(&format!("  {what}: {count}\n"));
         }
-        for (kind, Latencies(histogram)) in &self.latencies {
+        for (kind, histogram) in &self.latencies {
             let per_second = histogram.len() as f64 / seconds;
             let title = format!("{} latency", kind.name());
             out.push_str(&format!("\n{} ({} requests, {per_second:.0}/s)\n", bold(&title), histogram.len()));
@@ -330,7 +312,7 @@ mod tests {
     #[test]
     fn the_histogram_shows_every_request_once() {
         let tally = tally();
-        let text = draw(&tally.latencies[&Kind::Put].0);
+        let text = draw(&tally.latencies[&Kind::Put]);
         let counts: u64 = text
             .lines()
             .map(|line| line.split_whitespace().nth(3).unwrap().parse::<u64>().unwrap())

@@ -41,7 +41,7 @@ pub(super) async fn run(client: &Client, args: &WatchArgs) -> Result<Measured, C
     };
     // Before the first change there is nothing to report.
     let Some(start) = start.get() else {
-        return Err(ended.err().unwrap_or_else(|| CliError::Failed("nothing was measured".to_owned())));
+        return Err(ended.err().unwrap_or_else(|| CliError::failed("nothing was measured")));
     };
     let took = start.elapsed();
     let tally = std::mem::take(&mut *tally.lock().await);

@@ -44,7 +44,7 @@ impl SourceArgs {
     fn open(&self, config: &BackupConfig) -> Result<Destination, CliError> {
         let given: Option<BackupUrl> = self.url.as_deref().map(str::parse).transpose().map_err(CliError::Usage)?;
         let url = given.as_ref().or(config.url.as_ref());
-        let url = url.ok_or_else(|| CliError::Usage("specify the URL of the backup, or a --config file with backup.url".to_owned()))?;
+        let url = url.ok_or_else(|| CliError::usage("specify the URL of the backup, or a --config file with backup.url"))?;
         let destination = Destination::new(url, self.key_file.as_deref().or(config.key_file.as_deref()), 0)?;
         crate::backup::check_key(&destination)?;
         Ok(destination)

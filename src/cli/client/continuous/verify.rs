@@ -7,9 +7,9 @@ use serde_json::json;
 
 use super::{Interrupt, SourceArgs, temporary_directory};
 use crate::backup::{self, Catalog, Point, Target, format_time};
-use crate::cli::client::output::{self, Format, warn};
+use crate::cli::CliError;
+use crate::cli::client::output::{Format, warn};
 use crate::cli::client::{ClientArgs, runtime};
-use crate::cli::{CliError, print};
 
 /// `metcd backup verify`
 #[derive(Debug, Args)]
@@ -82,12 +82,16 @@ fn live_hash(client: &ClientArgs, revision: Option<u64>) -> Result<Option<String
 fn show(format: Format, point: Point, hash: u128, is_live: bool) -> Result<(), CliError> {
     let (time, hash) = (format_time(point.time_ms), format!("{hash:032x}"));
     let compared = if is_live { "running cluster" } else { "recorded hash" };
-    match format {
-        Format::Json => output::json(&json!({"revision": point.revision, "time": time, "hash": hash, "compared_with": compared})),
-        Format::Plain => print(&format!("verified {point}: the hash {hash} matches the {compared}\n")),
-        Format::Table => output::row(
-            ["REVISION", "TIME", "HASH", "COMPARED WITH"],
-            [point.revision.to_string(), time, hash, compared.to_owned()],
-        ),
-    }
+    let json = json!({"revision": point.revision, "time": time, "hash": hash, "compared_with": compared});
+    let text = format!("verified {point}: the hash {hash} matches the {compared}");
+    format.show(
+        &json,
+        &text,
+        [
+            ("REVISION", &point.revision),
+            ("TIME", &time),
+            ("HASH", &hash),
+            ("COMPARED WITH", &compared),
+        ],
+    )
 }

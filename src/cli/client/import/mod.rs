@@ -85,7 +85,7 @@ impl ImportArgs {
         };
         let format = self.format.unwrap_or(default);
         if self.table.is_set() && format != FileFormat::Csv {
-            return Err(CliError::Usage("--delimiter and --header-line require --format csv".to_owned()));
+            return Err(CliError::usage("--delimiter and --header-line require --format csv"));
         }
         Ok(format)
     }
@@ -399,8 +399,8 @@ impl Import<'_> {
 
     async fn flush(&mut self) -> Result<(), CliError> {
         if self.needs_values && self.without_value > 0 {
-            return Err(CliError::Failed(
-                "no key has a value: run etcdctl without --keys-only, or use --format etcd if all values are empty".to_owned(),
+            return Err(CliError::failed(
+                "no key has a value: run etcdctl without --keys-only, or use --format etcd if all values are empty",
             ));
         }
         self.keys.clear();

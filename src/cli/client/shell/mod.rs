@@ -302,8 +302,8 @@ fn parse(line: &str) -> Result<Parsed, CliError> {
             Ok(Parsed::Line(line))
         }
         Err(error) if error.kind() == ErrorKind::DisplayHelp => Ok(Parsed::Help(error.to_string())),
-        Err(_) if words.iter().any(|word| word.as_encoded_bytes().starts_with(b"--endpoints")) => Err(CliError::Usage(
-            "endpoints cannot be changed in the shell: exit and start it with --endpoints URL".to_owned(),
+        Err(_) if words.iter().any(|word| word.as_encoded_bytes().starts_with(b"--endpoints")) => Err(CliError::usage(
+            "endpoints cannot be changed in the shell: exit and start it with --endpoints URL",
         )),
         Err(error) => usage::explain(error, &command, &words).map(|()| Parsed::Nothing),
     }
@@ -325,8 +325,8 @@ async fn until(stop: impl Future<Output = u8>, session: &Session, command: &Shel
 
 async fn dispatch(session: &Session, command: &ShellCommand) -> Result<(), CliError> {
     match command {
-        ShellCommand::Set(args) if args.reads_stdin() => Err(CliError::Usage(
-            "the shell cannot read a value from standard input: enter the value itself, or -- - for a dash".to_owned(),
+        ShellCommand::Set(args) if args.reads_stdin() => Err(CliError::usage(
+            "the shell cannot read a value from standard input: enter the value itself, or -- - for a dash",
         )),
         ShellCommand::Set(args) => kv::put(session, args).await,
         ShellCommand::Get(args) if args.is_of_one() => kv::get(session, args).await.and_then(|()| end_line(session)),

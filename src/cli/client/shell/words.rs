@@ -71,6 +71,7 @@ pub(in crate::cli::client) fn quoted(word: &[u8], always: bool) -> String {
     format!("\"{text}\"")
 }
 
+#[derive(Default)]
 struct Cut {
     /// Completed words.
     words: Vec<Vec<u8>>,
@@ -89,10 +90,8 @@ struct Open {
 
 fn cut(line: &str) -> Cut {
     let mut cut = Cut {
-        words: Vec::new(),
-        open: None,
-        trouble: None,
         is_whole: true,
+        ..Cut::default()
     };
     let mut rest = line.char_indices();
     while let Some((start, c)) = rest.next() {

@@ -124,14 +124,14 @@ async fn begin(session: &Session, args: &LiveArgs, mut source: Source, target: T
     // No retries here, so that a wrong endpoint fails immediately.
     let cluster = session.client.members().await?.cluster_id;
     if u64::from_str_radix(&cluster, 16) == Ok(source.cluster()) {
-        return Err(CliError::Usage(
-            "--from-etcd and --endpoints refer to the same cluster: set --endpoints to the target cluster".to_owned(),
+        return Err(CliError::usage(
+            "--from-etcd and --endpoints refer to the same cluster: set --endpoints to the target cluster",
         ));
     }
     let there = target.count(&Range::Prefix(prefix.to_vec())).await?;
     if args.delete && keys == 0 && there.0 > 0 {
-        return Err(CliError::Failed(
-            "etcd has no matching keys, so --delete would delete everything: check --from-etcd and --prefix".to_owned(),
+        return Err(CliError::failed(
+            "etcd has no matching keys, so --delete would delete everything: check --from-etcd and --prefix",
         ));
     }
     report.begin(keys.cast_unsigned());
@@ -318,18 +318,18 @@ impl LiveArgs {
         let pairs = read_as("http")?.into_iter().zip(read_as("https")?);
         let urls: Vec<MemberUrl> = pairs.map(|(plain, secure)| if is_plain(&plain) { plain } else { secure }).collect();
         if urls.is_empty() {
-            return Err(CliError::Usage("--from-etcd is empty: expected http://host:2379".to_owned()));
+            return Err(CliError::usage("--from-etcd is empty: expected http://host:2379"));
         }
         // Plaintext connections must work on systems without CA certificates.
         let is_secure = urls.iter().any(|url| url.to_string().starts_with("https:"));
         let trust = match (&certificate, &key) {
             _ if !is_secure => trust,
-            (None, None) => trust.for_http2(None).map_err(|error| CliError::Failed(error.to_string()))?,
+            (None, None) => trust.for_http2(None).map_err(CliError::failed)?,
             (Some((file, certificate)), Some((key_file, key))) => {
                 private_key(key).map_err(|error| CliError::Usage(format!("{} {error}", key_file.display())))?;
                 trust.for_http2(Some((certificate, key))).map_err(|error| wrong(file, &error))?
             }
-            _ => return Err(CliError::Usage("--etcd-cert and --etcd-key must be used together".to_owned())),
+            _ => return Err(CliError::usage("--etcd-cert and --etcd-key must be used together")),
         };
         Ok(Source::new(urls, trust, login, report.clone()))
     }

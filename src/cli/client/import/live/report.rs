@@ -4,11 +4,11 @@ use std::io::{self, IsTerminal as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::cli::client::output::warn;
+use crate::cli::client::output::{progress_bar, warn};
 use crate::cli::client::transfer::{Unit, progress};
 
 /// Minimum interval between progress lines.
@@ -59,12 +59,8 @@ impl Report {
         let mut shown = self.0.lock();
         shown.bar.finish_and_clear();
         if shown.is_terminal {
-            let bar = ProgressBar::new_spinner();
-            if let Ok(style) = ProgressStyle::with_template("{prefix} {spinner} {msg}") {
-                bar.set_style(style);
-            }
-            bar.enable_steady_tick(Duration::from_millis(250));
-            shown.bar = bar.with_prefix("following");
+            shown.bar = progress_bar("following", None, "{prefix} {spinner} {msg}");
+            shown.bar.enable_steady_tick(Duration::from_millis(250));
         }
     }
 

@@ -160,6 +160,7 @@ impl CliError {
             false => CliError::Failed(format!("cannot write to stdout: {error}")),
         }
     }
+
     fn exit_code(&self) -> u8 {
         match self {
             Self::Failed(_) => 1,

@@ -67,7 +67,11 @@ impl<'a> HttpCall<'a> {
             return Ok(());
         }
         let mut context = self.default_context();
-        context.consistency.serializable = self.params.is("consistency", b"serializable");
+        let timeout = self.params.peek_timeout(self.app.config.limits.max_timeout);
+        context.deadline = self.app.api.deadline(self.arrived, timeout);
+        // Operators need the diagnostics after a quorum loss, when the member cannot catch up.
+        let is_local = self.is_diagnostic() && self.app.api.leader_id().is_none();
+        context.consistency.serializable = is_local || self.params.is("consistency", b"serializable");
         let authenticated = self.app.api.authenticate_caller(&context).await;
         let is_wrong = |failed: &FailedRequest| failed.rejection == RequestError::State(CommandError::Auth(AuthError::WrongCredentials));
         if authenticated.as_ref().is_err_and(is_wrong) && is_one_word(&self.parts.headers) {
@@ -86,8 +90,13 @@ impl<'a> HttpCall<'a> {
             return Ok(());
         }
         let mut context = self.context()?;
-        context.consistency.serializable = is_serializable || matches!(self.route, Route::Status | Route::Metrics | Route::DebugLog);
+        context.consistency.serializable = is_serializable || self.is_diagnostic();
         Ok(self.app.api.wait_for_auth_state(&context).await?)
+    }
+
+    /// Returns whether the route concerns only this member and needs no quorum.
+    fn is_diagnostic(&self) -> bool {
+        matches!(self.route, Route::Status | Route::Metrics | Route::DebugLog)
     }
 
     /// Returns the context of a read, including `?consistency=` and `?min_revision=`.

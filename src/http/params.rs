@@ -82,6 +82,12 @@ impl Params {
         self.pairs.iter().any(|pair| pair.name == name.as_bytes() && pair.value == value)
     }
 
+    /// Returns `?timeout=` if it is in `1ms..=max`, without marking it as read. The handler reports an invalid value.
+    pub(super) fn peek_timeout(&self, max: Duration) -> Option<Duration> {
+        let pair = self.pairs.iter().find(|pair| pair.name == b"timeout")?;
+        read_duration_or_seconds(std::str::from_utf8(&pair.value).ok()?).filter(|timeout| !timeout.is_zero() && *timeout <= max)
+    }
+
     /// Returns whether a parameter is present without `=`.
     pub(super) fn is_bare(&self, name: &str) -> bool {
         self.pairs.iter().any(|pair| pair.bare && pair.name == name.as_bytes())

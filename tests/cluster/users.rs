@@ -192,6 +192,34 @@ async fn lagging_member_authorizes_by_the_current_state() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_without_a_quorum_checks_credentials_for_its_diagnostics() {
+    // A request that waited for the default timeout would exceed the time limit of the client.
+    let mut cluster = Cluster::start(Setup::of(3).set("limits.request_timeout=10m").set("limits.max_timeout=10m")).await;
+    let user = json!({ "roles": ["root"], "password": "correct horse" });
+    admin(&cluster, "", "PUT /v1/auth/users/root", user).await;
+    let root = token(&cluster, "", "root").await;
+    admin(&cluster, "", "PUT /v1/auth", json!({ "enabled": true })).await;
+    cluster.node(2).kill();
+    cluster.node(3).kill();
+    eventually("the loss of the leader", SOON, async || {
+        let (status, response) = ask(&cluster, 1, &root, "GET /status", &Value::Null).await;
+        (status == 200 && response["leader"].is_null()).then_some(())
+    })
+    .await;
+    for (who, request, expected) in [
+        ("", "GET /status", 401),
+        ("wrong", "GET /metrics", 401),
+        ("root:battery staple", "GET /status", 401),
+        ("root:correct horse", "GET /status", 200),
+        ("wrong", "GET /key?timeout=100ms", 503),
+        ("root:battery staple", "PUT /key?timeout=100ms", 503),
+    ] {
+        let (status, response) = ask(&cluster, 1, who, request, &Value::Null).await;
+        assert_eq!(status, expected, "{request} by {who:?}: {response}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn joining_member_serves_no_request_before_it_has_the_auth_state() {
     let mut cluster = cluster_led_by_others().await;
     admin(&cluster, "", "PUT /v1/auth/users/root", json!({ "roles": ["root"] })).await;

@@ -103,6 +103,7 @@ impl<'a> Batch<'a> {
         if self.core.members.removed.contains(&member) || !self.core.sessions.enter(member, boot, payload.low_water) {
             return Ok(());
         }
+        self.core.sessions.trim(member, self.core.meta.feature_level);
         results.reserve(payload.commands.len());
         self.gathered.write.ops.reserve(payload.commands.len() * 2 + 4);
         for command in &payload.commands {

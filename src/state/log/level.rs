@@ -14,7 +14,8 @@ pub const FIRST: u32 = 1;
 /// Adds authentication, peer TLS and the commands of the etcd API.
 pub const SECOND: u32 = 2;
 
-/// Adds derived tokens, per-user shares of the idempotency table, bcrypt hashes, client certificates and witnesses.
+/// Adds derived tokens, per-user shares of the idempotency table, bcrypt hashes, client certificates, witnesses and trimmed session
+/// blocks.
 pub const THIRD: u32 = 3;
 
 /// A command needs a higher level than the cluster has. It was not proposed.

@@ -13,7 +13,7 @@ use prost::encoding::{decode_varint, encode_varint};
 
 use crate::state::error::StateError;
 use crate::state::log::command::{Body, Command};
-use crate::state::log::level::{SECOND, decode_whole};
+use crate::state::log::level::{SECOND, THIRD, decode_whole};
 use crate::state::log::outcome::{CommandError, CommandResult, DeleteResult, PutResult, Success, TxnResponse, TxnResult};
 use crate::state::log::record::OutcomeRecord;
 use crate::store::{KvStore, Table, WriteBatch};
@@ -229,6 +229,22 @@ impl Sessions {
             }
         }
         true
+    }
+
+    /// Deletes the results below the low-water mark from its block, because each batch rewrites that block. Before feature level 3, only
+    /// whole blocks are deleted.
+    pub(in crate::state) fn trim(&mut self, member: u64, cluster_level: u32) {
+        let Some(session) = self.by_member.get_mut(&member).filter(|_| cluster_level >= THIRD) else {
+            return;
+        };
+        let (number, first) = (session.low_water / BLOCK, (session.low_water % BLOCK) as u8);
+        if let Some(block) = session.blocks.get_mut(&number)
+            && block.done.first().is_some_and(|done| done.offset < first)
+        {
+            block.done.retain(|done| done.offset >= first);
+            block.kept.retain(|offset, _| *offset >= first);
+            self.dirty.insert((member, Some(number)));
+        }
     }
 
     /// Returns the status of a sequence number of the member's current boot.

@@ -144,3 +144,26 @@ fn sessions_survive_a_restart_of_the_state() {
         .count();
     assert_eq!(sessions, 1 + 2, "a header, and the blocks that hold 300 to 700");
 }
+
+#[test]
+fn results_below_the_low_water_mark_are_deleted_from_their_block_since_level_3() {
+    let commands: Vec<_> = (1..=200).map(|seq| command(seq, Body::Put(put(b"a", b"1")))).collect();
+    let session_bytes = |node: &Node| -> usize {
+        let records = node.records().into_iter();
+        let sessions = records.filter(|record| record.table == metcd::store::Table::Session);
+        sessions.map(|record| record.value.len()).sum()
+    };
+    for (level, is_trimmed) in [(2, false), (3, true)] {
+        let mut node = Node::at_level(level);
+        node.apply(&payload(1, 1, 1, commands.clone()));
+        let (revision, before) = (node.reader().revision(), session_bytes(&node));
+        node.apply(&payload(1, 1, 198, Vec::new()));
+        assert_eq!(session_bytes(&node) < before / 10, is_trimmed, "level {level}");
+
+        node.state = State::open(node.store.clone()).unwrap();
+        let again = node.apply(&payload(1, 1, 1, commands.clone()));
+        let again: Vec<_> = again.iter().map(|outcome| (outcome.replayed, outcome.revision)).collect();
+        assert_eq!(again, [revision - 2, revision - 1, revision].map(|revision| (true, revision)));
+        assert_eq!(node.reader().revision(), revision);
+    }
+}

@@ -1,4 +1,4 @@
-"""Servers under test: metcd, and the baselines etcd, Redis and a minimal HTTP server."""
+"""Servers under test: metcd, and the baselines etcd, Redis, a minimal HTTP server and a bare replicated server."""
 
 import base64
 import json
@@ -81,6 +81,13 @@ class Cluster:
         """Returns additional arguments for a member."""
         return []
 
+    def example(self, name: str) -> str:
+        """Returns the path of an example that was built with metcd."""
+        program = os.path.join(os.path.dirname(self.options.bin), "examples", name)
+        if not os.path.exists(program):
+            raise SystemExit(f"{program} is not built: cargo build --profile dist --example {name}")
+        return program
+
     def run(self, index, command):
         log = open(os.path.join(self.directory, f"node{index}.log"), "ab")
         process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.directory)
@@ -122,7 +129,9 @@ class Metcd(Cluster):
     name = "metcd"
 
     def start(self, index):
-        members = [f"--member={i + 1}=http://127.0.0.1:{port}" for i, port in enumerate(self.peer_ports)]
+        members = [f"--member={i + 1}=http://127.0.0.1:{port}" for i, port in enumerate(self.peer_ports[:self.nodes])]
+        if index >= self.nodes:
+            members = [f"--join={self.leader()}"]
         self.run(index, [
             self.options.bin, "serve", "--id", str(index + 1), "--data-dir", os.path.join(self.directory, f"data{index}"),
             "--listen-client", f"127.0.0.1:{self.client_ports[index]}", "--listen-peer", f"127.0.0.1:{self.peer_ports[index]}",
@@ -187,7 +196,8 @@ class Etcd(Cluster):
         self.run(index, [
             "etcd", "--name", f"n{index}", "--data-dir", os.path.join(self.directory, f"data{index}"), "--listen-client-urls", client,
             "--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", peers,
-            "--initial-cluster-state", "new", "--logger", "zap", "--log-level", "error", "--quota-backend-bytes", str(8 << 30), *self.settings(index),
+            "--initial-cluster-state", "new" if index < self.nodes else "existing", "--logger", "zap", "--log-level", "error",
+            "--quota-backend-bytes", str(8 << 30), *self.settings(index),
         ])
 
     watches_in_base64 = True
@@ -285,13 +295,28 @@ class Ceiling(Single):
     name = "axum"
 
     def start(self, index):
-        binary = os.path.join(os.path.dirname(self.options.bin), "examples", "ceiling")
-        if not os.path.exists(binary):
-            raise SystemExit(f"{binary} is not built: cargo build --profile dist --example ceiling")
-        self.run(index, [binary, f"127.0.0.1:{self.client_ports[index]}"])
+        self.run(index, [self.example("ceiling"), f"127.0.0.1:{self.client_ports[index]}"])
 
     put = ("metcd_put.lua", "")
     read = read_serializable = ("metcd_get.lua", "")
 
     def prepare_reads(self):
         """Needs no keys, because every GET succeeds."""
+
+
+class Bare(Cluster):
+    """Three processes that do only the I/O of replication (examples/bare), the upper bound for a replicated server."""
+
+    name = "bare"
+    put = ("metcd_put.lua", "")
+    read = ("metcd_get.lua", "")
+    prepare_reads = Metcd.prepare_reads
+
+    def start(self, index: int) -> None:
+        addresses = [f"127.0.0.1:{port}" for port in (self.client_ports[index], self.peer_ports[0])]
+        self.run(index, [self.example("bare"), str(index), *addresses, f"log{index}", str(self.options.batch_interval_ms)])
+
+    def find_leader(self, ask: int = 0) -> int:
+        for index in range(self.nodes):
+            get(self.url(index) + "/ready")
+        return 0

@@ -7,10 +7,12 @@ import subprocess
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 
 import faults
 import flushes
 import generator
+import maintenance
 import store
 from clusters import Cluster, Metcd
 from generator import Result
@@ -34,17 +36,23 @@ def nodes_of(options: argparse.Namespace, default: int = NODES) -> int:
     return options.nodes or default
 
 
-def steady(cluster: Cluster, seconds: int) -> Result:
-    """Measures latency, CPU time of all members and resident memory of the largest member."""
+def steady(cluster: Cluster, seconds: int, operation: Callable[[Cluster], None] | None = None) -> Result:
+    """Measures latency, CPU time of all members and resident memory of the largest member. `operation` starts after half of the time."""
+    durations: Result = {}
     with generator.prepared(cluster, seconds, f"-nodes={nodes_of(cluster.options)}") as load:
         snapshots = SnapshotCounter(cluster)
         cpu_before, _ = cluster.usage()
         with load.measure():
-            pass
+            if operation:
+                time.sleep(seconds / 2)
+                start = time.monotonic()
+                operation(cluster)
+                durations["operation_s"] = time.monotonic() - start
         cpu, rss = cluster.usage()
         count = snapshots.poll()
         result = load.result()
-    return {**result, "cpu_ms_per_1000": 1e6 * (cpu - cpu_before) / max(1, result["updates"]), "rss_mb": rss / 1e6, "snapshots": count}
+    cpu_ms_per_1000 = 1e6 * (cpu - cpu_before) / max(1, result["updates"])
+    return {**result, **durations, "cpu_ms_per_1000": cpu_ms_per_1000, "rss_mb": rss / 1e6, "snapshots": count}
 
 
 def kill_leader(cluster: Cluster) -> tuple[int, float]:
@@ -142,6 +150,10 @@ def idle_writes(cluster: Cluster, seconds: int) -> Result:
 SCENARIOS = {
     "heartbeats": (3, steady),
     "heartbeats-snapshot": (3, with_snapshots(steady)),
+    "heartbeats-compaction": (3, partial(steady, operation=maintenance.compact)),
+    "heartbeats-join": (3, partial(steady, operation=maintenance.join)),
+    "heartbeats-save": (3, partial(steady, operation=maintenance.save)),
+    "heartbeats-fullbackup": (3, steady),
     "heartbeats-kills": (3, kills),
     "heartbeats-kills-snapshot": (3, with_snapshots(kills)),
     "heartbeats-slow-leader": (3, slow_disks(on_all_members=False)),

@@ -3,13 +3,14 @@
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use raft::eraftpb::Entry;
 use tokio::sync::oneshot;
 
+use super::garbage::GarbagePacer;
 use super::stages::{ApplyTimes, ProposalResult};
 use super::{AppliedBatch, Event, NodeShared};
 use crate::disk;
@@ -19,11 +20,6 @@ use crate::snapshot::{self, files as snapshot_files};
 use crate::state::auth::AccountChange;
 use crate::state::{SnapshotView, StateError, run_length};
 
-/// Maximum and minimum number of records in one garbage collection step.
-const GARBAGE_STEP: usize = 512;
-const MIN_GARBAGE_STEP: usize = 16;
-/// Target duration of a step, which blocks incoming commands. The step size adapts to the speed of the engine.
-const GARBAGE_STEP_TIME: Duration = Duration::from_millis(1);
 /// Free disk space needed for a store sync, which flushes buffered writes and deletions before it reclaims space.
 const MIN_SPACE_TO_SYNC: u64 = 32 << 20;
 
@@ -65,7 +61,7 @@ pub(super) fn spawn(
         shared,
         snapshot_dir,
         garbage: true,
-        garbage_step: MIN_GARBAGE_STEP,
+        pacer: GarbagePacer::new(Instant::now()),
     };
     std::thread::Builder::new().name("apply".into()).spawn(move || thread.run(&work))
 }
@@ -76,19 +72,7 @@ struct ApplyThread {
     snapshot_dir: PathBuf,
     /// Whether to run garbage collection when idle.
     garbage: bool,
-    /// Number of records in the next garbage collection step.
-    garbage_step: usize,
-}
-
-/// Returns the size of the next step, given the size and duration of the last step.
-fn next_garbage_step(step: usize, took: Duration) -> usize {
-    if took > 2 * GARBAGE_STEP_TIME {
-        (step / 2).max(MIN_GARBAGE_STEP)
-    } else if took < GARBAGE_STEP_TIME {
-        (step * 2).min(GARBAGE_STEP)
-    } else {
-        step
-    }
+    pacer: GarbagePacer,
 }
 
 impl ApplyThread {
@@ -134,21 +118,27 @@ impl ApplyThread {
     /// Collects garbage until work arrives, then moves all queued work to `queue`. Returns `false` if the replica has stopped.
     fn next_work(&mut self, work: &Receiver<ApplyWork>, queue: &mut VecDeque<ApplyWork>) -> Result<bool, ApplyError> {
         while self.garbage {
-            match work.try_recv() {
+            self.shared.metrics.apply_turns.end();
+            let is_urgent = self.applier.state.is_collection_awaited();
+            match work.recv_timeout(if is_urgent {
+                Duration::ZERO
+            } else {
+                self.pacer.pause(Instant::now())
+            }) {
                 Ok(work) => {
                     queue.push_back(work);
                     break;
                 }
-                Err(TryRecvError::Empty) => {
+                Err(RecvTimeoutError::Timeout) => {
                     self.shared.metrics.apply_turns.begin();
                     let begun = Instant::now();
-                    self.garbage = self.applier.state.collect_garbage(self.garbage_step)?;
-                    self.garbage_step = next_garbage_step(self.garbage_step, begun.elapsed());
+                    self.garbage = self.applier.state.collect_garbage(self.pacer.step())?;
+                    self.pacer.note_step(begun, Instant::now(), self.garbage);
                     if !self.garbage {
                         self.reclaim_space()?;
                     }
                 }
-                Err(TryRecvError::Disconnected) => return Ok(false),
+                Err(RecvTimeoutError::Disconnected) => return Ok(false),
             }
         }
         if queue.is_empty() {
@@ -232,6 +222,7 @@ impl ApplyThread {
             }
             let outcomes = self.applier.apply(&rest[..run], &|| self.shared.metrics.apply_turns.begin())?;
             let applied = Instant::now();
+            self.pacer.note_applied(self.applier.state.last_change_count(), applied);
             self.answer(outcomes, ApplyTimes { committed, begun, applied });
             self.keep_for_backup(&rest[..run]);
             rest = &rest[run..];
@@ -281,21 +272,5 @@ impl ApplyThread {
         let conf_state = response.recv().map_err(|_| ApplyError::Stopped)??;
         self.applier.finish_conf(entry, conf_state)?;
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn garbage_collection_step_adapts_to_engine_speed() {
-        let (fast, slow) = (Duration::from_micros(100), Duration::from_millis(20));
-        let after = |step, times, took| (0..times).fold(step, |step, _| next_garbage_step(step, took));
-        assert_eq!(after(MIN_GARBAGE_STEP, 2, fast), 4 * MIN_GARBAGE_STEP);
-        assert_eq!(after(MIN_GARBAGE_STEP, 100, fast), GARBAGE_STEP);
-        assert_eq!(after(GARBAGE_STEP, 1, slow), GARBAGE_STEP / 2);
-        assert_eq!(after(GARBAGE_STEP, 100, slow), MIN_GARBAGE_STEP);
-        assert_eq!(after(100, 100, GARBAGE_STEP_TIME), 100);
     }
 }

@@ -20,6 +20,7 @@ mod clock;
 mod cluster_check;
 mod error;
 mod event;
+mod garbage;
 mod lifecycle;
 mod log;
 mod log_metrics;

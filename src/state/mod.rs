@@ -77,6 +77,7 @@ pub struct State {
     core: Core,
     shared: Arc<StateShared>,
     garbage: Cursor,
+    change_count: usize,
     lease_changes: Vec<LeaseChange>,
     account_changes: Vec<AccountChange>,
     hash_report: Option<Due>,
@@ -107,6 +108,7 @@ impl State {
             core,
             shared,
             garbage,
+            change_count: 0,
             lease_changes: Vec::new(),
             account_changes: Vec::new(),
             hash_report,
@@ -224,6 +226,7 @@ impl State {
         let Gathered {
             mut write, events, lives, ..
         } = gathered;
+        self.change_count = events.len();
         if let Some(due) = due {
             due.store(&mut write);
             self.hash_report = Some(due);
@@ -359,6 +362,16 @@ impl State {
             self.shared.publish_collected(limit);
         }
         Ok(has_more)
+    }
+
+    /// Returns whether a caller waits for the end of garbage collection.
+    pub fn is_collection_awaited(&self) -> bool {
+        self.shared.collected.receiver_count() > 0
+    }
+
+    /// Returns the number of key changes in the last [`apply`](Self::apply).
+    pub fn last_change_count(&self) -> usize {
+        self.change_count
     }
 
     /// Saves the key counts to speed up the next start. Call it before closing the store.

@@ -314,8 +314,10 @@ async fn physical_compaction_completes_after_garbage_collection() {
     let reader = node.reader();
     let mut waiting = Box::pin(reader.wait_collected(9));
     assert!((&mut waiting).now_or_never().is_none());
+    assert!(node.state.is_collection_awaited());
     node.collect_all_garbage();
     waiting.await;
+    assert!(!node.state.is_collection_awaited());
 }
 
 #[test]

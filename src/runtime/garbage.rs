@@ -1,0 +1,124 @@
+//! The pace of garbage collection on the apply thread.
+//!
+//! All members collect garbage at the same time after a compaction. At full speed, they would take processor time from requests. While
+//! commands arrive, the collection therefore pauses between steps, but it still scans twice as many changes as the commands add.
+
+use std::time::{Duration, Instant};
+
+/// Maximum and minimum number of changes in one step.
+const MAX_STEP: usize = 512;
+const MIN_STEP: usize = 16;
+/// Target duration of a step, which blocks incoming commands. The step size adapts to the speed of the engine.
+const STEP_TIME: Duration = Duration::from_millis(1);
+/// Maximum time between two steps. A member without commands for this time does not pause.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Number of changes that are scanned without a pause for each applied change.
+const CREDIT_PER_CHANGE: usize = 2;
+
+/// Determines the size and the time of the next step.
+#[derive(Debug)]
+pub(super) struct GarbagePacer {
+    step: usize,
+    /// Number of changes that can be scanned without a pause.
+    credit: usize,
+    applied_at: Instant,
+    /// End of the last step, if that step left garbage.
+    unfinished_at: Option<Instant>,
+}
+
+impl GarbagePacer {
+    pub(super) fn new(now: Instant) -> GarbagePacer {
+        GarbagePacer {
+            step: MIN_STEP,
+            credit: 0,
+            applied_at: now,
+            unfinished_at: None,
+        }
+    }
+
+    /// Returns the number of changes in the next step.
+    pub(super) fn step(&self) -> usize {
+        self.step
+    }
+
+    /// Returns the time until the next step.
+    pub(super) fn pause(&self, now: Instant) -> Duration {
+        match self.unfinished_at {
+            Some(stepped_at) if self.credit < self.step => (stepped_at.min(self.applied_at) + PAUSE).saturating_duration_since(now),
+            Some(_) | None => Duration::ZERO,
+        }
+    }
+
+    /// Records a batch of commands with this number of key changes.
+    pub(super) fn note_applied(&mut self, changes: usize, now: Instant) {
+        self.credit = self.credit.saturating_add(CREDIT_PER_CHANGE * changes);
+        self.applied_at = now;
+    }
+
+    /// Records a step from `start` to `end`.
+    pub(super) fn note_step(&mut self, start: Instant, end: Instant, has_more: bool) {
+        self.credit = if has_more { self.credit.saturating_sub(self.step) } else { 0 };
+        self.unfinished_at = has_more.then_some(end);
+        if end - start > 2 * STEP_TIME {
+            self.step = (self.step / 2).max(MIN_STEP);
+        } else if end - start < STEP_TIME {
+            self.step = (self.step * 2).min(MAX_STEP);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn step_adapts_to_the_speed_of_the_engine() {
+        let (now, fast, slow) = (Instant::now(), Duration::from_micros(100), Duration::from_millis(20));
+        let mut pacer = GarbagePacer::new(now);
+        let mut after = |times, took| {
+            (0..times).for_each(|_| pacer.note_step(now, now + took, true));
+            pacer.step()
+        };
+        assert_eq!(after(2, fast), 4 * MIN_STEP);
+        assert_eq!(after(100, STEP_TIME), 4 * MIN_STEP);
+        assert_eq!(after(100, fast), MAX_STEP);
+        assert_eq!(after(1, slow), MAX_STEP / 2);
+        assert_eq!(after(100, slow), MIN_STEP);
+    }
+
+    /// Returns the number of steps in one second, with a batch of `changes` every `interval` milliseconds. A step takes one millisecond.
+    fn steps_per_second(changes: usize, interval: u32) -> usize {
+        let start = Instant::now();
+        let (mut pacer, mut steps) = (GarbagePacer::new(start), 0);
+        for millisecond in 0..1000 {
+            let now = start + STEP_TIME * millisecond;
+            if millisecond % interval == 0 {
+                pacer.note_applied(changes, now);
+            }
+            if pacer.pause(now).is_zero() {
+                pacer.note_step(now, now + STEP_TIME, true);
+                steps += 1;
+            }
+        }
+        steps
+    }
+
+    #[test]
+    fn collection_pauses_while_commands_arrive_but_is_faster_than_they_are() {
+        assert_eq!(steps_per_second(0, 5), 48, "minimum speed");
+        assert_eq!(steps_per_second(MIN_STEP, 5), 400, "twice the changes of 200 batches");
+        assert_eq!(steps_per_second(1, 1000), 981, "full speed after one pause");
+        assert_eq!(steps_per_second(1_000_000, 5), 1000, "full speed with large batches");
+    }
+
+    #[test]
+    fn credit_ends_with_the_garbage() {
+        let now = Instant::now();
+        let mut pacer = GarbagePacer::new(now);
+        pacer.note_applied(1_000_000, now);
+        pacer.note_step(now, now, false);
+        assert_eq!(pacer.pause(now), Duration::ZERO);
+        pacer.note_step(now, now, true);
+        assert_eq!(pacer.pause(now), PAUSE);
+    }
+}

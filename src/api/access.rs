@@ -157,6 +157,11 @@ impl Api {
     pub fn leader_id(&self) -> Option<u64> {
         self.0.access.node.shared().leader()
     }
+
+    /// Returns whether this member is the leader or has recently heard from it. A learner keeps the ID of a silent leader.
+    pub fn is_led(&self) -> bool {
+        self.0.access.node.shared().is_led()
+    }
 }
 
 impl AuthorizedNode {

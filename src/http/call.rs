@@ -70,7 +70,7 @@ impl<'a> HttpCall<'a> {
         let timeout = self.params.peek_timeout(self.app.config.limits.max_timeout);
         context.deadline = self.app.api.deadline(self.arrived, timeout);
         // Operators need the diagnostics after a quorum loss, when the member cannot catch up.
-        let is_local = self.is_diagnostic() && self.app.api.leader_id().is_none();
+        let is_local = self.is_diagnostic() && !self.app.api.is_led();
         context.consistency.serializable = is_local || self.params.is("consistency", b"serializable");
         let authenticated = self.app.api.authenticate_caller(&context).await;
         let is_wrong = |failed: &FailedRequest| failed.rejection == RequestError::State(CommandError::Auth(AuthError::WrongCredentials));

@@ -195,27 +195,35 @@ async fn lagging_member_authorizes_by_the_current_state() {
 async fn member_without_a_quorum_checks_credentials_for_its_diagnostics() {
     // A request that waited for the default timeout would exceed the time limit of the client.
     let mut cluster = Cluster::start(Setup::of(3).set("limits.request_timeout=10m").set("limits.max_timeout=10m")).await;
+    let (voter, learner) = (1, 4);
+    let added = json!({ "id": learner, "peer_url": cluster.joiner(Some(learner)).peer_url, "role": "learner" });
+    admin(&cluster, "", "POST /members", added).await;
+    cluster.node(learner).start();
+    cluster.ready(learner).await;
     let user = json!({ "roles": ["root"], "password": "correct horse" });
     admin(&cluster, "", "PUT /v1/auth/users/root", user).await;
-    let root = token(&cluster, "", "root").await;
     admin(&cluster, "", "PUT /v1/auth", json!({ "enabled": true })).await;
-    cluster.node(2).kill();
-    cluster.node(3).kill();
-    eventually("the loss of the leader", SOON, async || {
-        let (status, response) = ask(&cluster, 1, &root, "GET /status", &Value::Null).await;
-        (status == 200 && response["leader"].is_null()).then_some(())
-    })
-    .await;
-    for (who, request, expected) in [
-        ("", "GET /status", 401),
-        ("wrong", "GET /metrics", 401),
-        ("root:battery staple", "GET /status", 401),
-        ("root:correct horse", "GET /status", 200),
-        ("wrong", "GET /key?timeout=100ms", 503),
-        ("root:battery staple", "PUT /key?timeout=100ms", 503),
-    ] {
-        let (status, response) = ask(&cluster, 1, who, request, &Value::Null).await;
-        assert_eq!(status, expected, "{request} by {who:?}: {response}");
+    assert_eq!(ask(&cluster, learner, "", "GET /key", &Value::Null).await.0, 401);
+    // The ports stay open, so the learner keeps the ID of the leader.
+    cluster.node(2).pause();
+    cluster.node(3).pause();
+    for id in [voter, learner] {
+        eventually("the loss of the leader", SOON, async || {
+            let (status, _) = ask(&cluster, id, "wrong", "GET /status?timeout=100ms", &Value::Null).await;
+            (status == 401).then_some(())
+        })
+        .await;
+        for (who, request, expected) in [
+            ("", "GET /status", 401..=401),
+            ("wrong", "GET /metrics", 401..=401),
+            ("root:battery staple", "GET /status", 401..=401),
+            ("root:correct horse", "GET /status", 200..=200),
+            ("wrong", "GET /key?timeout=100ms", 503..=504),
+            ("root:battery staple", "PUT /key?timeout=100ms", 503..=504),
+        ] {
+            let (status, response) = ask(&cluster, id, who, request, &Value::Null).await;
+            assert!(expected.contains(&status), "member {id}, {request} by {who:?}: {status} {response}");
+        }
     }
 }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::auth_command::{AuthCommand, CallerId};
 
 /// The highest feature level that this build understands.
-pub const FEATURE_LEVEL: u32 = 3;
+pub const FEATURE_LEVEL: u32 = 4;
 
 /// The data of one normal raft entry: commands of one member, in the order of their sequence numbers.
 ///

@@ -18,6 +18,9 @@ pub const SECOND: u32 = 2;
 /// blocks.
 pub const THIRD: u32 = 3;
 
+/// The level of release 0.3.0. A new cluster starts at the level of its initial members.
+pub const FOURTH: u32 = 4;
+
 /// A command needs a higher level than the cluster has. It was not proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(

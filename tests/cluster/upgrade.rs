@@ -12,8 +12,10 @@ use tokio::task::JoinSet;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::load::Writers;
-use crate::membership::remove;
+use crate::membership::{remove, voters_are};
 
+const WITNESS: u64 = 3;
+const AS_WITNESS: [&str; 2] = ["--set", "node.witness=true"];
 /// Two clients per member, so that each member is a preferred endpoint.
 const CLIENTS: u64 = 6;
 /// Time limit for reaching the next hash comparison on a busy machine.
@@ -129,11 +131,9 @@ async fn compared(cluster: &Cluster, load: &Load) {
     println!("the states of all members were compared at index {}", until - 100);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the program of an older release: scripts/upgrade"]
-async fn rolling_upgrade_and_rollback_fail_no_request() {
+/// Starts three members of the older release. Returns the cluster, the older program and this build.
+async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
     let old = std::env::var_os("METCD_OLD").expect("METCD_OLD names the older program");
-    let new = OsString::from(env!("CARGO_BIN_EXE_metcd"));
     let (wal, store) = match std::env::var("METCD_UPGRADE_ENGINES").as_deref() {
         Ok("raft-engine") => ("raft-engine", "sled"),
         Ok("rocksdb") => ("rocksdb", "rocksdb"),
@@ -145,11 +145,21 @@ async fn rolling_upgrade_and_rollback_fail_no_request() {
         .set("raft.snapshot_entries=2000")
         .set("raft.keep_entries=100");
     let mut cluster = Cluster::prepare(setup).await;
+    if has_witness {
+        cluster.node(WITNESS).add_args(&AS_WITNESS);
+    }
     for node in &mut cluster.nodes {
         node.run_as(old.clone());
         node.start();
     }
     cluster.all_ready().await;
+    (cluster, old, OsString::from(env!("CARGO_BIN_EXE_metcd")))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the program of an older release: scripts/upgrade"]
+async fn rolling_upgrade_and_rollback_fail_no_request() {
+    let (mut cluster, old, new) = start_old(false).await;
     let load = Load::start(&cluster.urls(), CLIENTS);
 
     change(&mut cluster, &load, 1, &new).await;
@@ -203,6 +213,78 @@ async fn rolling_upgrade_and_rollback_fail_no_request() {
     cluster.same_content(&cluster.ids()).await;
     none_quarantined(&cluster).await;
     println!("{acknowledged} writes acknowledged, none failed, none lost");
+}
+
+/// Checks that both data members have all writes of the load, and deletes these keys for the next load.
+async fn end_and_verify(cluster: &Cluster, load: Load) {
+    let acknowledged = load.end().await;
+    for id in [1, 2] {
+        assert_eq!(cluster.all(id, "load/").await.len() as u64, acknowledged, "member {id}");
+    }
+    let (status, response) = cluster.call(reqwest::Method::DELETE, 1, "/v1/kv?prefix=load/", None).await;
+    assert_eq!(status, 200, "{response}");
+}
+
+/// Makes each data member receive a write that only the witness can send to it.
+async fn relay_through_the_witness(cluster: &mut Cluster, key: &str) {
+    for (behind, ahead) in [(1, 2), (2, 1)] {
+        let value = format!("written on {ahead}");
+        cluster.node(behind).kill();
+        eventually("a write with the witness", SOON, async || {
+            cluster.put(ahead, key, &value).await.ok()?.is_success().then_some(())
+        })
+        .await;
+        cluster.node(ahead).kill();
+        cluster.node(behind).start();
+        cluster.ready(behind).await;
+        let found = eventually("a read with the witness", SOON, async || {
+            Some(cluster.get(behind, key).await).filter(|(status, _)| *status < 500)
+        })
+        .await;
+        assert_eq!(found, (200, value), "{key}");
+        cluster.node(ahead).start();
+        cluster.all_ready().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the program of an older release: scripts/upgrade"]
+async fn cluster_with_a_witness_is_upgraded_and_rolled_back() {
+    let (mut cluster, old, new) = start_old(true).await;
+    let urls = [cluster.url(1), cluster.url(2)];
+    // Each combination has both releases among the data members, or between them and the witness.
+    for (number, (id, program)) in [(WITNESS, &new), (1, &new), (WITNESS, &old), (2, &new)].into_iter().enumerate() {
+        let load = Load::start(&urls, 4);
+        change(&mut cluster, &load, id, program).await;
+        end_and_verify(&cluster, load).await;
+        relay_through_the_witness(&mut cluster, &format!("relayed{number}")).await;
+    }
+
+    // The witness alone keeps the old format. Its replacement completes the upgrade.
+    let levels = async |cluster: &Cluster, id| {
+        let status = cluster.status(id).await;
+        (status["feature_level"].as_u64(), status["own_feature_level"].as_u64())
+    };
+    assert_eq!(levels(&cluster, 1).await.0, levels(&cluster, WITNESS).await.1);
+    let load = Load::start(&urls, 4);
+    let (status, response) = remove(&cluster, 1, WITNESS).await;
+    assert_eq!(status, 200, "{response}");
+    cluster.node(WITNESS).ended(SOON).await;
+    cluster.nodes.retain(|node| node.id != WITNESS);
+    let witness = cluster.joiner(Some(4));
+    witness.add_args(&AS_WITNESS);
+    witness.start();
+    voters_are(&cluster, 1, &[1, 2, 4]).await;
+    eventually("the feature level of this build", SOON, async || {
+        let (level, own) = levels(&cluster, 1).await;
+        (level? == own?).then_some(())
+    })
+    .await;
+    load.progress(100).await;
+    end_and_verify(&cluster, load).await;
+    relay_through_the_witness(&mut cluster, "relayed").await;
+    cluster.same_content(&[1, 2]).await;
+    none_quarantined(&cluster).await;
 }
 
 /// Simulates a future release with a build of this source that has a higher feature level and no new features.

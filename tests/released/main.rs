@@ -1,5 +1,6 @@
-//! Opens the files of earlier releases: data directories of each engine after a graceful shutdown and after a crash, a backup, an export
-//! and a configuration. `tests/released/make` created them with the program of each release. They are never regenerated.
+//! Opens the files of earlier releases: data directories of each engine after a graceful shutdown and after a crash, a backup, an export,
+//! a configuration, a continuous backup and a cluster with a witness. `tests/released/make` created them with the program of each release.
+//! They are never regenerated.
 
 #![allow(clippy::print_stdout, reason = "prints member logs when a test fails")]
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
@@ -25,7 +26,10 @@ use serde_json::{Value, json};
 use harness::{Cluster, SOON, Setup, eventually};
 
 /// One release per data format, oldest first.
-const RELEASES: &[&str] = &["570a4ed", "d0d86a6"];
+const RELEASES: &[&str] = &["570a4ed", "d0d86a6", "94e306c"];
+
+/// The releases with a witness and a continuous backup.
+const WITNESS_RELEASES: &[&str] = &["94e306c"];
 
 /// The releases whose data was created by a program with RocksDB.
 #[cfg(feature = "rocksdb")]
@@ -84,6 +88,11 @@ async fn content(cluster: &Cluster) -> Vec<Value> {
     let mut content = lines(&response.text().await.unwrap());
     assert_eq!(content.pop().unwrap()["end"], true);
     content
+}
+
+/// Returns the keys and values without their revisions.
+fn plain(content: Vec<Value>) -> Vec<(Value, Value)> {
+    content.iter().map(|kv| (kv["key"].clone(), kv["value"].clone())).collect()
 }
 
 async fn restart(cluster: &mut Cluster) {
@@ -259,13 +268,90 @@ async fn a_backup_is_restored() {
         ]);
         cluster.node(1).start();
         cluster.ready(1).await;
-        let plain = |content: Vec<Value>| {
-            content
-                .iter()
-                .map(|kv| (kv["key"].clone(), kv["value"].clone()))
-                .collect::<Vec<_>>()
-        };
         assert_eq!(plain(content(&cluster).await), plain(exported(release)));
+    }
+}
+
+/// Starts a member from the continuous backup in `dir`. `moment` has the flags that select the revision.
+async fn restored(dir: &Path, moment: &[&str]) -> Cluster {
+    let mut cluster = Cluster::prepare(Setup::of(1)).await;
+    let node = cluster.node(1);
+    run(Command::new(env!("CARGO_BIN_EXE_metcd"))
+        .current_dir(dir)
+        .args(["backup", "restore", "backup", "--key-file", "key", "--id", "1", "--member"])
+        .arg(format!("1={}", node.peer_url))
+        .arg("--data-dir")
+        .arg(&node.data_dir)
+        .args(moment));
+    node.start();
+    cluster.ready(1).await;
+    cluster
+}
+
+#[tokio::test]
+async fn a_continuous_backup_is_restored_and_continued() {
+    for release in WITNESS_RELEASES {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path().join("continuous");
+        extract(release, "continuous", &dir);
+        let expected = exported(release);
+        assert_eq!(plain(content(&restored(&dir, &[]).await).await), plain(expected.clone()));
+
+        // The upgraded member appends to the backup of the release.
+        let setup = Setup::of(1)
+            .engines("sled", "memory")
+            .set("cluster.name=released")
+            .set(&format!("backup.url={}", dir.join("backup").display()))
+            .set(&format!("backup.key_file={}", dir.join("key").display()))
+            .set("backup.max_lag=200ms");
+        let mut cluster = Cluster::prepare(setup).await;
+        extract(release, "continuous-member", &cluster.node(1).data_dir);
+        cluster.node(1).start();
+        cluster.ready(1).await;
+        assert!(cluster.put(1, "new", "1").await.unwrap().is_success());
+        eventually("the upload of the new key", SOON, async || {
+            let status = cluster.status(1).await;
+            (status["backup"]["revision"].as_u64()? == status["revision"].as_u64()?).then_some(())
+        })
+        .await;
+        let upgraded = plain(content(&cluster).await);
+        assert_eq!(upgraded.len(), expected.len() + 1);
+        drop(cluster);
+        assert_eq!(plain(content(&restored(&dir, &[]).await).await), upgraded);
+
+        let created = expected.iter().find(|kv| kv["key"] == "rewritten").unwrap()["create_revision"].to_string();
+        let earlier = restored(&dir, &["--revision", &created]).await;
+        assert_eq!(earlier.get(1, "rewritten").await, (200, "first".into()));
+    }
+}
+
+#[tokio::test]
+async fn a_witness_is_opened_and_sends_the_writes_that_a_member_lacks() {
+    for release in WITNESS_RELEASES {
+        let mut cluster = Cluster::prepare(Setup::of(3).engines("sled", "memory").set("cluster.name=released")).await;
+        for node in &cluster.nodes {
+            extract(release, &format!("witness-{}", node.id), &node.data_dir);
+        }
+        cluster.node(3).add_args(&["--set", "node.witness=true"]);
+        cluster.node(3).start();
+        cluster.node(2).start();
+        cluster.ready(2).await;
+        let kept_hash: Value = serde_json::from_slice(&std::fs::read(fixture(release, "witness.json")).unwrap()).unwrap();
+        let hash = eventually("the hash of member 2", SOON, async || cluster.get_json(2, "/v1/hash").await).await;
+        assert_eq!(hash, kept_hash);
+        assert_eq!(cluster.get(2, "relayed").await, (200, "through the witness".into()));
+
+        cluster.node(1).start();
+        cluster.all_ready().await;
+        for id in cluster.ids() {
+            eventually("the feature level of this build", SOON, async || {
+                let status = cluster.status(id).await;
+                (status["feature_level"].as_u64()? == status["own_feature_level"].as_u64()?).then_some(())
+            })
+            .await;
+        }
+        assert!(cluster.put(1, "new", "1").await.unwrap().is_success());
+        cluster.same_content(&[1, 2]).await;
     }
 }
 

@@ -53,7 +53,7 @@ class Site:
     settings: dict[str, str] = field(default_factory=lambda: {"backup.max_lag": "400ms"})
     context: ssl.SSLContext | None = None
     token: str | None = None
-    # Until the operator has created a new token, requests use the local token of each member.
+    # Set between a restore without tokens and the creation of a new token.
     are_tokens_lost: bool = False
 
 
@@ -62,14 +62,15 @@ class Connection:
 
     def __init__(self, machine: Machine) -> None:
         self.site, self.local_token, ip = machine.site, machine.data / "admin-token", machine.ip
+        self.token: str | None = None
         self.http = (
             http.client.HTTPSConnection(ip, 3379, context=self.site.context) if self.site.context else http.client.HTTPConnection(ip, 3379)
         )
 
-    def request(self, method: str, path: str, body: object = None, timeout: float = 10, is_anonymous: bool = False) -> Response:
+    def request(self, method: str, path: str, body: object = None, timeout: float = 10, token: str | None = None) -> Response:
+        token = self.token or self.site.token if token is None else token
+        headers = {"Authorization": f"Bearer {token}"} if token else {}
         try:
-            token = self.local_token.read_text().strip() if self.site.are_tokens_lost and self.local_token.exists() else self.site.token
-            headers = {"Authorization": f"Bearer {token}"} if token and not is_anonymous else {}
             self.http.timeout = timeout
             if self.http.sock:
                 self.http.sock.settimeout(timeout)
@@ -79,6 +80,12 @@ class Connection:
         except (OSError, http.client.HTTPException) as error:
             self.http.close()
             return Response(0, str(error))
+
+    def new_root_token(self) -> str | None:
+        """Equals `metcd --local token new root`."""
+        local_token = self.local_token.read_text().strip() if self.local_token.exists() else ""
+        response = self.request("POST", "/v1/auth/tokens", {"user": "root"}, token=local_token)
+        return response.json["token"] if response.status == 201 else None
 
 
 class Machine:

@@ -6,11 +6,12 @@ import base64
 import datetime
 import json
 import shutil
+import time
 from collections.abc import Callable
 
 import oracles
 from machines import Machine
-from operator_steps import Operator, Outcome
+from operator_steps import WATCH, Operator, Outcome
 from oracles import Fault, Moment, encoded
 
 # The flags that a mistake omits from a start, as prefixes of configuration keys. `cluster.members` includes `cluster.join`.
@@ -316,7 +317,15 @@ class Manual(Operator):
         machine.may_exit = True
         # One step, because the member can create files during a deletion.
         shutil.rmtree(machine.data.rename(machine.home / "deleted"), ignore_errors=True)
-        self.wait(f"the exit of {machine}, or the failure of its /readyz", lambda: not machine.is_ready())
+        writer, ready_at = self.writers[machine], time.monotonic()
+
+        def has_stopped() -> bool:
+            nonlocal ready_at
+            if machine.is_ready():
+                ready_at = time.monotonic()
+            return not machine.process or time.monotonic() > max(ready_at, writer.acknowledged_at) + WATCH
+
+        self.wait(f"{machine} to stop acknowledging writes", has_stopped)
 
     def start_with_disk(self, machine: Machine, change_disk: Callable[[], object], without: list[str]) -> None:
         """Changes the disk of a crashed member. The service then starts with its usual configuration."""
@@ -382,6 +391,8 @@ class Manual(Operator):
         self.site.settings |= settings
 
         def use_setting(machine: Machine) -> None:
+            # The settings of the leader affect all members.
+            self.repeat("leader", "transfer", self.records(machine)[0]["id"])
             puts = [{"put": {"key": f"large/{number}", "value": "x" * size}} for number in range(count)]
             response = machine.request("POST", "/v1/txn", {"then": puts}, self.options.deadline)
             self.note(
@@ -489,7 +500,7 @@ class Manual(Operator):
             self.start(machine, may_exit=is_wrong and machine is victim)
         self.wait_for_writes(*(machine for machine in self.cluster if not machine.may_exit))
         if self.site.are_tokens_lost:
-            self.site.token = json.loads(self.call("POST", "/v1/auth/tokens", {"user": "root"}))["token"]
+            self.site.token = self.wait("a new root token", self.endpoints()[0].connection.new_root_token)
             self.site.are_tokens_lost = False
             self.create_join_token()
         if is_wrong and self.watch(victim) is not Outcome.READY:

@@ -361,7 +361,7 @@ class Operator:
         self.wait(f"the voters {self.cluster}", lambda: listed() == expected)
         for machine in self.data_members():
             self.verify(machine)
-            if self.has("users") and machine.connection.request("GET", "/v1/kv?limit=1", is_anonymous=True).status == 200:
+            if self.has("users") and machine.connection.request("GET", "/v1/kv?limit=1", token="").status == 200:
                 raise Fault(oracles.FAILED_PROCEDURE, f"{machine} serves anonymous requests")
         if self.ledger.cluster in self.ledger.earlier_clusters:
             self.minor_faults.append(Fault(oracles.SAME_ID, f"{int(self.ledger.cluster):x}"))

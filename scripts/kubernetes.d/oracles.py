@@ -138,7 +138,7 @@ class Writer:
 
     def __init__(self, machine: Machine, ledger: Ledger, report: Callable[[Fault], None], patience: float) -> None:
         self.machine, self.ledger, self.report, self.patience = machine, ledger, report, patience
-        self.acknowledged = 0
+        self.acknowledged, self.acknowledged_at = 0, 0.0
         # An empty member without peers in its configuration is a single member until its cluster has reached it.
         self.is_unaware = False
         # The time and the number of the writes that such a member has acknowledged.
@@ -162,6 +162,8 @@ class Writer:
             if response.status == 200:
                 header = response.json["header"]
                 self.record(ledger.acknowledge(generation, floor, name, header["cluster_id"], int(header["revision"])))
+            elif response.status == 401 and self.machine.site.are_tokens_lost:
+                connection.token = connection.new_root_token()
             if response.status == 200 or connection.request("GET", "/readyz").status != 200:
                 working_at, failures = time.monotonic(), 0
             elif (failures := failures + 1) >= 3 and time.monotonic() - working_at > self.patience:
@@ -172,7 +174,7 @@ class Writer:
 
     def record(self, fault: Fault | None) -> None:
         if not fault:
-            self.acknowledged += 1
+            self.acknowledged, self.acknowledged_at = self.acknowledged + 1, time.monotonic()
             return
         fault = Fault(fault.oracle, f"at {self.machine}, {str(fault).partition(': ')[2]}")
         if self.is_unaware:

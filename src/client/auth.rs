@@ -235,7 +235,7 @@ impl Client {
         let body = TokenRequest {
             user: user.map(str::to_owned),
             label: label.to_owned(),
-            ttl: ttl.map(|ttl| ttl.as_secs_f64()),
+            ttl: ttl.map(|ttl| crate::v1::Ttl::Seconds(ttl.as_secs_f64())),
         };
         let call = ClientRequest::once(Method::POST, Target::new("/v1/auth/tokens"), json::to_bytes(&body)?);
         let CreatedToken { token, ttl } = self.fetch(&call).await?;

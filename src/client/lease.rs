@@ -29,7 +29,7 @@ impl Client {
     }
 
     async fn grant(&self, id: Option<LeaseId>, ttl: Duration) -> Result<Lease, ClientError> {
-        let ttl = ttl.as_secs_f64();
+        let ttl = crate::v1::Ttl::Seconds(ttl.as_secs_f64());
         let body = json::to_bytes(&Grant { ttl, id })?;
         self.fetch(&ClientRequest::keyed(Method::POST, Target::new("/v1/leases"), body))
             .await

@@ -11,7 +11,8 @@ use super::json::invalid;
 use super::params::decimal;
 use super::respond;
 use crate::api::{LeaseGrant, LeaseInfo, Leases, MAX_TTL};
-use crate::v1::{Deleted, Grant, Lease, LeaseId, LeaseList, seconds};
+use crate::config::units::read_duration_or_seconds;
+use crate::v1::{Deleted, Grant, Lease, LeaseId, LeaseList, Ttl, seconds};
 
 /// Returns the requested ID, or 0 if the cluster assigns it.
 fn requested_id(grant: &Grant) -> Result<u64, ApiError> {
@@ -27,7 +28,7 @@ fn requested_id(grant: &Grant) -> Result<u64, ApiError> {
 /// `POST /v1/leases`
 pub(super) async fn grant(call: &mut HttpCall<'_>) -> Reply {
     let (context, grant, idempotency) = call.read_command::<Grant>().await?;
-    let (ttl_ms, id) = (ttl_ms(grant.ttl)?, requested_id(&grant)?);
+    let (id, ttl_ms) = (requested_id(&grant)?, ttl_ms(grant.ttl)?);
     let granted = call.app.api.grant_lease(&context, LeaseGrant { ttl_ms, id }, idempotency).await?;
     let lease = granted.result;
     let mut response = respond::json(StatusCode::CREATED, &Lease::new(lease.id, lease.ttl_ms));
@@ -38,12 +39,18 @@ pub(super) async fn grant(call: &mut HttpCall<'_>) -> Reply {
 }
 
 /// Converts a TTL to milliseconds. The valid range is 1 ms to [`MAX_TTL`].
-pub(super) fn ttl_ms(ttl_seconds: f64) -> Result<u64, ApiError> {
+pub(super) fn ttl_ms(ttl: Ttl) -> Result<u64, ApiError> {
+    let ttl_seconds = match ttl {
+        Ttl::Seconds(seconds) => seconds,
+        Ttl::Duration(text) => read_duration_or_seconds(&text)
+            .ok_or_else(|| invalid("`ttl` must be a number of seconds or a duration such as `30s`, `500ms` or `1h`"))?
+            .as_secs_f64(),
+    };
     let range = 0.001..=MAX_TTL.as_secs_f64();
     if !range.contains(&ttl_seconds) {
         return Err(invalid(format!("`ttl` must be 0.001 to {} seconds", MAX_TTL.as_secs())));
     }
-    Ok((ttl_seconds * 1000.0) as u64)
+    Ok((ttl_seconds * 1000.0).round() as u64)
 }
 
 /// `GET /v1/leases`
@@ -125,13 +132,23 @@ mod tests {
     use crate::http::json::parse;
 
     #[test]
-    fn a_ttl_is_in_seconds_and_bounded() {
-        assert_eq!(ttl_ms(30.0).unwrap(), 30_000);
-        assert_eq!(ttl_ms(0.25).unwrap(), 250);
-        for bad in [0.0, -1.0, f64::NAN, f64::INFINITY, 1e10] {
-            assert!(ttl_ms(bad).is_err(), "{bad}");
+    fn a_ttl_is_in_seconds_or_a_duration_and_bounded() {
+        let ms = |ttl: &str| parse::<Grant>(format!(r#"{{"ttl":{ttl}}}"#).as_bytes()).and_then(|grant| ttl_ms(grant.ttl));
+        for (ttl, expected) in [
+            ("30", 30_000),
+            ("0.25", 250),
+            (r#""30""#, 30_000),
+            (r#""1m30s""#, 90_000),
+            (r#""1001ms""#, 1001),
+        ] {
+            assert_eq!(ms(ttl).unwrap(), expected, "{ttl}");
         }
-        assert!(parse::<Grant>(br#"{"ttl":"30"}"#).is_err());
+        for bad in [r#""0s""#, r#""-1s""#, r#""""#, r#""soon""#, r#""200000d""#, "true", "null", "[]"] {
+            assert!(ms(bad).unwrap_err().problem.detail().contains("ttl"), "{bad}");
+        }
+        for bad in [0.0, -1.0, f64::NAN, f64::INFINITY, 1e10] {
+            assert!(ttl_ms(Ttl::Seconds(bad)).is_err(), "{bad}");
+        }
         assert!(parse::<Grant>(br#"{"ttl":30,"tll":1}"#).is_err());
     }
 

@@ -168,7 +168,6 @@ pub(crate) struct TokenRequest {
     pub(crate) user: Option<String>,
     #[serde(default)]
     pub(crate) label: String,
-    /// In seconds.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) ttl: Option<f64>,
+    pub(crate) ttl: Option<super::Ttl>,
 }

@@ -45,11 +45,18 @@ pub struct LeaseDetail {
 #[derive(Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Grant {
-    /// Seconds, with millisecond precision.
-    pub(crate) ttl: f64,
+    pub(crate) ttl: Ttl,
     /// If absent, the cluster assigns the ID.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) id: Option<LeaseId>,
+}
+
+/// A TTL in a request, with millisecond precision. Clients send seconds, which all releases accept.
+#[derive(Deserialize, Serialize)]
+#[serde(untagged, expecting = "expected a number of seconds or a duration such as \"30s\"")]
+pub(crate) enum Ttl {
+    Seconds(f64),
+    Duration(String),
 }
 
 /// A lease ID in a request. Responses always use the string form.

@@ -25,7 +25,7 @@ pub(crate) use self::auth::{
 pub use self::auth::{NewToken, Role, Token, User};
 pub(crate) use self::kv::Compact;
 pub use self::kv::{Changes, Deleted, Event, EventKind, KeyValue, Page, PastChange};
-pub(crate) use self::lease::{Grant, LeaseId, LeaseList};
+pub(crate) use self::lease::{Grant, LeaseId, LeaseList, Ttl};
 pub use self::lease::{Lease, LeaseDetail};
 pub(crate) use self::member::{AddMember, MemberRole, ReplaceMember, Transfer, UpdateMember};
 pub use self::member::{Leader, Member, Members, NewMember};

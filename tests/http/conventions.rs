@@ -350,3 +350,12 @@ fn a_form_upload_is_rejected_with_the_alternative() {
     assert_eq!(server.send("PUT", "/a", &[], form).status, 201);
     assert_eq!(server.send("PUT", "/a", &content_type, b"value").status, 204);
 }
+
+#[test]
+fn post_to_a_key_names_the_curl_option_for_a_put() {
+    let server = Server::start();
+    for path in ["/hello", "/v1/kv/hello"] {
+        let response = server.send("POST", path, &[], b"world");
+        assert!(response.status == 405 && response.text().contains("-X PUT"), "{}", response.text());
+    }
+}

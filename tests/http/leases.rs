@@ -132,3 +132,15 @@ fn the_revision_can_jump_forward() {
     assert_eq!((server.get("/a").text().as_str(), server.put("/a", "2").revision()), ("1", 7_001));
     leap(u64::MAX).refused(400, "invalid_request");
 }
+
+#[test]
+fn leases_and_tokens_accept_a_duration_as_ttl() {
+    let server = Server::start();
+    assert_eq!(server.post("/v1/leases", &json!({"ttl": "1m30s"})).json()["ttl"], 90);
+    server.post("/v1/leases", &json!({"ttl": "soon"})).refused(400, "invalid_request");
+    assert_eq!(server.put("/v1/auth/users/alice", "{}").status, 201);
+    assert_eq!(
+        server.post("/v1/auth/tokens", &json!({"user": "alice", "ttl": "8h"})).json()["ttl"],
+        28_800
+    );
+}

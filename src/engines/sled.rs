@@ -23,6 +23,27 @@ pub fn open(config: ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
     }
 }
 
+/// Like [`open`], but recovers from the data alone if the page table snapshot is corrupted or ahead of the data. The newest writes can then
+/// be missing, so the caller must verify or repair the content.
+pub fn open_repairable(config: impl Fn() -> ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
+    match open(config(), dir) {
+        Err(::sled::Error::Corruption { .. }) if remove_snapshots(dir, "")? > 0 => {
+            tracing::warn!(path = %dir.display(), "the page table of sled does not match its data, and is rebuilt");
+            crate::disk::sync_dir(dir)?;
+            open(config(), dir)
+        }
+        opened => opened,
+    }
+}
+
+/// Describes a corruption at an optional position.
+pub fn describe_corruption(at: Option<impl std::fmt::Display>) -> String {
+    match at {
+        Some(at) => format!("sled's file fails its checksum at {at}"),
+        None => "sled's files are inconsistent".to_owned(),
+    }
+}
+
 /// Suffix of a sled page table snapshot that is being written.
 const UNFINISHED: &str = ".generating";
 
@@ -31,19 +52,28 @@ const UNFINISHED: &str = ".generating";
 /// sled 0.34 writes a snapshot on every open. It later selects the file with the highest name, even an incomplete file, and then reports
 /// corruption. Removal is safe, because the previous snapshot is kept until the rename and snapshots only shorten log replay.
 fn remove_unfinished_snapshots(dir: &Path) -> io::Result<()> {
+    if remove_snapshots(dir, UNFINISHED)? > 0 {
+        tracing::info!(path = %dir.display(), "removed an incomplete file left by an interrupted start");
+    }
+    Ok(())
+}
+
+/// Removes the page table snapshots whose names end with `suffix`, and returns their number.
+fn remove_snapshots(dir: &Path, suffix: &str) -> io::Result<usize> {
+    let mut removed = 0;
     let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         entries => entries?,
     };
     for entry in entries {
         let path = entry?.path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        if name.starts_with("snap.") && name.ends_with(UNFINISHED) {
+        if name.starts_with("snap.") && name.ends_with(suffix) {
             fs::remove_file(&path)?;
-            tracing::info!(path = %path.display(), "removed an incomplete file left by an interrupted start");
+            removed += 1;
         }
     }
-    Ok(())
+    Ok(removed)
 }
 
 #[cfg(test)]

@@ -477,7 +477,7 @@ fn damaged(what: &str, tree_key: &[u8]) -> StoreError {
 
 fn failed(error: sled::Error) -> StoreError {
     match error {
-        sled::Error::Corruption { .. } => StoreError::Corrupt(format!("sled: {error}")),
+        sled::Error::Corruption { at, .. } => StoreError::Corrupt(crate::engines::sled::describe_corruption(at)),
         sled::Error::Io(source) => StoreError::Io {
             what: "sled".into(),
             source,

@@ -73,38 +73,6 @@ pub(crate) fn sync_tree(dir: &Path) -> Result<(), WalError> {
     sync_dir(dir)
 }
 
-/// Evicts the files below `dir` from the page cache and reads them from the disk.
-///
-/// After a failed write, the kernel may keep the pages and mark them clean, although the disk does not have them (rule 5). A log recovered
-/// from such pages would acknowledge entries that the next power failure loses. With `sync`, dirty pages are written first. Otherwise they
-/// may stay cached. Eviction is advisory and does not affect pages that another process has mapped.
-pub(crate) fn reload_from_disk(dir: &Path, sync: bool) -> Result<(), WalError> {
-    for entry in fs::read_dir(dir).map_err(io_error("list", dir))? {
-        let entry = entry.map_err(io_error("list", dir))?;
-        let (path, kind) = (entry.path(), entry.file_type().map_err(io_error("stat", &entry.path()))?);
-        if kind.is_dir() {
-            reload_from_disk(&path, sync)?;
-        }
-        // Skip special and unreadable files. The engine reports an error if it needs such a file.
-        if !kind.is_file() {
-            continue;
-        }
-        let file = match File::open(&path) {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => continue,
-            opened => opened.map_err(io_error("open", &path))?,
-        };
-        if sync {
-            file.sync_data().map_err(io_error("fdatasync", &path))?;
-        }
-        if let Err(error) = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed) {
-            tracing::debug!(path = %path.display(), %error, "cannot evict the file from the page cache, reads may not reflect the disk");
-        }
-        // sled and raft-engine treat a read error as a torn write and would discard acknowledged entries.
-        io::copy(&mut io::BufReader::with_capacity(256 << 10, file), &mut io::sink()).map_err(io_error("read", &path))?;
-    }
-    Ok(())
-}
-
 /// Cache lifetime of a directory size.
 const SIZE_CACHE_TTL: Duration = Duration::from_secs(1);
 
@@ -167,7 +135,7 @@ impl Claim {
             }
             remove_if_exists(&creating_path)?;
             if sync {
-                reload_from_disk(dir, true)?;
+                super::page_cache::reload_from_disk(dir, true)?;
             }
             return Ok(Self {
                 dir: dir.to_owned(),

@@ -12,7 +12,8 @@ use tempfile::TempDir;
 
 use super::{
     Wal, WalError, fence,
-    files::{io_error, read_format, reload_from_disk},
+    files::{io_error, read_format},
+    page_cache::reload_from_disk,
 };
 use crate::config::WalEngine;
 use crate::disk::Locked;

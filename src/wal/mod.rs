@@ -6,8 +6,8 @@
 //! - The entries and hard state of a batch are one atomic unit (rule 6). Appending at index i removes all entries ≥ i in the same unit
 //!   (rule 10).
 //! - Every record is checksummed and verified on every read (rule 8). Corruption causes an error, never a shorter log.
-//! - A failed write or sync poisons the log. The caller exits the process without a retry (rule 5). The next process evicts the page cache
-//!   before reading, except for pages that another process has mapped.
+//! - A failed write or sync poisons the log. The caller exits the process without a retry (rule 5). The next process discards cached pages
+//!   that the disk does not have (`page_cache`).
 //!
 //! Structure:
 //! - [`open`] selects an engine.
@@ -26,6 +26,7 @@ mod files;
 pub(crate) mod fuzzing;
 pub mod inspect;
 pub mod memory;
+mod page_cache;
 mod raft_engine;
 mod record;
 #[cfg(feature = "rocksdb")]

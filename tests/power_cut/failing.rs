@@ -5,11 +5,48 @@
 //! pages.
 //!
 //! In each round, writes fail until the process exits (rule 5). A new process reopens the log and continues, and then the power fails. All
-//! acknowledged entries must exist both after the reopening and after the power failure.
+//! acknowledged entries must exist both after the reopening and after the power failure. In odd rounds, the kernel cannot evict the
+//! pages, which otherwise happens only by chance on a busy machine.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    io::Read as _,
+    path::Path,
+    process::{Child, Command, Stdio},
+    sync::Arc,
+    time::Duration,
+};
 
 use super::{Appender, DISK_BYTES, LOST, NO_DISK, Random, TIMEOUT, Tally, Task, disk, disk::Disk, verify};
+
+/// Maps all files below a directory, prints a line and waits.
+const MAP_FILES: &str = "
+import mmap, pathlib, sys
+files = [path for path in pathlib.Path(sys.argv[1]).rglob('*') if path.is_file() and path.stat().st_size]
+opened = [path.open('rb') for path in files]
+maps = [mmap.mmap(file.fileno(), 0, mmap.MAP_SHARED | mmap.MAP_POPULATE, mmap.PROT_READ) for file in opened]
+print(flush=True)
+sys.stdin.read()
+";
+
+/// A process that keeps the cached pages of a log in use until it is dropped.
+struct Pinned(Child);
+
+impl Pinned {
+    fn new(log: &Path) -> std::io::Result<Pinned> {
+        let mut python = Command::new("python3");
+        python.args(["-c", MAP_FILES]).arg(log).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut pinned = Pinned(python.spawn()?);
+        pinned.0.stdout.take().unwrap().read_exact(&mut [0]).expect("the files are mapped");
+        Ok(pinned)
+    }
+}
+
+impl Drop for Pinned {
+    fn drop(&mut self) {
+        // Closes stdin first.
+        let _ = self.0.wait();
+    }
+}
 
 /// Runs all rounds and returns an exit code, like the power failure runner.
 pub fn run(task: &Task) -> i32 {
@@ -24,7 +61,7 @@ pub fn run(task: &Task) -> i32 {
     };
     let mut floor = 0;
     for number in 1..=task.number {
-        match round(task, content, &mut floor, &mut random, &mut tally) {
+        match round(task, content, number % 2 == 1, &mut floor, &mut random, &mut tally) {
             Ok((image, verdict)) => {
                 let is_whole = verdict.starts_with("whole");
                 tally.count(number, &verdict);
@@ -44,7 +81,14 @@ pub fn run(task: &Task) -> i32 {
 }
 
 /// Runs one round and returns the final disk image and its verdict. Updates `floor`, the last acknowledged operation.
-fn round(task: &Task, content: Vec<u8>, floor: &mut u64, random: &mut Random, tally: &mut Tally) -> std::io::Result<(Vec<u8>, String)> {
+fn round(
+    task: &Task,
+    content: Vec<u8>,
+    pins: bool,
+    floor: &mut u64,
+    random: &mut Random,
+    tally: &mut Tally,
+) -> std::io::Result<(Vec<u8>, String)> {
     let disk = Arc::new(Disk::new(content));
     let mut mounted = disk::mount(&disk, &task.dir)?;
     let log = mounted.dir.join("log");
@@ -57,10 +101,11 @@ fn round(task: &Task, content: Vec<u8>, floor: &mut u64, random: &mut Random, ta
     assert!(ended, "the process did not exit after a write error");
     assert!(refused > 0, "no write failed");
     let before = appender.end_and_count();
+    let mut pinned = pins.then(|| Pinned::new(&log)).transpose()?;
     let mut verdict = verify(task, &log, before, tally);
     // Some kernels fail reads of the affected pages until the next mount. The log must report the error and stay complete.
     if verdict.starts_with("refused") && verdict.contains("Input/output error") {
-        drop(mounted);
+        drop((pinned.take(), mounted));
         mounted = disk::mount(&disk, &task.dir)?;
         verdict = verify(task, &mounted.dir.join("log"), before, tally);
     }

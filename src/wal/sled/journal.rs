@@ -29,17 +29,16 @@ use std::{
 use super::super::{
     WalError,
     files::{io_error, open_own},
+    page_cache::{BLOCK_BYTES, DIRECT},
     record::{Fields, Unit},
 };
 
 /// Default size of a half.
 pub(super) const HALF_BYTES: u64 = 8 * 1024 * 1024;
-const BLOCK_BYTES: usize = 4096;
 /// Larger frame buffers are freed after use.
 const KEPT_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 const HEADER_BYTES: usize = 48;
 const MAGIC: u32 = 0x6d63_6a31;
-const DIRECT: i32 = rustix::fs::OFlags::DIRECT.bits().cast_signed();
 
 /// The open journal.
 pub(super) struct Journal {

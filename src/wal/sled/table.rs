@@ -64,12 +64,14 @@ impl Table {
     /// Opens sled and the segments in `log_dir` and makes their file names durable.
     pub(super) fn open(log_dir: &Path, segment_bytes: u64, sync: bool) -> Result<Self, WalError> {
         let dir = &log_dir.join("sled");
-        let config = ::sled::Config::new()
-            .mode(::sled::Mode::HighThroughput)
-            .cache_capacity(CACHE_BYTES)
-            .flush_every_ms(None)
-            .use_compression(false);
-        let db = engines::sled::open(config, dir).map_err(sled_error)?;
+        let config = || {
+            ::sled::Config::new()
+                .mode(::sled::Mode::HighThroughput)
+                .cache_capacity(CACHE_BYTES)
+                .flush_every_ms(None)
+                .use_compression(false)
+        };
+        let db = engines::sled::open_repairable(config, dir).map_err(sled_error)?;
         let segments = Segments::open(&log_dir.join("segments"), segment_bytes, sync)?;
         if sync {
             sync_tree(dir)?;
@@ -288,7 +290,7 @@ fn sled_error(error: ::sled::Error) -> WalError {
             what: "sled".to_owned(),
             source,
         },
-        ::sled::Error::Corruption { at, .. } => WalError::Corrupt(format!("sled's file fails its checksum at {at:?}")),
+        ::sled::Error::Corruption { at, .. } => WalError::Corrupt(engines::sled::describe_corruption(at)),
         other @ (::sled::Error::CollectionNotFound(_) | ::sled::Error::Unsupported(_) | ::sled::Error::ReportableBug(_)) => {
             WalError::Engine(format!("sled: {other}"))
         }
@@ -465,6 +467,37 @@ mod tests {
             assert_eq!(std::fs::read_to_string(&marker).unwrap(), text);
         }
         assert_eq!(segments(&dir), 0, "nothing was put again");
+    }
+
+    /// After a write error, sled recovered from cached pages and recorded their position in its snapshot. The disk never got these pages.
+    #[test]
+    fn snapshot_of_sled_that_is_ahead_of_its_data_is_discarded() {
+        let place = tempfile::tempdir().unwrap();
+        let (dir, expected) = (place.path().join("log"), entries(1..=40, 200));
+        let reopen_and_append = |entries: &[Entry]| {
+            let batch = WalBatch {
+                entries: entries.to_vec(),
+                hard_state: None,
+            };
+            let mut log = wal::open(WalEngine::Sled, &dir, false).unwrap();
+            log.append(&batch).unwrap();
+            log.close().unwrap();
+        };
+        reopen_and_append(&expected[..20]);
+        let on_disk = std::fs::read(dir.join("sled/db")).unwrap();
+        reopen_and_append(&expected[20..30]);
+        reopen_and_append(&expected[30..]);
+        std::fs::write(dir.join("sled/db"), on_disk).unwrap();
+        for _ in 0..2 {
+            let log = wal::open(WalEngine::Sled, &dir, false).unwrap();
+            assert_eq!(log.entries(1, 41, u64::MAX).unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn corruption_without_a_position_names_none() {
+        let error = sled_error(::sled::Error::Corruption { at: None, bt: () });
+        assert_eq!(error.to_string(), "wal: corrupted: sled's files are inconsistent");
     }
 
     /// sled never syncs blobs.

@@ -14,13 +14,15 @@ fn free_pair() -> u16 {
     peer
 }
 
-/// Starts a member with the command from `Procfile.secure`.
+/// Starts a member with the configuration file from `Procfile.secure`.
 fn serve(dir: &Path, id: u64) -> Running {
     let procfile = include_str!("../../Procfile.secure");
-    let first = procfile.lines().find_map(|line| line.strip_prefix("node1: exec metcd "));
-    let command = first.unwrap().replace("member1", &format!("member{id}"));
+    let first = procfile
+        .lines()
+        .find_map(|line| line.strip_prefix("node1: exec scripts/cluster run 1 "));
+    let file = first.unwrap().replace("member1", &format!("member{id}"));
     let child = metcd()
-        .args(command.split(' '))
+        .args(["serve", "--config", &file])
         .args(["--set", "log.level=warn", "--set", "limits.request_timeout=60s"])
         .current_dir(dir)
         .stdout(Stdio::null())

@@ -144,3 +144,13 @@ fn cluster_script_starts_no_member_if_a_port_is_in_use() {
                 $ test ! -e cluster/node2.pid\n```";
     run(&Page::parse("example", text)).unwrap();
 }
+
+/// Member 3 has no pid file, like a member that was started by hand.
+#[test]
+fn cluster_script_controls_the_members_of_the_procfile() {
+    let text = "```sh\nfor n in 1 2 3; do scripts/cluster run $n 2>run$n.log & done\nready $local_members\nrm cluster/node3.pid\n\
+                test $(scripts/cluster status | grep -c down) = 0\nif scripts/cluster run 2; then false; fi\n\
+                scripts/cluster kill 1\nscripts/cluster stop 2\ntest $(scripts/cluster status | grep -c down) = 2\n\
+                scripts/cluster clean\ntest ! -e cluster/node3\nif curl 127.0.0.1:5379/livez; then false; fi\n```";
+    run(&Page::parse("example", text)).unwrap();
+}

@@ -11,6 +11,7 @@ mod audit;
 mod files;
 mod format;
 mod histogram;
+mod torn_tail;
 
 use std::io;
 use std::path::Path;
@@ -142,6 +143,7 @@ fn layers(config: &LogConfig, node: &str) -> Result<(Vec<BoxedLayer>, LogHandle)
     let is_audit = |meta: &tracing::Metadata<'_>| meta.target() == AUDIT_TARGET;
     let has_audit_file = config.directory.is_some();
     let main_filter = filter.and(filter_fn(move |meta| !(is_access(meta) || has_audit_file && is_audit(meta))));
+    let main_filter = main_filter.and(torn_tail::HideTornTail);
     let mut layers = vec![layer_of(config.format, &node, main_writer.clone()).with_filter(main_filter).boxed()];
     if config.access_log {
         let writer = if config.directory.is_some() {

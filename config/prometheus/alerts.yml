@@ -20,6 +20,15 @@ groups:
           summary: "the cluster has no leader"
           description: "Writes and linearizable reads fail. Check that a majority of the members is running and that their peer ports are reachable."
 
+      - alert: MetcdNoReadyMember
+        # Also covers a leader that cannot commit.
+        expr: max by (job) (metcd_ready) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "no member is ready: writes fail"
+          description: "GET /readyz?verbose and metcd status report the reason."
+
       - alert: MetcdNotReady
         expr: metcd_ready == 0
         for: 2m

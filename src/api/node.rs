@@ -5,18 +5,22 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use prost::Message as _;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::consensus::proposals::{Gate, Proposal};
-use crate::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, Role, View};
+use crate::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, Role};
 use crate::replica::{LeaderError, LeaderReply, LeaderRequest};
-use crate::runtime::{ApplyTimes, Event, NodeShared, Phase, ProposeError, Reply, Stages, TimeoutCause, Unavailable};
+use crate::runtime::{ApplyTimes, Event, NodeShared, Phase, ProposeError, Published, Reply, Stages, Stall, TimeoutCause, Unavailable};
 use crate::state::auth::command::CallerId;
-use crate::state::command::{Body, Command, Idempotency};
+use crate::state::command::{Body, Command, Idempotency, MemberRole};
 use crate::state::outcome::{CommandError, CommandResult};
-use crate::state::{SnapshotView, StateReader, facts};
-use crate::transport::{PeerMetrics, Transport};
+use crate::state::{SnapshotView, StateReader, facts, level};
+use crate::transport::{PeerMetrics, Transport, sizes};
+
+/// The reason why a future voter is not ready. Stopping a voter could cause a quorum loss until the promotion is complete.
+pub(super) const AWAITS_PROMOTION: &str = "this member is to become a voter, and its promotion is not complete yet";
 
 /// Member status for `/status`, `/readyz`, `/members` and metrics. Cheap to read because the replica task publishes it.
 #[derive(Debug, Clone, serde::Serialize)]
@@ -45,10 +49,16 @@ pub struct NodeStatus {
     pub last_index: u64,
     /// Number of pending local proposals.
     pub proposals_pending: usize,
-    /// Result of `/readyz`: the member has a leader and lags its commit index by at most [`CAUGHT_UP_ENTRIES`].
+    /// The local state shows no reason against readiness. [`super::Api::ready`] also asks the leader.
     pub ready: bool,
     /// The reason why `ready` is false.
     pub not_ready_reason: Option<String>,
+    /// Like `not_ready_reason`, but ignores a pending promotion.
+    #[serde(skip)]
+    pub(super) fault: Option<String>,
+    /// The member is to become a voter, and its promotion is not complete.
+    #[serde(skip)]
+    pub(super) awaits_promotion: bool,
     /// Reason for a quarantine. A member whose state differs from the majority stops serving. If no majority agrees, writes are rejected.
     pub quarantined: Option<String>,
     /// A conflict between the cluster of this member and its configuration or peers, with the remedy.
@@ -161,11 +171,18 @@ impl Node {
     /// upgrade, immediately rejects a command that older members do not support. The client can retry.
     async fn proposal(&self, command: &Command, gate: &Arc<Gate>, deadline: Instant) -> Result<Proposal, ProposeError> {
         let reader = &self.shared.reader;
+        let for_size = sizes::level_for_command(command.encoded_len());
         loop {
             let applied = reader.applied_index();
             let ttl = deadline.saturating_duration_since(Instant::now());
             let ttl_ticks = (ttl.as_millis() / self.shared.tick.as_millis().max(1)) as u64 + 1;
-            let not_yet = match Proposal::new(command, reader.feature_level(), gate.clone(), ttl_ticks) {
+            let cluster = reader.feature_level();
+            let fits = if for_size > level::FIRST {
+                level::admit(for_size, cluster)
+            } else {
+                Ok(for_size)
+            };
+            let not_yet = match fits.and_then(|_| Proposal::new(command, cluster, gate.clone(), ttl_ticks)) {
                 Ok(proposal) => return Ok(proposal),
                 Err(not_yet) => not_yet,
             };
@@ -307,10 +324,15 @@ impl Node {
         let stats = self.shared.metrics.wal.stats();
         let applied_index = self.shared.applied_index();
         let cluster_conflict = self.shared.cluster_check.conflict();
-        let not_ready_reason = match (self.not_ready_reason(view, applied_index), &cluster_conflict) {
+        let fault = match (self.fault(&published, applied_index), &cluster_conflict) {
             (Some(reason), Some(conflict)) => Some(format!("{reason}: {conflict}")),
             (reason, _) => reason.or_else(|| self.shared.cluster_check.blocking_conflict()),
         };
+        // In a joint configuration, the quorum still depends on the replaced member.
+        let awaits_promotion = self.shared.reader.member(self.shared.id).is_some_and(|own| {
+            own.wanted_role == MemberRole::Voter as i32 && (!view.voters.contains(&own.id) || (view.joint && own.replaces != 0))
+        });
+        let not_ready_reason = fault.clone().or_else(|| awaits_promotion.then(|| AWAITS_PROMOTION.into()));
         NodeStatus {
             id: self.shared.id,
             role: view.role,
@@ -326,6 +348,8 @@ impl Node {
             proposals_pending: published.proposals_pending,
             ready: not_ready_reason.is_none(),
             not_ready_reason,
+            fault,
+            awaits_promotion,
             quarantined: self.shared.quarantine(),
             cluster_conflict,
             boot: self.shared.boot,
@@ -333,7 +357,9 @@ impl Node {
         }
     }
 
-    fn not_ready_reason(&self, view: &View, applied_index: u64) -> Option<String> {
+    /// Returns the reason why this member does not complete requests. A full store is none, because deletes must reach the member.
+    fn fault(&self, published: &Published, applied_index: u64) -> Option<String> {
+        let view = &published.view;
         if !self.shared.life.is_running() {
             return Some("shutting down".into());
         }
@@ -343,23 +369,35 @@ impl Node {
         if let Err(reason) = self.shared.has_state() {
             return Some(reason.to_string());
         }
-        if self.shared.leader().is_none() {
-            return Some("no leader is known".into());
+        if let Some(reason) = self.shared.quarantine() {
+            return Some(Unavailable::Quarantined(reason).to_string());
         }
+        let Some(leader) = self.shared.leader() else {
+            return Some("no leader is known".into());
+        };
         if self.shared.is_witness && (!view.is_led || view.role == Role::Leader) {
             return Some("this witness has no contact with a leader that stores data".into());
+        }
+        // A learner keeps the ID of a silent leader.
+        if view.role == Role::Learner && !view.is_led {
+            return Some(format!("the leader, member {leader}, is silent"));
+        }
+        match published.stall {
+            Some(Stall::Apply(index)) if index < applied_index => {}
+            Some(_) if self.shared.reader.member(leader).is_some_and(|member| member.witness) => {
+                return Some("the leader is a witness and commits no writes: start the data member that was running last".into());
+            }
+            Some(stall) => return Some(stall.to_string()),
+            None => {}
         }
         if applied_index + CAUGHT_UP_ENTRIES < view.commit_index {
             return Some(format!("applied {applied_index} of {} committed entries", view.commit_index));
         }
-        let members = self.shared.reader.members();
-        if members
-            .iter()
-            .any(|member| member.id == self.shared.id && member.client_url.is_empty())
-        {
-            return Some("this member's client URL has not been published to the cluster yet".into());
+        match self.shared.reader.member(self.shared.id) {
+            Some(own) if own.client_url.is_empty() => Some("this member's client URL has not been published to the cluster yet".into()),
+            Some(_) => None,
+            None => Some("this member is not in its cluster's configuration".into()),
         }
-        None
     }
 
     /// Resolves when shutdown begins. Long polls and watches then fail with `shutting_down`.

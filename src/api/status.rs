@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 use super::access::Request;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
-use super::node::NodeStatus;
+use super::node::{AWAITS_PROMOTION, NodeStatus};
 use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
 use crate::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump};
 use crate::state::outcome::Success;
@@ -44,6 +44,23 @@ pub struct Status {
     pub uptime: Duration,
 }
 
+impl NodeStatus {
+    fn check_faults(&self) -> Result<(), RequestError> {
+        if let Some(reason) = &self.quarantined {
+            return Err(RequestError::Unavailable(Unavailable::Quarantined(reason.clone())));
+        }
+        self.fault.as_ref().map_or(Ok(()), |reason| Err(RequestError::not_ready(reason)))
+    }
+
+    /// Fails if the member is to become a voter and does not vote yet.
+    pub fn check_promotion(&self) -> Result<(), RequestError> {
+        match self.awaits_promotion {
+            true => Err(RequestError::not_ready(AWAITS_PROMOTION)),
+            false => Ok(()),
+        }
+    }
+}
+
 impl Api {
     /// Returns the local status without contacting a peer.
     pub fn status(&self, caller: &Caller) -> Result<Status, FailedRequest> {
@@ -76,16 +93,24 @@ impl Api {
         self.0.access.settle().await;
     }
 
-    /// Checks that this member has a leader and has caught up. The local commit index in `status` may be stale after a restart, so the
-    /// check includes a read barrier.
+    /// The definition of readiness for all probes, metrics and notifications: the member works, and it votes if it is to become a voter.
     pub async fn ready(&self, status: &NodeStatus) -> Result<(), RequestError> {
-        if let Some(reason) = &status.quarantined {
-            return Err(RequestError::Unavailable(Unavailable::Quarantined(reason.clone())));
+        self.works(status).await?;
+        status.check_promotion()
+    }
+
+    /// Returns whether [`ready`](Self::ready) succeeds now.
+    pub async fn is_ready(&self) -> bool {
+        match self.status(&Caller::Local) {
+            Ok(status) => self.ready(&status.node).await.is_ok(),
+            Err(_) => false,
         }
-        if !status.ready {
-            let reason = status.not_ready_reason.as_deref().unwrap_or("not caught up with the leader yet");
-            return Err(RequestError::not_ready(reason));
-        }
+    }
+
+    /// Checks that this member completes reads and writes. `status` cannot show that the leader is unreachable or ahead, so the check
+    /// includes a read barrier.
+    pub async fn works(&self, status: &NodeStatus) -> Result<(), RequestError> {
+        status.check_faults()?;
         if self.0.config.node.witness {
             return Ok(());
         }
@@ -110,14 +135,14 @@ impl Api {
         node.ensure_serving().map_err(|error| FailedRequest::from(error).rejection)
     }
 
-    /// Checks that this member serves linearizable reads. Requires no credentials. A witness needs only a leader.
+    /// Like [`ready`](Self::ready), but waits until `deadline` for a leader and for the catch-up. Requires no credentials.
     pub async fn healthy(&self, deadline: Instant) -> Result<(), FailedRequest> {
-        if self.0.config.node.witness {
-            return Ok(self.ready(&self.status(&Caller::Local)?.node).await?);
+        if !self.0.config.node.witness {
+            self.0.access.catch_up(deadline).await?;
         }
-        self.0.access.catch_up(deadline).await?;
-        // Reads fail until the users are loaded, and during a cluster conflict.
-        self.0.access.look(&Caller::Local, Request::Leases).map(drop)
+        let status = self.status(&Caller::Local)?.node;
+        status.check_faults()?;
+        Ok(status.check_promotion()?)
     }
 
     /// Checks the permission for store maintenance. No work is needed, because space is reclaimed continuously.

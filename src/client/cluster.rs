@@ -99,7 +99,7 @@ impl Client {
         self.fetch(&ClientRequest::read(Target::new("/status")).untimed()).await
     }
 
-    /// Checks that a linearizable read succeeds.
+    /// Checks that the responding member is ready. Waits for a leader.
     ///
     /// # Errors
     /// See [`ClientError`].
@@ -115,7 +115,7 @@ impl Client {
         self.send(&ClientRequest::read(Target::new("/livez")).untimed()).await.map(drop)
     }
 
-    /// Checks that the responding member has a leader and has caught up.
+    /// Checks that the responding member is ready, without waiting for a leader.
     ///
     /// # Errors
     /// See [`ClientError`].

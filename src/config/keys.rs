@@ -223,7 +223,7 @@ configuration! {
         min_free_disk: Option<u64>, example "256MiB", Size(0, 1_024 * TIB);
         /// Storage quota. If the stored data reaches this size, writes fail with 507. 0 disables the limit.
         max_store_bytes: u64, default "4GiB", Size(0, 1_024 * TIB);
-        /// Maximum number of open connections per listener.
+        /// Maximum number of open connections per listener. The peer listener accepts at least 512.
         max_connections: usize, default 8192, Integer(1, 1_000_000);
         /// Maximum number of open watches on this member. With authentication, a reserve of 50 % above it serves users with few watches.
         max_watchers: usize, default 10000, Integer(1, 1_000_000);

@@ -22,6 +22,8 @@ mod kind;
 mod layer;
 mod load;
 mod names;
+#[cfg(test)]
+mod rolling;
 mod show;
 mod template;
 mod texts;

@@ -45,6 +45,11 @@ pub fn is_health_check(parts: &Parts) -> bool {
 
 /// Serves a health check while the member is still starting. `timeout` limits the wait for the request.
 pub async fn check_health(headers: &HeaderMap, body: Body, timeout: Duration) -> Response {
+    check_health_of(None, headers, body, timeout).await
+}
+
+/// Serves a health check without the other services. `api` is `None` while the member is starting.
+pub async fn check_health_of(api: Option<&crate::api::Api>, headers: &HeaderMap, body: Body, timeout: Duration) -> Response {
     let options = ReadOptions {
         max_bytes: MAX_OPEN_BYTES,
         gzip: is_gzip(headers).then(Gzip::default),
@@ -54,7 +59,7 @@ pub async fn check_health(headers: &HeaderMap, body: Body, timeout: Duration) ->
     let Ok(Some(request)) = tokio::time::timeout(timeout, requests.next()).await else {
         return unavailable();
     };
-    match async { health::check(request?).await }.await {
+    match async { health::check(api, request?).await }.await {
         Ok(response) => respond(Frames::One(message::frame(&response))),
         Err(status) => refuse(&status),
     }

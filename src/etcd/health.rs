@@ -1,5 +1,7 @@
-//! The `grpc.health.v1` service. As in etcd, it reports `SERVING` while the process runs, so that a liveness probe does not restart
-//! all members after a quorum loss. `/readyz` reports readiness.
+//! The `grpc.health.v1` service. As in etcd, the whole server (the empty name) is `SERVING` while the process runs, so that a liveness
+//! probe does not restart all members after a quorum loss. The service [`READINESS`] has the result of `/readyz`.
+
+use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 
@@ -9,26 +11,59 @@ use super::message::Stream;
 use super::proto::health::health_check_response::ServingStatus;
 use super::proto::health::{HealthCheckRequest, HealthCheckResponse};
 use super::status::{Code, Status};
+use crate::api::Api;
 
-/// Serves `Check`. The only known service is the empty name, which means the whole server.
-pub(super) async fn check(request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
-    if !request.service.is_empty() {
+const READINESS: &str = "readiness";
+/// Interval between the checks for a watch of [`READINESS`].
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+async fn status_of(api: Option<&Api>, service: &str) -> ServingStatus {
+    match (service, api) {
+        ("", _) => ServingStatus::Serving,
+        (READINESS, Some(api)) if api.is_ready().await => ServingStatus::Serving,
+        (READINESS, _) => ServingStatus::NotServing,
+        _ => ServingStatus::ServiceUnknown,
+    }
+}
+
+/// Serves `Check`. `api` is `None` while the member is starting.
+pub(super) async fn check(api: Option<&Api>, request: HealthCheckRequest) -> Result<HealthCheckResponse, Status> {
+    let status = status_of(api, &request.service).await;
+    if status == ServingStatus::ServiceUnknown {
         return Err(Status::new(Code::NotFound, "unknown service"));
     }
-    Ok(response(ServingStatus::Serving))
+    Ok(response(status))
+}
+
+/// Returns the status of `service` as soon as it differs from `sent`.
+async fn next_status(api: &Api, service: &str, sent: Option<ServingStatus>) -> ServingStatus {
+    loop {
+        let status = status_of(Some(api), service).await;
+        if sent != Some(status) {
+            return status;
+        }
+        if service != READINESS {
+            std::future::pending::<()>().await;
+        }
+        tokio::time::sleep(WATCH_INTERVAL).await;
+    }
 }
 
 impl Front {
-    /// Sends the status, which never changes, and keeps the stream open.
+    /// Sends the status and each change of it.
     pub(super) fn watch_health(&self, request: HealthCheckRequest) -> Stream<HealthCheckResponse> {
-        let status = if request.service.is_empty() {
-            ServingStatus::Serving
-        } else {
-            ServingStatus::ServiceUnknown
-        };
-        let front = self.clone();
-        let end = async move { Err(front.idle_as(Owner::Health).await) };
-        stream::iter([Ok(response(status))]).chain(stream::once(end)).boxed()
+        let start = Some((self.clone(), request.service, None));
+        let statuses = stream::unfold(start, |state| async move {
+            let (front, service, sent) = state?;
+            let next = tokio::select! {
+                biased;
+                status = next_status(&front.api, &service, sent) => Ok(status),
+                evicted = front.idle_as(Owner::Health) => Err(evicted),
+            };
+            let state = next.as_ref().ok().map(|status| (front, service, Some(*status)));
+            Some((next.map(response), state))
+        });
+        statuses.boxed()
     }
 }
 

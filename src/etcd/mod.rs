@@ -43,7 +43,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 pub use self::call::caller_of;
-pub use self::grpc::{check_health, is_grpc, is_health_check, unavailable};
+pub use self::grpc::{check_health, check_health_of, is_grpc, is_health_check, unavailable};
 pub use self::json::{caller_of_json, is_call};
 pub use self::services::Kind;
 use crate::api::{Api, Caller, ClaimedUser};

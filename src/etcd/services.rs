@@ -204,7 +204,7 @@ impl Front {
             "v3electionpb.Election/Leader" => one(messages, |request| front.leader(request)).await,
             "v3electionpb.Election/Observe" => Ok(encode_all(front.observe(first(messages).await?))),
             "v3electionpb.Election/Resign" => one(messages, |request| front.resign(request)).await,
-            "grpc.health.v1.Health/Check" => one(messages, health::check).await,
+            "grpc.health.v1.Health/Check" => one(messages, |request| health::check(Some(&front.api), request)).await,
             "grpc.health.v1.Health/Watch" => Ok(encode_all(front.watch_health(first(messages).await?))),
             _ => match name.strip_prefix("etcdserverpb.Auth/") {
                 Some(method) => front.answer_auth(call, method, messages).await,

@@ -57,11 +57,13 @@ impl Metrics {
 }
 
 /// `GET /metrics`
-pub(super) fn get(front: &Arc<Frontend>, call: &mut HttpCall<'_>) -> Reply {
+pub(super) async fn get(front: &Arc<Frontend>, call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     call.params.finish()?;
     let (api, caller) = (&front.api, &call.caller);
-    match scrape(front, api.status(caller)?, api.metrics(caller)?) {
+    let mut status = api.status(caller)?;
+    status.node.ready = api.ready(&status.node).await.is_ok();
+    match scrape(front, status, api.metrics(caller)?) {
         Ok(page) if wants_openmetrics(call) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
         Ok(page) => Ok(respond::with_body(StatusCode::OK, PROMETHEUS, plain(&page))),
         Err(cause) => {
@@ -347,7 +349,7 @@ impl Scrape {
                 "Number of pending proposals on this member",
                 status.proposals_pending as u64,
             ),
-            ("ready", "1 if the member has a leader and is caught up", u64::from(status.ready)),
+            ("ready", "1 if /readyz succeeds", u64::from(status.ready)),
             (
                 "quarantined",
                 "1 if the member is quarantined and rejects requests",

@@ -127,7 +127,7 @@ async fn serve_grpc(front: &Frontend, request: Request<Body>) -> Response {
     if front.config.node.witness {
         let (parts, body) = request.into_parts();
         return match etcd::is_health_check(&parts) {
-            true => etcd::check_health(&parts.headers, body, front.config.limits.request_timeout).await,
+            true => etcd::check_health_of(Some(&front.api), &parts.headers, body, front.config.limits.request_timeout).await,
             false => etcd::unavailable(),
         };
     }
@@ -309,7 +309,7 @@ async fn dispatch(
         }
     }
     if route == Route::Metrics {
-        return metrics::get(front, call);
+        return Box::pin(metrics::get(front, call)).await;
     }
     if route == Route::Version {
         return version(call);

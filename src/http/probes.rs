@@ -1,7 +1,7 @@
 //! `/livez`, `/readyz` and `/health`, with etcd's parameters and single checks. None of them needs credentials.
 //!
 //! `/livez` and `/health?serializable=true` are liveness probes. They succeed without a quorum and during startup, because a restart
-//! helps in neither case. Unlike in etcd, a learner that has caught up passes `/readyz`, because it serves all requests.
+//! helps in neither case. Unlike in etcd, a permanent learner passes `/readyz`, because it serves all requests.
 
 use axum::response::Response;
 use serde_json::json;
@@ -20,6 +20,8 @@ pub(super) enum Check {
     SerializableRead,
     LinearizableRead,
     NonLearner,
+    /// The part of `NonLearner` that `/readyz` includes. It passes on a permanent learner.
+    Promotion,
 }
 
 impl Check {
@@ -41,9 +43,9 @@ impl Check {
                 .clone()
                 .map_or(Ok(()), |reason| Err(RequestError::Unavailable(Unavailable::Quarantined(reason)))),
             Check::SerializableRead => api.ready_for_local_reads(),
-            Check::LinearizableRead => api.ready(status).await,
+            Check::LinearizableRead => api.works(status).await,
             Check::NonLearner if status.role == Role::Learner => Err(RequestError::not_ready("this member is a learner")),
-            Check::NonLearner => Ok(()),
+            Check::NonLearner | Check::Promotion => status.check_promotion(),
         }
     }
 }
@@ -68,6 +70,7 @@ impl Options {
     }
 
     fn includes(&self, check: Check) -> bool {
+        let check = if check == Check::Promotion { Check::NonLearner } else { check };
         !self.excluded.iter().any(|name| Check::named(name) == Some(check))
     }
 }
@@ -100,7 +103,12 @@ pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
     let single = Check::named(&call.argument);
     let checks = match &single {
         Some(check) => std::slice::from_ref(check),
-        None => &[Check::DataCorruption, Check::LinearizableRead, Check::SerializableRead],
+        None => &[
+            Check::DataCorruption,
+            Check::LinearizableRead,
+            Check::SerializableRead,
+            Check::Promotion,
+        ],
     };
     for &check in checks {
         if !options.includes(check) {

@@ -82,7 +82,7 @@ impl ApplyThread {
             Ok(()) => {}
             // The process is exiting. Close the store cleanly and leave the remaining entries for the next start.
             Err(ApplyError::Stopped) => {
-                if let Err(error) = self.shared.store.close() {
+                if let Err(error) = self.shared.close_store() {
                     self.shared.fail(Fatal::new(error));
                 }
             }
@@ -193,7 +193,7 @@ impl ApplyThread {
             }
             ApplyWork::Close => {
                 self.applier.state.prepare_close()?;
-                self.shared.store.close()?;
+                self.shared.close_store()?;
                 return Ok(true);
             }
         }

@@ -29,6 +29,7 @@ mod reach;
 mod read_gate;
 mod shared;
 mod stages;
+mod stall;
 #[cfg(test)]
 mod tests;
 mod time_of_day;
@@ -51,7 +52,9 @@ use tokio::task::{AbortHandle, JoinHandle};
 use apply::ApplyWork;
 use checkpoints::CheckpointWork;
 use log::LogWork;
-use shared::Published;
+pub(crate) use shared::Published;
+pub(crate) use stall::Stall;
+use stall::StallDetector;
 use watchdog::Watchdog;
 
 pub use crate::telemetry::{Histogram, HistogramView};
@@ -72,8 +75,8 @@ use crate::replica::admission::Peer;
 use crate::replica::applier::Applier;
 use crate::replica::{self, Fatal, Job, LeaderError, LeaderReply, LeaderRequest, LogJob, Observed, Replica};
 use crate::snapshot::SnapshotWriter;
-use crate::state::{SnapshotView, State};
-use crate::transport::{SnapshotSource, Transport};
+use crate::state::{SnapshotView, State, level};
+use crate::transport::{SnapshotSource, Transport, sizes};
 use crate::wal::Wal;
 
 /// Maximum number of events processed before jobs are executed. Bounds the latency of the first event.
@@ -169,6 +172,7 @@ struct Runtime {
     next_tick: Instant,
     log_watch: Watchdog,
     apply_watch: Watchdog,
+    stalls: StallDetector,
     /// Time at which the commit index is sent to followers that lack it.
     announce_at: Option<Instant>,
     /// Start time of the snapshot transfer to each peer, for metrics.
@@ -211,6 +215,7 @@ pub fn start(
         shared,
         transport,
         next_tick: Instant::now() + options.tick,
+        stalls: StallDetector::new(options.tick, options.election_timeout),
         options,
         events,
         log_tx,
@@ -296,7 +301,7 @@ impl Runtime {
             Event::Messages { messages, queued } => {
                 drop(queued);
                 for message in messages {
-                    self.replica.step(replica::Event::Message(message));
+                    self.take_message(message);
                 }
             }
             Event::PeersFound(peers) => {
@@ -353,6 +358,19 @@ impl Runtime {
         false
     }
 
+    fn take_message(&mut self, message: Message) {
+        self.stalls.note(&message);
+        // An older member forwards commands of any size that it accepts itself.
+        let needed = sizes::level_for_forwarded(&message);
+        if needed > level::FIRST
+            && let Err(not_yet) = level::admit(needed, self.shared.reader.feature_level())
+        {
+            tracing::warn!(from = message.from, %not_yet, "dropped a forwarded write that is too large for older members");
+            return;
+        }
+        self.replica.step(replica::Event::Message(message));
+    }
+
     fn make_ticks(&mut self) {
         if self.announce_at.take_if(|at| *at <= Instant::now()).is_some() {
             self.replica.step(replica::Event::Announce);
@@ -373,6 +391,9 @@ impl Runtime {
         }
         self.update_peers();
         self.check_threads();
+        let (view, applied_index) = (self.replica.view(), self.shared.applied_index());
+        self.stalls
+            .check(self.ticks, &view, (!self.shared.is_witness).then_some(applied_index));
         self.publish();
     }
 
@@ -430,7 +451,10 @@ impl Runtime {
 
     fn execute(&mut self, job: Job<PathBuf>) {
         match job {
-            Job::Send(messages) => self.transport.send(messages),
+            Job::Send(mut messages) => {
+                messages.iter_mut().for_each(|message| self.stalls.annotate(message));
+                self.transport.send(messages);
+            }
             Job::SendSnapshot { message, view } => self.send_snapshot(message, *view),
             Job::Log(job) => self.to_log(LogWork::Job(job)),
             Job::SetAuthBarrier(barrier) => self.shared.auth_gate.set_barrier(barrier),
@@ -492,6 +516,7 @@ impl Runtime {
             view: self.replica.view(),
             peers: self.replica.progress(),
             proposals_pending: consensus.proposals_pending(),
+            stall: self.stalls.stall(),
         });
     }
 

@@ -18,7 +18,7 @@ use super::lifecycle::{Lifecycle, Phase};
 use super::progress::ProgressCounter;
 use super::reach::Unreached;
 use super::stages::ProposalResult;
-use super::{BackupShared, Event, Histogram, ProposeError, ReadGate, TimeoutCause, Unavailable, WalMetrics};
+use super::{BackupShared, Event, Histogram, ProposeError, ReadGate, Stall, TimeoutCause, Unavailable, WalMetrics};
 use crate::consensus::proposals::{Gate, Proposal};
 use crate::consensus::{PeerProgress, View};
 use crate::datadir;
@@ -49,6 +49,7 @@ pub struct NodeShared {
     /// Channel to the replica task.
     events: UnboundedSender<Event>,
     pub(crate) life: Lifecycle,
+    is_directory_lost: AtomicBool,
     pub(crate) clock: Clock,
     pub(crate) unreached: Unreached,
     pub(crate) cluster_check: ClusterCheck,
@@ -120,6 +121,7 @@ pub(crate) struct Published {
     /// Replication progress of each member. Empty except on the leader.
     pub(crate) peers: Vec<PeerProgress>,
     pub(crate) proposals_pending: usize,
+    pub(crate) stall: Option<Stall>,
 }
 
 /// Arguments of [`NodeShared::new`].
@@ -158,6 +160,7 @@ impl NodeShared {
             view: parts.view,
             peers: Vec::new(),
             proposals_pending: 0,
+            stall: None,
         };
         NodeShared {
             id: parts.id,
@@ -169,6 +172,7 @@ impl NodeShared {
             admissions: Mutex::new(parts.admissions),
             events: parts.events,
             life: Lifecycle::default(),
+            is_directory_lost: AtomicBool::new(false),
             clock: Clock::new(parts.tick),
             unreached: Unreached::default(),
             cluster_check: ClusterCheck::default(),
@@ -237,6 +241,20 @@ impl NodeShared {
         self.life.fail(fatal);
         // No further entry is applied, so report an unknown outcome to waiting callers before their deadline.
         self.waiting.replies.lock().clear();
+    }
+
+    /// Like [`fail`](Self::fail), after the data directory was deleted or replaced.
+    pub(crate) fn fail_without_directory(&self, fatal: Fatal) {
+        self.is_directory_lost.store(true, Ordering::Release);
+        self.fail(fatal);
+    }
+
+    /// Closes the store, unless that would mark the files of another directory as cleanly closed.
+    pub(super) fn close_store(&self) -> Result<(), crate::store::StoreError> {
+        match self.is_directory_lost.load(Ordering::Acquire) {
+            true => Ok(()),
+            false => self.store.close(),
+        }
     }
 
     /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that the cluster has seen.

@@ -12,6 +12,9 @@ use crate::serve::OpenFiles;
 const OWN_FILES: u64 = 40;
 /// Connections to and from the other members.
 const PEER_CONNECTIONS: u64 = 128;
+/// Lowest connection limit of the peer listener, so that a low `limits.max_connections` cannot stop replication. Each follower opens up to
+/// 70 connections.
+pub(super) const MIN_PEER_CONNECTIONS: usize = 512;
 
 /// Raises the soft limit of open files to the hard limit.
 pub fn raise_limit() {

@@ -11,6 +11,7 @@ mod free_space;
 mod join;
 mod join_added;
 mod level;
+mod lost_files;
 mod open_ports;
 mod peer_thread;
 mod peer_tls;
@@ -245,6 +246,7 @@ async fn start(
     let peer_app = PeerServer::new(peer_service, identity.clone(), transport_limits(&config), Some(transport.clone()));
     let limits = ServeLimits {
         open_files: Descriptors::of(&config).peers,
+        max_connections: config.limits.max_connections.max(descriptors::MIN_PEER_CONNECTIONS),
         ..serve_limits(&config, Arc::new(AtomicU64::new(id)))
     };
     let peer_server =
@@ -259,6 +261,7 @@ async fn start(
         tokio::spawn(join::find_peers(config.clone(), cluster_id, shared.clone(), transport.clone()));
     }
     spawn_while_running(&shared, peers::ask_who_departed(shared.clone(), transport.clone()));
+    tokio::spawn(lost_files::watch(data_dir.path(), shared.clone()));
     tokio::spawn(free_space::watch(config.clone(), shared.clone()));
     spawn_while_running(&shared, keep_addresses(shared.clone(), transport.clone()));
     spawn_while_running(&shared, open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
@@ -481,12 +484,7 @@ fn election_timeout(config: &Config) -> Duration {
 }
 
 fn transport_limits(config: &Config) -> TransportLimits {
-    // A body must fit one append plus one entry, which contains at least one request of any allowed size.
-    // The floor covers the largest value and etcd request that any member can be configured to accept (32 MiB), plus its batch.
-    let max_entry_bytes = (2 * config.limits.max_request_bytes).max(36 << 20);
-    let max_body_bytes = (max_entry_bytes + config.raft.max_message_bytes + (1 << 20)) as usize;
     TransportLimits {
-        max_body_bytes,
         control_timeout: election_timeout(config),
         append_timeout: 4 * election_timeout(config),
         ..TransportLimits::default()

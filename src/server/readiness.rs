@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
-use crate::api::{Api, Caller};
+use crate::api::Api;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 /// The socket of the service manager, see sd_notify(3).
@@ -13,7 +13,7 @@ const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// Waits until `/readyz` would succeed for the first time.
 pub async fn report(api: Api) {
-    while !is_ready(&api).await {
+    while !api.is_ready().await {
         tokio::time::sleep(INTERVAL).await;
     }
     tracing::info!("ready to serve client requests");
@@ -21,13 +21,6 @@ pub async fn report(api: Api) {
         && let Err(error) = notify(&socket)
     {
         tracing::warn!(%error, "cannot report readiness to {NOTIFY_SOCKET}; the service manager may stop this member");
-    }
-}
-
-async fn is_ready(api: &Api) -> bool {
-    match api.status(&Caller::Local) {
-        Ok(status) => api.ready(&status.node).await.is_ok(),
-        Err(_) => false,
     }
 }
 

@@ -311,9 +311,7 @@ impl Inner {
             link.note_received(body.len());
         }
         let messages = wire::decode_batch(&body).map_err(Problem::invalid)?;
-        for message in &messages {
-            validate::check(message, from, self.identity.member).map_err(Problem::invalid)?;
-        }
+        let messages = validate::check_batch(messages, from, self.identity.member).map_err(Problem::invalid)?;
         let expects_response = ride::expects_response(&messages);
         let step = |messages| self.service.step(from, messages);
         let Some(position) = position else {

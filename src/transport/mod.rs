@@ -23,6 +23,7 @@ mod outbound;
 mod queue;
 mod resolve;
 mod ride;
+pub mod sizes;
 mod snapshot_in;
 mod snapshot_out;
 mod stream;
@@ -68,8 +69,7 @@ pub struct Identity {
 /// Size limits and timeouts. The defaults suit an election timeout of one second.
 #[derive(Debug, Clone)]
 pub struct TransportLimits {
-    /// Maximum body size of `POST /raft`. Must fit one append (`raft.max_message_bytes`) plus one entry (`limits.max_request_bytes`,
-    /// including base64 and framing).
+    /// Maximum body size of `POST /raft`. Must be equal on all members, see [`sizes`].
     pub max_body_bytes: usize,
     /// Maximum batch size. A batch always carries at least one message.
     pub batch_bytes: usize,
@@ -83,7 +83,7 @@ pub struct TransportLimits {
     pub connect_timeout: Duration,
     /// Timeout of a control request. Its messages are useless after about one election timeout.
     pub control_timeout: Duration,
-    /// Timeout of an append request. A paused peer blocks the stream for this time.
+    /// Timeout of an append request. A paused peer blocks the stream for this time. A large request to a live peer gets longer.
     pub append_timeout: Duration,
     /// Time for which the receiver waits for a missing batch after later batches have arrived.
     pub gap_timeout: Duration,
@@ -96,7 +96,7 @@ pub struct TransportLimits {
 impl Default for TransportLimits {
     fn default() -> Self {
         TransportLimits {
-            max_body_bytes: 32 << 20,
+            max_body_bytes: sizes::MAX_BODY_BYTES,
             batch_bytes: 1 << 20,
             queue_messages: 4096,
             queue_bytes: 64 << 20,

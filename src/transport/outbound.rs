@@ -261,7 +261,7 @@ impl Transport {
         // Wake the streams after all messages are queued, so that they are sent as one batch.
         let mut wake: [Option<&Arc<Queue>>; 8] = [None; 8];
         let mut waiting = 0;
-        for message in messages {
+        for message in messages.into_iter().flat_map(super::sizes::split) {
             let (to, kind) = (message.to, message.get_msg_type());
             debug_assert_ne!(kind, MessageType::MsgSnapshot, "snapshots go through send_snapshot");
             let Some(peer) = peers.get(&to) else {

@@ -33,6 +33,8 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 /// Downtime after which a warning is logged. A normal restart takes less time.
 const WARN_AFTER: Duration = Duration::from_secs(5);
+/// Lowest supported bandwidth to a peer that responds on its other stream.
+const MIN_BYTES_PER_SECOND: f64 = 64.0 * 1024.0;
 
 /// Addressing information that the streams to a peer share.
 #[derive(Clone)]
@@ -78,6 +80,15 @@ impl Destination {
         }
         headers
     }
+}
+
+/// A request in flight.
+#[derive(Clone, Copy)]
+struct Started {
+    id: u64,
+    at: Instant,
+    turn: Turn,
+    bytes: usize,
 }
 
 /// Piggybacked messages and the response headers that identify their sender.
@@ -193,7 +204,7 @@ impl PeerStream {
             StreamKind::Append => self.limits.append_timeout,
         };
         let mut in_flight = FuturesUnordered::new();
-        let mut started: VecDeque<(u64, Instant, Turn)> = VecDeque::new();
+        let mut started: VecDeque<Started> = VecDeque::new();
         let mut post_id = 0;
         // One timer per stream, reset only when it fires. A timer per request would cost more than all other bookkeeping.
         let mut watchdog = pin!(sleep(timeout));
@@ -209,13 +220,18 @@ impl PeerStream {
                         let (turn, request) = self.request(body);
                         post_id += 1;
                         in_flight.push(post(post_id, self.epoch, self.client.clone(), request, self.limits.max_body_bytes));
-                        started.push_back((post_id, Instant::now(), turn));
+                        started.push_back(Started {
+                            id: post_id,
+                            at: Instant::now(),
+                            turn,
+                            bytes,
+                        });
                     }
                     continue;
                 }
                 Taken::Nothing => {}
             }
-            *self.queue.unanswered_since.lock() = started.front().map(|(_, at, _)| *at);
+            *self.queue.unanswered_since.lock() = started.front().map(|oldest| oldest.at);
             // An in-flight request makes a probe unnecessary.
             let next_try = self.queue.next_try().filter(|_| in_flight.is_empty());
             if let Some(at) = next_try
@@ -226,8 +242,8 @@ impl PeerStream {
             tokio::select! {
                 biased;
                 Some((id, epoch, outcome)) = in_flight.next(), if !in_flight.is_empty() => {
-                    if let Some(at) = started.iter().position(|(started_id, _, _)| *started_id == id)
-                        && let Some((_, sent, turn)) = started.remove(at)
+                    if let Some(at) = started.iter().position(|request| request.id == id)
+                        && let Some(Started { at: sent, turn, .. }) = started.remove(at)
                     {
                         if self.queue.kind == StreamKind::Control && matches!(outcome, SendResult::Queued { .. }) {
                             self.link.round_trips.observe(sent.elapsed());
@@ -240,24 +256,39 @@ impl PeerStream {
                     let (turn, request) = self.request(Bytes::new());
                     post_id += 1;
                     in_flight.push(post(post_id, self.epoch, self.client.clone(), request, self.limits.max_body_bytes));
-                    started.push_back((post_id, Instant::now(), turn));
+                    started.push_back(Started { id: post_id, at: Instant::now(), turn, bytes: 0 });
                 }
                 () = &mut watchdog => {
-                    let hangs = started.front().filter(|(_, at, _)| at.elapsed() >= timeout).copied();
-                    if let Some((_, oldest, turn)) = hangs {
+                    let allowed = timeout + self.transfer_time(&started, timeout);
+                    let hangs = started.front().filter(|oldest| oldest.at.elapsed() >= allowed).copied();
+                    if let Some(Started { at: oldest, turn, .. }) = hangs {
                         // The peer hangs. Dropping the requests closes their connections.
                         in_flight.clear();
                         started.clear();
                         self.queue.mark_down_since(oldest);
-                        self.settle(self.epoch, turn, SendResult::Failed(format!("no response within {timeout:?}")));
+                        self.settle(self.epoch, turn, SendResult::Failed(format!("no response within {allowed:.1?}")));
                         watchdog.as_mut().reset(Instant::now() + timeout);
                     } else {
-                        let oldest = started.front().map_or_else(Instant::now, |(_, at, _)| *at);
-                        watchdog.as_mut().reset(oldest + timeout);
+                        let now = Instant::now();
+                        let oldest = started.front().map_or(now, |oldest| oldest.at);
+                        // The peer can fall silent during the transfer time.
+                        let next = if oldest + timeout > now { oldest + timeout } else { now + timeout };
+                        watchdog.as_mut().reset(next.min(oldest + allowed));
                     }
                 }
             }
         }
+    }
+
+    /// Returns the time that appends get in addition to `timeout`, as long as the peer shows that it is alive. With a fixed timeout, a large
+    /// entry would never pass a slow link, and no later entry could commit.
+    fn transfer_time(&self, started: &VecDeque<Started>, timeout: Duration) -> Duration {
+        let is_recent = |last: &Last| last.elapsed().is_some_and(|since| since < timeout);
+        if self.queue.kind == StreamKind::Control || !(is_recent(&self.link.answer) || is_recent(&self.link.request)) {
+            return Duration::ZERO;
+        }
+        let bytes: usize = started.iter().map(|request| request.bytes).sum();
+        Duration::from_secs_f64(bytes as f64 / MIN_BYTES_PER_SECOND)
     }
 
     /// Returns the in-flight count that limits the next batch. A batch that can be piggybacked needs no slot.
@@ -339,10 +370,7 @@ impl PeerStream {
             .ok_or_else(|| "the response is not addressed from the expected peer to this member".to_owned())
             .and_then(|addressing| {
                 let messages = decode_batch(&answer.body).map_err(|err| err.to_string())?;
-                messages
-                    .iter()
-                    .try_for_each(|message| validate::check(message, *peer, identity.member))?;
-                Ok((addressing.sender, messages))
+                Ok((addressing.sender, validate::check_batch(messages, *peer, identity.member)?))
             });
         match checked {
             Ok((sender, messages)) => {

@@ -22,6 +22,8 @@ pub struct Links {
     cut: watch::Sender<HashSet<Link>>,
     /// Delay per chunk on all links to and from a member.
     slow: Mutex<HashMap<u64, Duration>>,
+    /// Members that receive no appends, but all other messages.
+    starved: Mutex<HashSet<u64>>,
     ports: Mutex<HashMap<u64, u16>>,
     tls: Option<(TlsAcceptor, TlsConnector)>,
 }
@@ -37,6 +39,7 @@ impl Links {
             tls,
             cut: watch::Sender::new(HashSet::new()),
             slow: Mutex::default(),
+            starved: Mutex::default(),
             ports: Mutex::default(),
         })
     }
@@ -88,6 +91,15 @@ impl Links {
         self.slow.lock().insert(id, delay);
     }
 
+    /// Breaks the append streams to exactly these members. Heartbeats, votes and reads still pass.
+    pub fn starve(&self, ids: &[u64]) {
+        *self.starved.lock() = ids.iter().copied().collect();
+    }
+
+    fn is_starved(&self, to: u64, chunk: &[u8]) -> bool {
+        self.starved.lock().contains(&to) && String::from_utf8_lossy(chunk).contains("metcd-stream:")
+    }
+
     fn delay(&self, (from, to): Link) -> Duration {
         let slow = self.slow.lock();
         let of = |id| slow.get(&id).copied().unwrap_or_default();
@@ -98,6 +110,9 @@ impl Links {
     async fn pump(&self, link: Link, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
         let mut chunk = vec![0; 64 * 1024];
         while let Ok(count @ 1..) = from.read(&mut chunk).await {
+            if self.is_starved(link.1, &chunk[..count]) {
+                break;
+            }
             let delay = self.delay(link);
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
@@ -142,6 +157,9 @@ impl Links {
         let mut cut = self.cut.subscribe();
         if cut.borrow().contains(&(from, to)) {
             return black_hole(inbound).await;
+        }
+        if self.is_starved(to, &head) {
+            return;
         }
         let Ok(mut outbound) = self.connected(target).await else { return };
         if outbound.write_all(&head).await.is_err() || outbound.flush().await.is_err() {

@@ -118,7 +118,7 @@ fn every_alert_has_valid_fields_a_severity_and_annotations() {
     assert_eq!(names.len(), rules.len(), "alert names are unique");
 }
 
-/// promtool cannot read dashboards, so the queries are converted to recording rules.
+/// promtool cannot read dashboards, so the queries are converted to recording rules. alerts_test.yml has the outages.
 #[test]
 fn promtool_accepts_the_alerts_and_the_dashboard_queries() {
     let mut recorded = "groups:\n  - name: dashboard\n    rules:\n".to_owned();
@@ -144,4 +144,11 @@ fn promtool_accepts_the_alerts_and_the_dashboard_queries() {
     };
     let reported = [checked.stdout, checked.stderr].concat();
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&reported));
+    let outages = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/http/alerts_test.yml");
+    let tested = Command::new("promtool").args(["test", "rules", outages]).output().unwrap();
+    assert!(
+        tested.status.success(),
+        "{}",
+        String::from_utf8_lossy(&[tested.stdout, tested.stderr].concat())
+    );
 }

@@ -503,3 +503,13 @@ async fn rule_9_every_request_reveals_an_outdated_data_directory() {
     assert_eq!(node.recorder.stepped.lock().len(), 1, "the rejected message is not stepped");
     assert_eq!(node.recorder.calls.load(SeqCst), 0);
 }
+
+#[tokio::test]
+async fn request_of_a_third_member_is_dropped_without_its_batch() {
+    let node = Node::start(2).await;
+    let mut late = append(3, 2, 1, 10);
+    late.set_msg_type(MessageType::MsgReadIndex);
+    let batch = [append(1, 2, 4, 10), late, append(1, 2, 5, 10)];
+    assert_eq!(post_raw(&node, "/raft", batch.iter().flat_map(encoded).collect()).await, 200);
+    assert_eq!(node.recorder.indexes(), [4, 5]);
+}

@@ -28,7 +28,7 @@ pub struct HealthArgs {
     /// Liveness check: the process responds.
     #[arg(long, conflicts_with = "ready")]
     live: bool,
-    /// Readiness check: the member has a leader and is caught up.
+    /// Readiness check that does not wait for a leader.
     #[arg(long)]
     ready: bool,
 }

@@ -24,6 +24,14 @@ const WATCH_A: &[u8] = b"\x0a\x03\x0a\x01a";
 const GRANT_7: &[u8] = b"\x08\x90\x1c\x10\x07";
 const RENEW_7: &[u8] = b"\x08\x07";
 
+/// Returns whether the gRPC service `readiness` is `SERVING`.
+pub fn is_ready(port: u16) -> bool {
+    match &Client::connect(port).call(client::HEALTH, &client::field(1, b"readiness")).messages[..] {
+        [status] => status == b"\x08\x01",
+        other => panic!("{other:?}"),
+    }
+}
+
 /// Starts a cluster without TLS and connects to member 1.
 async fn start(setup: Setup) -> (Cluster, Client) {
     let mut cluster = Cluster::start(setup.secured(false).set("limits.request_timeout=60s")).await;

@@ -97,7 +97,13 @@ async fn largest_write_replicates_to_members_with_default_limits() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_is_serving_without_a_quorum_and_during_startup() {
     const SERVING: &[u8] = b"\x08\x01";
+    const NOT_SERVING: &[u8] = b"\x08\x02";
     let (mut cluster, mut client) = start(Setup::of(2)).await;
+    let readiness = client.open("/grpc.health.v1.Health/Watch");
+    client.send(readiness, &field(1, b"readiness"));
+    client.wait(readiness, |response| {
+        response.messages.last().is_some_and(|status| status == SERVING)
+    });
     cluster.node(2).kill();
     eventually("quorum loss", SOON, async || {
         (cluster.get(1, "readyz").await.0 == 503).then_some(())
@@ -107,6 +113,9 @@ async fn health_is_serving_without_a_quorum_and_during_startup() {
     let watch = client.open("/grpc.health.v1.Health/Watch");
     client.send(watch, b"");
     assert_eq!(client.wait(watch, |response| !response.messages.is_empty()).messages, [SERVING]);
+    client.wait(readiness, |response| {
+        response.messages.last().is_some_and(|status| status == NOT_SERVING)
+    });
 
     // Without a quorum, a joining member cannot complete its startup.
     cluster.joiner(Some(3)).start();
@@ -115,6 +124,7 @@ async fn health_is_serving_without_a_quorum_and_during_startup() {
     })
     .await;
     assert_eq!(Client::connect(cluster.node(3).client_port).call(HEALTH, b"").messages, [SERVING]);
+    assert!(!super::is_ready(cluster.node(3).client_port));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,0 +1,85 @@
+//! Stops a member whose data directory is deleted, moved or replaced.
+//!
+//! The engines keep writing to their open files, so the member would acknowledge writes that no restart finds. A periodic check of the
+//! paths adds no work to a write.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::datadir::WAY_OUT;
+use crate::replica::Fatal;
+use crate::runtime::NodeShared;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// The paths that a restart needs, for all engines. A parent precedes its content, so that the error names the cause.
+const NEEDED: [(&str, Rule); 16] = [
+    ("", Rule::Exists),
+    ("identity.toml", Rule::Exists),
+    ("boot", Rule::Exists),
+    ("snapshots", Rule::Exists),
+    ("store", Rule::Exists),
+    ("store/STORE", Rule::Exists),
+    ("wal", Rule::Exists),
+    ("wal/FORMAT", Rule::Exists),
+    ("wal/fence", Rule::IsOpen),
+    ("wal/journal-0", Rule::IsOpen),
+    ("wal/journal-1", Rule::IsOpen),
+    ("wal/sled/db", Rule::IsOpen),
+    ("wal/segments", Rule::Exists),
+    ("wal/raft-engine", Rule::Exists),
+    ("wal/raft-engine/LOCK", Rule::IsOpen),
+    ("wal/rocksdb/CURRENT", Rule::Exists),
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Rule {
+    Exists,
+    /// The member keeps the file open, so its inode number is stable and cannot be reused.
+    IsOpen,
+}
+
+/// A path that existed at the start, with the device and inode of an open file.
+struct Anchor {
+    path: PathBuf,
+    inode: Option<(u64, u64)>,
+}
+
+impl Anchor {
+    fn new(path: PathBuf, rule: Rule) -> Option<Anchor> {
+        let found = path.metadata().ok()?;
+        let inode = (rule == Rule::IsOpen).then(|| (found.dev(), found.ino()));
+        Some(Anchor { path, inode })
+    }
+
+    /// Describes the loss of the path. Other errors prove nothing, and a failing disk is noticed by the log.
+    fn loss(&self) -> Option<String> {
+        let event = match self.path.metadata() {
+            Ok(found) if self.inode.is_some_and(|inode| inode != (found.dev(), found.ino())) => "replaced",
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => "deleted or moved",
+            Ok(_) | Err(_) => return None,
+        };
+        Some(format!("{} was {event}", self.path.display()))
+    }
+}
+
+/// Records the current files, and returns the task that stops the member after their loss.
+pub(super) fn watch(data_dir: &Path, shared: Arc<NodeShared>) -> impl Future<Output = ()> + use<> {
+    let anchor = |(name, rule): &(&str, Rule)| Anchor::new(data_dir.join(name), *rule);
+    let anchors: Arc<[Anchor]> = NEEDED.iter().filter_map(anchor).collect();
+    async move {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let anchors = anchors.clone();
+            if let Ok(Some(loss)) = tokio::task::spawn_blocking(move || anchors.iter().find_map(Anchor::loss)).await {
+                return shared.fail_without_directory(Fatal::new(format!(
+                    "the data directory is incomplete: {loss} while the member was running. Move the original back and restart the \
+                     member. If it is lost, {WAY_OUT}"
+                )));
+            }
+        }
+    }
+}

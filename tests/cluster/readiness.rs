@@ -1,0 +1,154 @@
+//! A ready member completes writes, and all probes agree. A member without its files stops.
+
+use std::path::Path;
+
+use reqwest::Method;
+use serde_json::json;
+
+use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
+use crate::membership::voters_are;
+
+/// Returns the results of `/readyz`, `/health`, `metcd_ready` and gRPC.
+async fn probes(cluster: &mut Cluster, id: u64) -> [bool; 4] {
+    [
+        cluster.get(id, "readyz").await.0 == 200,
+        cluster.get(id, "health?timeout=500ms").await.0 == 200,
+        cluster.get(id, "metrics").await.1.contains("\nmetcd_ready 1\n"),
+        crate::grpc::is_ready(cluster.node(id).client_port),
+    ]
+}
+
+async fn all_probes_report(cluster: &mut Cluster, id: u64, ready: bool) {
+    let what = format!("all probes of member {id} to report {ready}");
+    eventually(&what, SOON, async || (probes(cluster, id).await == [ready; 4]).then_some(())).await;
+}
+
+async fn reason_becomes(cluster: &Cluster, id: u64, text: &str) {
+    eventually(&format!("member {id} to report {text:?}"), SOON, async || {
+        cluster.status(id).await["not_ready_reason"].as_str()?.contains(text).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn future_voter_is_ready_only_when_it_votes() {
+    let mut cluster = Cluster::start(Setup::of(1)).await;
+    for (id, witness) in [(2, false), (3, true)] {
+        let node = cluster.joiner(Some(id));
+        node.add_args(&["--set", &format!("node.witness={witness}")]);
+        node.start();
+        eventually("the first successful probe", SOON, async || {
+            for path in ["readyz", "readyz?exclude=linearizable_read", "health?timeout=100ms"] {
+                if cluster.get(id, path).await.0 == 200 {
+                    return Some(());
+                }
+            }
+            cluster.get(id, "metrics").await.1.contains("\nmetcd_ready 1\n").then_some(())
+        })
+        .await;
+        assert_ne!(cluster.status(id).await["role"], "learner");
+        all_probes_report(&mut cluster, id, true).await;
+    }
+    voters_are(&cluster, 1, &[1, 2, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn permanent_learner_is_ready_while_it_has_a_leader() {
+    let mut cluster = Cluster::start(Setup::of(1)).await;
+    let learner = json!({"id": 2, "peer_url": cluster.joiner(Some(2)).peer_url, "role": "learner"});
+    assert_eq!(cluster.call(Method::POST, 1, "/members", Some(learner)).await.0, 201);
+    cluster.node(2).start();
+    cluster.ready(2).await;
+    all_probes_report(&mut cluster, 2, true).await;
+    assert_eq!(cluster.status(2).await["role"], "learner");
+    cluster.node(1).pause();
+    reason_becomes(&cluster, 2, "leader").await;
+    assert_eq!(probes(&mut cluster, 2).await, [false; 4]);
+}
+
+/// Heartbeats and linearizable reads keep working, so only the missing commit shows the outage.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_member_is_ready_while_replication_is_stalled() {
+    let mut cluster = Cluster::prepare(Setup::default().proxied()).await;
+    cluster.node(3).add_args(&["--set", "node.witness=true"]);
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.all_ready().await;
+    cluster.have_lead(1, 1).await;
+    assert!(cluster.put(1, "k", "1").await.unwrap().is_success());
+
+    cluster.links.starve(&[2]);
+    assert!(cluster.put(1, "k", "2").await.unwrap().is_success());
+    reason_becomes(&cluster, 2, "no progress").await;
+    assert_eq!(probes(&mut cluster, 2).await, [false; 4]);
+    all_probes_report(&mut cluster, 1, true).await;
+
+    cluster.links.starve(&[2, 3]);
+    assert_eq!(cluster.put(1, "k?timeout=200ms", "3").await.unwrap(), 504);
+    for id in 1..=3 {
+        reason_becomes(&cluster, id, "cannot commit").await;
+        assert_eq!(probes(&mut cluster, id).await, [false; 4], "member {id}");
+    }
+    cluster.links.starve(&[]);
+    for id in 1..=3 {
+        all_probes_report(&mut cluster, id, true).await;
+    }
+}
+
+fn delete(path: &Path) {
+    // The member can create a file during the deletion.
+    while std::fs::remove_dir_all(path).is_err() && path.exists() {}
+}
+
+fn move_away(path: &Path) {
+    std::fs::rename(path, path.with_extension("moved")).unwrap();
+}
+
+fn replace_with_a_copy(path: &Path) {
+    let copy = path.with_extension("copy");
+    copy_dir(path, &copy);
+    let here = rustix::fs::CWD;
+    rustix::fs::renameat_with(here, &copy, here, path, rustix::fs::RenameFlags::EXCHANGE).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn member_exits_with_a_remedy_when_its_files_are_deleted_moved_or_replaced() {
+    let mut cases = vec![
+        ("sled", "memory", "", delete as fn(&Path)),
+        ("sled", "memory", "snapshots", delete),
+        ("sled", "sled", "", replace_with_a_copy),
+        ("raft-engine", "memory", "wal", delete),
+        ("raft-engine", "sled", "", move_away),
+    ];
+    if cfg!(feature = "rocksdb") {
+        cases.extend([
+            ("rocksdb", "rocksdb", "wal", delete as fn(&Path)),
+            ("sled", "rocksdb", "store", move_away),
+        ]);
+    }
+    for (wal, store, part, lose) in cases {
+        let mut cluster = Cluster::start(Setup::of(1).engines(wal, store)).await;
+        assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
+        let node = cluster.node(1);
+        lose(node.data_dir.join(part).components().as_path());
+        assert_eq!(node.ended(SOON).await.code(), Some(1), "{wal} {store} {part}");
+        let log = node.log_text();
+        assert!(
+            log.contains("while the member was running") && log.contains("snapshot restore"),
+            "{log}"
+        );
+        assert!(!node.data_dir.join("store/CLEAN").exists(), "a copy was marked as cleanly closed");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restart_after_a_kill_logs_no_corruption() {
+    let mut cluster = Cluster::start(Setup::of(1).engines("raft-engine", "memory")).await;
+    assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
+    cluster.node(1).kill();
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    cluster.node(1).terminate();
+    cluster.node(1).ended(SOON).await;
+    let log = cluster.node(1).log_text();
+    assert!(!log.to_lowercase().contains("corrupt"), "{log}");
+}

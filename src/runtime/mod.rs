@@ -391,10 +391,15 @@ impl Runtime {
         }
         self.update_peers();
         self.check_threads();
-        let (view, applied_index) = (self.replica.view(), self.shared.applied_index());
-        self.stalls
-            .check(self.ticks, &view, (!self.shared.is_witness).then_some(applied_index));
+        self.check_progress();
         self.publish();
+    }
+
+    fn check_progress(&mut self) {
+        let view = self.replica.view();
+        let applied_index = (!self.shared.is_witness).then(|| self.shared.applied_index());
+        let can_forward = view.leader.is_none_or(|leader| !self.transport.is_append_stream_down(leader));
+        self.stalls.check(self.ticks, &view, applied_index, can_forward);
     }
 
     fn observe(&self) -> Observed {

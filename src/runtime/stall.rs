@@ -22,6 +22,8 @@ pub(crate) enum Stall {
     Commit,
     #[error("this member makes no progress after entry {0}: check its log and its connection to the leader")]
     Apply(u64),
+    #[error("this member cannot forward writes to the leader: check the peer URL and the peer port of the leader")]
+    Forward,
 }
 
 /// The progress in the latest heartbeat.
@@ -38,6 +40,7 @@ pub(super) struct StallDetector {
     limit: Duration,
     commit: Watchdog,
     apply: Watchdog,
+    forward: Watchdog,
     /// Sent by the leader, received by all other members.
     report: Report,
     stall: Option<Stall>,
@@ -50,6 +53,7 @@ impl StallDetector {
             limit: MIN_STALL.max(STALL_TIMEOUTS * election_timeout),
             commit: Watchdog::default(),
             apply: Watchdog::default(),
+            forward: Watchdog::default(),
             report: Report::default(),
             stall: None,
         }
@@ -78,7 +82,7 @@ impl StallDetector {
     }
 
     /// Checks the progress at tick `now`. `applied_index` is `None` on a witness, which need not receive committed entries.
-    pub(super) fn check(&mut self, now: u64, view: &View, applied_index: Option<u64>) {
+    pub(super) fn check(&mut self, now: u64, view: &View, applied_index: Option<u64>, can_forward: bool) {
         let leads = view.role == Role::Leader;
         let uncommitted = (leads && view.last_index > view.commit_index).then_some(view.commit_index);
         let is_stalled = self.commit.waited(uncommitted, now, self.tick) >= self.limit;
@@ -92,8 +96,10 @@ impl StallDetector {
         let commit_index = view.commit_index.max(self.report.commit_index);
         let behind = applied_index.filter(|&applied| view.is_led && (applied < commit_index || !view.applied_current_term));
         let is_stuck = self.apply.waited(behind, now, self.tick) >= self.limit;
+        let is_cut_off = self.forward.waited(view.leader.filter(|_| !can_forward), now, self.tick) >= self.limit;
         let stall = match view.is_led && self.report.is_stalled {
             true => Some(Stall::Commit),
+            false if is_cut_off => Some(Stall::Forward),
             false => behind.filter(|_| is_stuck).map(Stall::Apply),
         };
         if let Some(reason) = stall.filter(|_| self.stall.is_none()) {

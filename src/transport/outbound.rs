@@ -182,6 +182,12 @@ impl Transport {
         since.is_some_and(|since| since <= within)
     }
 
+    /// Whether the last request with entries or proposals for the peer failed. Probes detect the recovery.
+    pub fn is_append_stream_down(&self, peer: u64) -> bool {
+        let peers = self.0.peers.read();
+        peers.get(&peer).is_some_and(|handle| handle.append.down.load(Ordering::Relaxed))
+    }
+
     /// Returns the URL that the peer last advertised, if any.
     pub fn address_named_by(&self, peer: u64) -> Option<String> {
         self.0.peers.read().get(&peer)?.destination.places.named()

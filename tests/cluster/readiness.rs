@@ -94,6 +94,19 @@ async fn no_member_is_ready_while_replication_is_stalled() {
     }
 }
 
+/// Two members, because a leader that a majority cannot reach transfers its leadership.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_that_cannot_forward_writes_is_not_ready() {
+    let mut cluster = Cluster::start(Setup::of(2).proxied()).await;
+    cluster.have_lead(1, 1).await;
+    cluster.links.starve(&[1]);
+    assert!(!cluster.put(2, "k?timeout=200ms", "lost").await.unwrap().is_success());
+    reason_becomes(&cluster, 2, "cannot forward").await;
+    assert_eq!(probes(&mut cluster, 2).await, [false; 4]);
+    cluster.links.starve(&[]);
+    all_probes_report(&mut cluster, 2, true).await;
+}
+
 fn delete(path: &Path) {
     // The member can create a file during the deletion.
     while std::fs::remove_dir_all(path).is_err() && path.exists() {}

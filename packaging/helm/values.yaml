@@ -1,3 +1,12 @@
+# "Change values" in docs/kubernetes.md lists the values that an upgrade rejects.
+
+# For `condition: metcd.enabled` in a parent chart.
+enabled: true
+
+# The resources are named RELEASE-metcd, or RELEASE if it contains "metcd". `nameOverride` replaces "metcd", and `fullnameOverride` the whole name.
+nameOverride: ""
+fullnameOverride: ""
+
 # Number of members. `kubectl scale` also works. Members are added and removed automatically.
 replicas: 3
 
@@ -7,9 +16,10 @@ image:
   # Default: the appVersion of the chart.
   tag: ""
   pullPolicy: IfNotPresent
+  # Names of Secrets.
   pullSecrets: []
 
-# Any keys of config/metcd.toml. They override the settings of the chart.
+# Keys of config/metcd.toml. They override the settings of the chart, except for the identity, URLs and ports of the members.
 config:
   limits:
     # Adjust it together with the memory. See docs/sizing.md.
@@ -26,7 +36,7 @@ storage:
   # Default: the default StorageClass.
   className: ""
 
-# Must exceed 60 s for the removal of the member, plus server.drain, plus 10 s.
+# A pod waits for the removal of surplus members until 20 s before the end of this period.
 terminationGracePeriodSeconds: 90
 
 # "required" keeps a pod pending instead of placing it with another member. "preferred" allows a cluster with one node.
@@ -38,10 +48,21 @@ tolerations: []
 priorityClassName: ""
 podAnnotations: {}
 
+# For the members and the Job. `null` omits a field.
+podSecurityContext:
+  runAsUser: 3379
+  runAsGroup: 3379
+  fsGroup: 3379
+  fsGroupChangePolicy: OnRootMismatch
+  runAsNonRoot: true
+  seccompProfile: {type: RuntimeDefault}
+# Omits each ID 3379 on OpenShift, which assigns the IDs.
+detectOpenShift: true
+
 # Restricts the peer port to the members.
 networkPolicy: true
 
-# One certificate for clients and peers. Choose the source before the installation.
+# One certificate for clients and peers. An upgrade cannot enable or disable TLS.
 tls:
   # "generated": a CA and a certificate for 10 years, created at the installation.
   # "secret": the Secret `secretName` with ca.crt, tls.crt and tls.key.
@@ -54,11 +75,11 @@ tls:
   extraNames: []
 
 auth:
-  # Enables authentication in a new cluster.
+  # Enables authentication in a new cluster. A change needs `manualChanges`.
   enabled: true
   # A Secret with the key `token`: mct_1_ and 64 random hexadecimal digits. Default: created at the installation.
   rootTokenSecret: ""
-  # Roles and users that are created or extended at each installation and upgrade. Deleting an entry revokes nothing.
+  # Roles and users that are created or extended at each installation and upgrade. Deleting an entry needs `manualChanges`.
   roles: []
   #  - name: app
   #    permissions:
@@ -87,3 +108,6 @@ serviceAccountAnnotations: {}
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
+
+# Permits changes that also need the commands in docs/kubernetes.md: authentication, users, ca, engines, storage, name.
+manualChanges: []

@@ -11,7 +11,7 @@ import ssl
 import threading
 import time
 
-from control import NAME, NAMESPACE, Object
+from api import NAME, NAMESPACE, Object
 from kubelet import Kubelet, Pod
 
 # After this time, the writer tries the next pod.
@@ -56,9 +56,9 @@ class Client:
 class Writer:
     """Writes one new key at a time, to the ready pods in turn. A second cluster would return another ID or repeat a revision."""
 
-    def __init__(self, kubelet: Kubelet, client: Client) -> None:
+    def __init__(self, kubelet: Kubelet, client: Client, acknowledged: list[int] | None = None) -> None:
         self.kubelet, self.client = kubelet, client
-        self.acknowledged: list[int] = []
+        self.acknowledged: list[int] = acknowledged or []
         self.longest_pause = 0.0
         # Pods that are written to although the control plane has deleted them.
         self.orphans: list[Pod] = []
@@ -68,7 +68,7 @@ class Writer:
 
     def write(self) -> None:
         cluster, revision, last = None, 0, time.monotonic()
-        for number in itertools.count():
+        for number in itertools.count(max(self.acknowledged, default=-1) + 1):
             if self.stopping.wait(WRITE_PAUSE):
                 return
             pods = [pod for pod in self.kubelet.members() if pod.is_ready] + self.orphans

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import copy
 import http.client
-import http.server
 import json
 import secrets
 import ssl
@@ -13,37 +13,39 @@ import threading
 import time
 import uuid
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 import yaml
 
-Object = dict[str, Any]
-NAME, NAMESPACE = "metcd", "test"
-API_HOST, API_PORT = "10.0.0.1", 6443
-CHART = Path(__file__).resolve().parents[2] / "packaging/helm"
+from api import CHART, NAME, NAMESPACE, Api, Object, create_certificate, run
+
+API_HOST, API_HOST_IPV6, API_PORT = "10.0.0.1", "fd00::1", 6443
 MANIFESTS = CHART.with_name("kubernetes.yaml")
+PASSWORD = "alice's $(password)"
 # The drain period would only slow the acts down, because the simulated Service reacts immediately.
-VALUES = ["--set", "config.server.drain=0s"]
-
-
-def run(*command: str | Path, text: str = "") -> str:
-    done = subprocess.run(command, input=text, capture_output=True, text=True)
-    if done.returncode != 0:
-        raise RuntimeError(f"{' '.join(map(str, command))}: {done.stderr}")
-    return done.stdout
-
-
-def create_certificate(work: Path) -> tuple[Path, Path]:
-    cert, key = work / "api.pem", work / "api-key.pem"
-    subject = ["-subj", "/CN=api", "-addext", f"subjectAltName=IP:{API_HOST}"]
-    run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", *subject, "-out", cert, "-keyout", key)
-    return cert, key
+VALUES = ["config.server.drain=0s"]
+USERS = [
+    "auth.roles[0].name=app,auth.roles[0].permissions[0].access=readwrite,auth.roles[0].permissions[0].prefix=app/",
+    "auth.users[0].name=alice,auth.users[0].roles[0]=app,auth.users[0].passwordSecret=alice",
+]
 
 
 class Control(Protocol):
-    def install(self) -> None: ...
+    host: str
+    # The chart of the next installation or upgrade.
+    source: Path
 
-    def get(self, kind: str, name: str) -> Object: ...
+    def install(self, replicas: int, *values: str) -> None:
+        """Installs or upgrades the release, and waits for its Job."""
+
+    def uninstall(self) -> None: ...
+
+    def get(self, kind: str, name: str) -> Object:
+        """Raises KeyError if the object does not exist."""
+
+    def set_secret(self, name: str, key: str, value: str) -> None: ...
+
+    def delete_secret(self, name: str) -> None: ...
 
     def pods(self) -> list[Object]: ...
 
@@ -67,107 +69,92 @@ class Control(Protocol):
     def upgrade(self, version: str) -> None:
         """Sets the annotation `version` in the pod template."""
 
-    def forget_cluster(self) -> None:
-        """Deletes the recorded cluster ID."""
+    def record(self, cluster: str | None) -> None:
+        """Sets or deletes the recorded cluster ID."""
 
 
 class Simulated:
-    """A StatefulSet controller with the policy Parallel, and the API routes that the pods use."""
+    """A StatefulSet controller with the policy Parallel. `source` is a chart or a file with manifests."""
 
-    def __init__(self, work: Path, manifests: str) -> None:
-        self.lock = threading.RLock()
-        self.apply(manifests)
+    def __init__(self, work: Path, host: str, source: Path, is_openshift: bool) -> None:
+        self.host, self.source = host, source
+        self.api = Api(work, host, API_PORT)
+        self.api.is_openshift = is_openshift
+        self.lock = self.api.lock
         self.running: dict[str, Object] = {}
+        self.job: Object | None = None
+        self.job_has_succeeded = threading.Event()
         self.ready_since: dict[str, float] = {}
-        self.volumes: dict[str, str] = {}
-        self.is_installed = False
-        self.token = secrets.token_hex()
-        self.cert, key = create_certificate(work)
-        server = http.server.ThreadingHTTPServer((API_HOST, API_PORT), self.handler())
-        # Pods disappear during their requests.
-        server.handle_error = lambda *_: None
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        context.load_cert_chain(self.cert, key)
-        server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.set_secret("alice", "password", PASSWORD)
 
-    def apply(self, manifests: str) -> None:
+    @property
+    def spec(self) -> Object:
+        return self.get("statefulsets", NAME)["spec"]
+
+    def install(self, replicas: int, *values: str) -> None:
+        if self.source.is_dir():
+            objects = self.api.render(self.source, [*VALUES, f"replicas={replicas}", *values])
+        else:
+            objects = [item for item in yaml.safe_load_all(self.source.read_text()) if item]
         with self.lock:
-            self.objects = {(item["kind"].lower() + "s", item["metadata"]["name"]): item for item in yaml.safe_load_all(manifests) if item}
-            self.spec: Object = self.get("statefulsets", NAME)["spec"]
+            self.api.apply(objects)
+            self.scale(replicas)
+        for job in (item for item in objects if item["kind"] == "Job"):
+            self.job_has_succeeded.clear()
+            self.job = job["spec"]["template"] | {"metadata": {"name": job["metadata"]["name"], "uid": str(uuid.uuid4())}}
+            assert self.job_has_succeeded.wait(180), "the Job did not succeed"
 
-    def handler(self) -> type[http.server.BaseHTTPRequestHandler]:
-        control = self
-
-        class Handler(http.server.BaseHTTPRequestHandler):
-            def do_GET(self) -> None:
-                body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-                found = control.serve(self.command, self.path, body) if self.headers["Authorization"] == f"Bearer {control.token}" else None
-                text = json.dumps(found, indent=2).encode()
-                self.send_response(200 if found else 403)
-                self.send_header("Content-Length", str(len(text)))
-                self.end_headers()
-                self.wfile.write(text)
-
-            do_PATCH = do_GET
-
-            def log_message(self, format: str, *args: Any) -> None:
-                pass
-
-        return Handler
-
-    def serve(self, method: str, path: str, body: bytes) -> Object | None:
-        if (method, path) == ("GET", f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{NAME}/scale"):
-            return {"spec": {"replicas": self.spec["replicas"]} if self.spec["replicas"] else {}, "status": {"replicas": len(self.running)}}
-        if path != f"/api/v1/namespaces/{NAMESPACE}/configmaps/{NAME}-state":
-            return None
-        state = self.get("configmaps", f"{NAME}-state")
-        if method == "PATCH":
-            state.update(json.loads(body))
-        return state
-
-    def install(self) -> None:
-        self.is_installed = True
+    def uninstall(self) -> None:
+        self.api.apply([])
 
     def get(self, kind: str, name: str) -> Object:
-        return self.objects[kind, name]
+        return self.api.objects[kind, name]
+
+    def set_secret(self, name: str, key: str, value: str) -> None:
+        self.api.store({"kind": "Secret", "metadata": {"name": name}, "data": {key: base64.b64encode(value.encode()).decode()}})
+
+    def delete_secret(self, name: str) -> None:
+        self.api.objects.pop(("secrets", name), None)
 
     def pods(self) -> list[Object]:
         with self.lock:
-            if self.is_installed:
-                self.reconcile()
-            return copy.deepcopy(list(self.running.values()))
+            self.reconcile()
+            return copy.deepcopy([*self.running.values(), *([self.job] if self.job else [])])
 
     def reconcile(self) -> None:
-        wanted = [f"{NAME}-{ordinal}" for ordinal in range(self.spec["replicas"])]
+        replicas = self.spec["replicas"] if ("statefulsets", NAME) in self.api.objects else 0
+        wanted = [f"{NAME}-{ordinal}" for ordinal in range(replicas)]
         for name in wanted:
             if name not in self.running:
                 self.running[name] = self.create(name)
         for name in self.running.keys() - wanted:
             self.delete(self.running[name])
-        available = time.monotonic() - self.spec.get("minReadySeconds", 0)
         for pod in (self.running[name] for name in reversed(wanted)):
-            if pod["metadata"].get("annotations") != self.spec["template"]["metadata"].get("annotations"):
+            if pod["template"] != self.spec["template"]:
                 self.delete(pod)
+            available = time.monotonic() - self.spec.get("minReadySeconds", 0)
             if "deletionTimestamp" in pod["metadata"] or self.ready_since.get(pod["metadata"]["uid"], float("inf")) > available:
                 break
 
     def create(self, name: str) -> Object:
-        pod = copy.deepcopy(self.spec["template"])
+        pod = copy.deepcopy(self.spec["template"]) | {"template": copy.deepcopy(self.spec["template"])}
         pod["metadata"] |= {"name": name, "uid": str(uuid.uuid4())}
         pod["spec"] |= {"hostname": name, "subdomain": self.spec["serviceName"]}
         for claim in (template["metadata"]["name"] for template in self.spec["volumeClaimTemplates"]):
+            self.api.store({"kind": "PersistentVolumeClaim", "metadata": {"name": f"{claim}-{name}"}})
             pod["spec"].setdefault("volumes", []).append({"name": claim, "persistentVolumeClaim": {"claimName": f"{claim}-{name}"}})
         return pod
 
     def volume(self, claim: str) -> str:
-        return self.volumes.setdefault(claim, str(uuid.uuid4()))
+        return self.get("persistentvolumeclaims", claim)["metadata"]["uid"]
 
     def credentials(self, account: str) -> dict[str, bytes]:
-        return {"ca.crt": self.cert.read_bytes(), "token": self.token.encode(), "namespace": NAMESPACE.encode()}
+        return {"ca.crt": self.api.cert.read_bytes(), "token": self.api.pod_token.encode(), "namespace": NAMESPACE.encode()}
 
     def report(self, pod: Object, ip: str, phase: str, is_ready: bool) -> None:
         self.ready_since[pod["metadata"]["uid"]] = time.monotonic() if is_ready else float("inf")
+        if phase == "Succeeded":
+            self.job_has_succeeded.set()
 
     def find(self, pod: Object) -> Object | None:
         found = self.running.get(pod["metadata"]["name"])
@@ -184,7 +171,7 @@ class Simulated:
                 del self.running[pod["metadata"]["name"]]
 
     def delete_volume(self, claim: str) -> None:
-        del self.volumes[claim]
+        del self.api.objects["persistentvolumeclaims", claim]
 
     def scale(self, replicas: int) -> None:
         self.spec["replicas"] = replicas
@@ -193,15 +180,17 @@ class Simulated:
         with self.lock:
             self.spec["template"]["metadata"].setdefault("annotations", {})["version"] = version
 
-    def forget_cluster(self) -> None:
-        self.get("configmaps", f"{NAME}-state").pop("data")
+    def record(self, cluster: str | None) -> None:
+        self.api.store({"kind": "ConfigMap", "metadata": {"name": f"{NAME}-state"}, "data": {"cluster-id": cluster}})
 
 
 class Real:
     """Installs the chart with helm. The API server enforces RBAC and the restricted Pod Security Standard, and stores its data in metcd."""
 
-    def __init__(self, work: Path, metcd: Path) -> None:
-        self.cert, key = create_certificate(work)
+    def __init__(self, work: Path, metcd: Path, source: Path) -> None:
+        self.host, self.source = API_HOST, source
+        self.values: list[str] = []
+        self.cert, key = create_certificate(work, API_HOST)
         self.context = ssl.create_default_context(cafile=self.cert)
         self.token = secrets.token_hex()
         self.local = threading.local()
@@ -216,7 +205,7 @@ class Real:
             --tls-cert-file={self.cert} --tls-private-key-file={key} --token-auth-file={work}/tokens --authorization-mode=RBAC
             --service-account-key-file={self.cert} --service-account-signing-key-file={key} --service-account-issuer=https://{API_HOST}
             --service-cluster-ip-range=10.96.0.0/24 --disable-admission-plugins=StorageObjectInUseProtection"""
-        controllers = f"--kubeconfig={self.kubeconfig} --leader-elect=false --secure-port=0 --controllers=statefulset,job,serviceaccount"
+        controllers = f"--kubeconfig={self.kubeconfig} --leader-elect=false --secure-port=0 --controllers=statefulset,job,serviceaccount,garbagecollector"
         with (work / "control-plane.txt").open("w") as log:
             subprocess.Popen([metcd, "serve", "--data-dir", work / "control-plane"], stdout=log, stderr=log)
             server = subprocess.Popen(["kube-apiserver", *api.split()], stdout=log, stderr=log)
@@ -228,15 +217,14 @@ class Real:
             subprocess.Popen(["kube-controller-manager", *controllers.split()], stdout=log, stderr=log)
         self.kubectl("create", "namespace", NAMESPACE)
         self.kubectl("label", "namespace", NAMESPACE, "pod-security.kubernetes.io/enforce=restricted")
-        self.kubectl("create", "secret", "generic", "alice", "--from-literal=password=alice's $(password)")
+        self.set_secret("alice", "password", PASSWORD)
+        self.validate()
 
     def kubectl(self, *arguments: str, text: str = "") -> str:
         return run("kubectl", f"--kubeconfig={self.kubeconfig}", f"--cache-dir={self.kubeconfig}.cache", *arguments, text=text)
 
-    def helm(self, *arguments: str) -> None:
-        role = "auth.roles[0].name=app,auth.roles[0].permissions[0].access=readwrite,auth.roles[0].permissions[0].prefix=app/"
-        user = "auth.users[0].name=alice,auth.users[0].roles[0]=app,auth.users[0].passwordSecret=alice"
-        run("helm", f"--kubeconfig={self.kubeconfig}", *arguments, NAME, CHART, *VALUES, "--set", f"{role},{user}")
+    def helm(self, *arguments: str | Path) -> None:
+        run("helm", f"--kubeconfig={self.kubeconfig}", *arguments)
 
     def call(self, method: str, path: str, body: Object | None = None, group: str = "api/v1") -> Object:
         """Returns the response. A pod can be deleted or replaced during a change, so 404 and 409 are errors only for GET."""
@@ -254,18 +242,33 @@ class Real:
                 if is_retry:
                     raise
         found = json.load(response)
+        if (method, response.status) == ("GET", 404):
+            raise KeyError(path)
         is_stale = response.status in (404, 409) or "metadata.uid" in found.get("message", "")
         if response.status >= 300 and (method == "GET" or not is_stale):
             raise RuntimeError(f"{method} {path}: {found}")
         return found
 
-    def install(self) -> None:
-        """Also validates the optional resources and the plain manifests against the schemas of the server, except custom resources."""
+    def validate(self) -> None:
+        """Validates the optional resources and the plain manifests against the schemas of the server, except custom resources."""
         everything = run("helm", "template", "all", CHART, "--values", Path(__file__).with_name("all-values.yaml"))
         known = [item for item in yaml.safe_load_all(everything) if item and not item["apiVersion"].startswith(("cert-manager", "monitoring"))]
         for text in [yaml.safe_dump_all(known), MANIFESTS.read_text()]:
             self.kubectl("apply", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "-f", "-", text=text)
-        self.helm("install")
+
+    def install(self, replicas: int, *values: str) -> None:
+        self.values = list(values)
+        self.helm("upgrade", "--install", NAME, self.source, "--set", ",".join([*VALUES, f"replicas={replicas}", *values]))
+
+    def uninstall(self) -> None:
+        self.helm("uninstall", NAME)
+
+    def set_secret(self, name: str, key: str, value: str) -> None:
+        self.call("POST", "secrets", {"metadata": {"name": name}})
+        self.call("PATCH", f"secrets/{name}", {"stringData": {key: value}})
+
+    def delete_secret(self, name: str) -> None:
+        self.call("DELETE", f"secrets/{name}")
 
     def get(self, kind: str, name: str) -> Object:
         return self.call("GET", f"{kind}/{name}")
@@ -305,7 +308,7 @@ class Real:
 
     def upgrade(self, version: str) -> None:
         replicas = self.call("GET", f"statefulsets/{NAME}", group="apis/apps/v1")["spec"]["replicas"]
-        self.helm("upgrade", "--set", f"replicas={replicas}", "--set-string", f"podAnnotations.version={version}")
+        self.install(replicas, *self.values, f"podAnnotations.version={version}")
 
-    def forget_cluster(self) -> None:
-        self.kubectl("patch", "configmap", f"{NAME}-state", "--type=merge", '--patch={"data":null}')
+    def record(self, cluster: str | None) -> None:
+        self.call("PATCH", f"configmaps/{NAME}-state", {"data": {"cluster-id": cluster}})

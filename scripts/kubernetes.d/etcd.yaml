@@ -59,6 +59,13 @@ data:
         --listen-client-urls http://0.0.0.0:3379 --advertise-client-urls "http://$HOSTNAME.metcd:3379" \
         --listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls "$peer"
 ---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata: {name: metcd}
+rules:
+  - {resources: [statefulsets/scale], resourceNames: [metcd], verbs: [get]}
+  - {resources: [configmaps], resourceNames: [metcd-state], verbs: [get, patch]}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: metcd}

@@ -7,6 +7,7 @@ Liveness probes, resource limits and network policies are not enforced.
 from __future__ import annotations
 
 import base64
+import contextlib
 import http.client
 import itertools
 import os
@@ -20,11 +21,14 @@ import time
 from pathlib import Path
 from typing import Callable
 
-from control import API_HOST, API_PORT, NAME, NAMESPACE, Control, Object, run
+from api import NAME, NAMESPACE, Object, run
+from control import API_PORT, Control
 
 ACCOUNT = "/var/run/secrets/kubernetes.io/serviceaccount"
 # A user namespace maps only root.
 HAS_USERS = Path("/proc/self/uid_map").read_text().split()[2] != "1"
+# OpenShift assigns such an ID to a pod that sets none.
+ASSIGNED_USER = 1000680000
 
 
 def expand(text: str, env: dict[str, str]) -> str:
@@ -41,10 +45,12 @@ class Pod:
         self.uid: str = manifest["metadata"]["uid"]
         self.spec: Object = manifest["spec"]
         self.container: Object = self.spec["containers"][0]
-        self.link, self.ip = f"pod{number}", f"10.0.{1 + number // 250}.{1 + number % 250}"
+        self.link, self.is_ipv6 = f"pod{number}", ":" in self.control.host
+        self.ip = f"fd00::1:{1 + number:x}" if self.is_ipv6 else f"10.0.{1 + number // 250}.{1 + number % 250}"
         self.root = kubelet.work / "pods" / self.link
         self.log = kubelet.work / f"{self.name}.log"
-        self.user: int = self.spec.get("securityContext", {}).get("runAsUser", 0) if HAS_USERS else 0
+        context = self.spec.get("securityContext", {})
+        self.user: int = context.get("runAsUser", ASSIGNED_USER if context.get("runAsNonRoot") else 0) if HAS_USERS else 0
         self.data: Path | None = None
         self.env: dict[str, str] = {}
         self.process: subprocess.Popen[bytes] | None = None
@@ -72,15 +78,16 @@ class Pod:
     def create_network(self) -> None:
         link = self.link
         run("ip", "-batch", "-", text=f"netns add {link}\nlink add {link} type veth peer eth0 netns {link}\nlink set {link} master pods up\n")
-        run("ip", "-n", link, "-batch", "-", text=f"link set lo up\nlink set eth0 up\naddress add {self.ip}/16 dev eth0\n")
+        subnet = self.ip + ("/64 nodad" if self.is_ipv6 else "/16")
+        run("ip", "-n", link, "-batch", "-", text=f"link set lo up\nlink set eth0 up\naddress add {subnet} dev eth0\n")
 
     def environment(self) -> dict[str, str]:
         env = {"PATH": "/opt/bin:/usr/bin:/usr/sbin", "HOSTNAME": self.name}
-        env |= {"KUBERNETES_SERVICE_HOST": API_HOST, "KUBERNETES_SERVICE_PORT": str(API_PORT), "METCD_CLIENT_PORT": "tcp://10.96.0.2:3379"}
+        env |= {"KUBERNETES_SERVICE_HOST": self.control.host, "KUBERNETES_SERVICE_PORT": str(API_PORT), "METCD_CLIENT_PORT": "tcp://10.96.0.2:3379"}
         for variable in self.container.get("env", []):
             source = variable.get("valueFrom", {})
             if "fieldRef" in source:
-                value = self.manifest["metadata"][source["fieldRef"]["fieldPath"].removeprefix("metadata.")]
+                value = {"metadata.name": self.name, "status.podIPs": self.ip}[source["fieldRef"]["fieldPath"]]
             elif "secretKeyRef" in source:
                 value = self.files("secrets", source["secretKeyRef"]["name"])[source["secretKeyRef"]["key"]].decode()
             else:
@@ -98,22 +105,21 @@ class Pod:
         mounts = [(Path("/usr"), "/usr"), (Path("/dev"), "/dev"), (self.kubelet.work / "dns", "/dns"), (self.kubelet.work / "bin", "/opt/bin")]
         volumes = {volume["name"]: volume for volume in self.spec.get("volumes", [])}
         for mount in self.container.get("volumeMounts", []):
-            volume, content = volumes[mount["name"]], {}
+            volume = volumes[mount["name"]]
             if "persistentVolumeClaim" in volume:
                 self.data = self.kubelet.work / "volumes" / self.control.volume(volume["persistentVolumeClaim"]["claimName"])
                 self.data.mkdir(parents=True, exist_ok=True)
                 os.chown(self.data, self.user, self.user)
                 mounts.append((self.data, mount["mountPath"]))
-            elif "configMap" in volume:
-                content = self.files("configmaps", volume["configMap"]["name"])
-            elif "secret" in volume:
-                content = self.files("secrets", volume["secret"]["secretName"])
-            files |= {f"{mount['mountPath']}/{key}": value for key, value in content.items()}
+            elif "emptyDir" in volume:
+                empty = self.root.with_name(f"{self.link}-{volume['name']}")
+                empty.mkdir(parents=True)
+                empty.chmod(0o777)
+                mounts.append((empty, mount["mountPath"]))
         if "serviceAccountName" in self.spec:
             files |= {f"{ACCOUNT}/{key}": value for key, value in self.control.credentials(self.spec["serviceAccountName"]).items()}
-        for path, value in files.items():
-            (self.root / path[1:]).parent.mkdir(parents=True, exist_ok=True)
-            (self.root / path[1:]).write_bytes(value)
+        self.write(files)
+        self.project()
         for target in ["/proc", *(target for _, target in mounts)]:
             (self.root / target[1:]).mkdir(parents=True)
         for link in ["bin", "sbin", "lib", "lib64"]:
@@ -123,10 +129,32 @@ class Pod:
         os.chown(self.log, self.user, self.user)
         return mounts
 
+    def write(self, files: dict[str, bytes]) -> None:
+        for path, value in files.items():
+            (self.root / path[1:]).parent.mkdir(parents=True, exist_ok=True)
+            (self.root / "next").write_bytes(value)
+            (self.root / "next").replace(self.root / path[1:])
+
+    def project(self) -> None:
+        """Updates the files of ConfigMaps and Secrets. The files of a deleted object remain."""
+        volumes = {volume["name"]: volume for volume in self.spec.get("volumes", [])}
+        for mount in self.container.get("volumeMounts", []):
+            for field, kind, name in [("configMap", "configmaps", "name"), ("secret", "secrets", "secretName")]:
+                if source := volumes[mount["name"]].get(field):
+                    with contextlib.suppress(KeyError):
+                        content = self.files(kind, source[name])
+                        keys = [item["key"] for item in source.get("items", [])] or content
+                        self.write({f"{mount['mountPath']}/{key}": content[key] for key in keys})
+
+    def output(self) -> str:
+        """Returns the log of the containers of this pod."""
+        return self.log.read_text().partition(f"---- container of {self.link} ")[2] if self.log.exists() else ""
+
     def chroot(self, command: list[str]) -> list[str]:
         return ["chroot", *([f"--userspec={self.user}:{self.user}"] if self.user else []), str(self.root), *command]
 
     def run_container(self, mounts: list[tuple[Path, str]]) -> int:
+        self.project()
         root = str(self.root)
         steps = [["mount", "--bind", "-o", "ro", root, root], ["mount", "-t", "proc", "proc", f"{root}/proc"]]
         steps += [["mount", "--rbind", str(source), root + target] for source, target in mounts]
@@ -148,6 +176,7 @@ class Pod:
 
     def stop(self, process: subprocess.Popen[bytes]) -> None:
         deadline = time.monotonic() + self.spec["terminationGracePeriodSeconds"]
+        self.project()
         if hook := self.container.get("lifecycle", {}).get("preStop"):
             self.execute(hook["exec"]["command"])
         self.signal(signal.SIGTERM)

@@ -36,9 +36,15 @@ fn manifests_are_consistent() {
     }
     // This also detects outdated manifests without helm.
     let maps = manifests("ConfigMap");
-    let script = maps.iter().find_map(|map| map["data"]["member.sh"].as_str());
-    let source = include_str!("../../packaging/helm/files/member.sh");
-    assert!(script == Some(source), "run scripts/kubernetes generate");
+    for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/helm/files")).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_name().unwrap().to_str().unwrap();
+        if name.ends_with(".sh") {
+            let script = maps.iter().find_map(|map| map["data"][name].as_str());
+            let source = std::fs::read_to_string(&path).unwrap();
+            assert!(script == Some(source.as_str()), "{name}: run scripts/kubernetes generate");
+        }
+    }
 }
 
 fn script(args: &[&str]) {
@@ -50,13 +56,37 @@ fn script(args: &[&str]) {
 }
 
 #[test]
-fn chart_is_valid_and_generates_the_manifests() {
+fn chart_generates_the_manifests_and_applies_or_rejects_each_value() {
     script(&["check"]);
+}
+
+/// Runs `scripts/kubernetes acts`. The options are separated by spaces.
+async fn acts(options: &str) {
+    // Excludes concurrent clusters.
+    let _turn = Cluster::prepare(Setup::of(0)).await;
+    script(&Vec::from_iter(std::iter::once("acts").chain(options.split_whitespace())));
 }
 
 #[tokio::test]
 async fn pods_heal_after_random_acts() {
-    // Excludes concurrent clusters.
-    let _turn = Cluster::prepare(Setup::of(0)).await;
-    script(&["acts", "--first", "volume-deleted", "--seed", "5", "--count", "3"]);
+    acts("--first volume-deleted,log-lost,fixed-value-changed-without-lookup --seed 5 --count 2").await;
+}
+
+#[tokio::test]
+async fn reinstallation_without_the_first_volume_gives_one_cluster() {
+    acts("--first reinstall-without-first-volume --count 0").await;
+}
+
+#[tokio::test]
+async fn released_chart_is_upgraded_and_its_backup_restored_into_a_new_installation() {
+    acts("--chart --upgrade released --first restore-into-new-installation --count 0").await;
+}
+
+#[tokio::test]
+async fn chart_works_on_openshift_with_ipv6_and_client_certificates() {
+    acts(
+        "--chart --openshift --ipv6 --users --count 0 --first name-added,root-token-revoked,scale-down-during-api-outage \
+         --set config.tls.client.ca=/run/metcd/tls/ca.crt,config.tls.client.require_cert=true",
+    )
+    .await;
 }

@@ -1,141 +1,62 @@
 #!/bin/bash
 # Runs in the container of a member: `start` is its command, and `pre-stop` is its hook.
 #
-# - Only the first pod creates a cluster, and only if no cluster is recorded in the ConfigMap and all other pods are empty.
-# - Every other empty pod joins. If its name is registered, it replaces that member (cluster.replace_lost_members).
-# - Members whose ordinal exceeds the replicas are removed, one at a time. Scaling to 0 removes no member.
+# After an upgrade of the chart, the pods of the previous chart run these files too, with their old variables and mounts.
+# shellcheck source-path=SCRIPTDIR
 set -u
-data=/data/metcd
+here=${BASH_SOURCE[0]%/*}
 ordinal=${POD_NAME##*-}
-account=/var/run/secrets/kubernetes.io/serviceaccount
-state=configmaps/$SET_NAME-state
+# Outlives the container, but not the pod.
+scratch=/tmp/$POD_NAME
+[[ -w /tmp ]] || scratch=/data/$POD_NAME
 
 log() { echo "member.sh: $*" >&2; }
 
-# Logs the reason unless it is unchanged, and waits. SIGTERM interrupts the wait.
-pause() {
+# Logs the reason unless it is unchanged, waits, and fails. SIGTERM interrupts the wait.
+postpone() {
     [[ $1 == "${reason:-}" ]] || log "$1"
     reason=$1
-    sleep 0.5 &
+    sleep 1 &
     wait $!
-}
-
-# Calls the Kubernetes API and prints the response without white space. Arguments: API group, resource, options of curl.
-kube() {
-    local host=$KUBERNETES_SERVICE_HOST body
-    [[ $host != *:* ]] || host=[$host]
-    body=$(curl -fsS -m 5 --noproxy '*' --cacert $account/ca.crt -H @- "${@:3}" \
-        "https://$host:$KUBERNETES_SERVICE_PORT/$1/namespaces/$(<$account/namespace)/$2" <<<"Authorization: Bearer $(<$account/token)") &&
-        echo "${body//[[:space:]]/}"
-}
-
-# Sets `replicas`. The API omits the value 0.
-read_replicas() {
-    [[ $(kube apis/apps/v1 "statefulsets/$SET_NAME/scale") =~ \"spec\":\{(\"replicas\":([0-9]+))?\} ]] && replicas=${BASH_REMATCH[2]:-0}
-}
-
-# Sets `recorded` to the cluster ID or the claim in the ConfigMap. It can be empty.
-read_record() {
-    local map
-    map=$(kube api/v1 "$state") || return
-    recorded=
-    [[ ! $map =~ \"cluster-id\":\"([^\"]+)\" ]] || recorded=${BASH_REMATCH[1]}
-}
-
-write_record() { kube api/v1 "$state" -X PATCH -H 'Content-Type: application/merge-patch+json' -d "{\"data\":{\"cluster-id\":\"$1\"}}" >/dev/null; }
-
-# Sets `claim` to the ID of this volume. The claim is recorded before the cluster is created, so no other volume can create a second cluster.
-read_claim() {
-    [[ -s /data/claim ]] || { echo "claimed-by-$(</proc/sys/kernel/random/uuid)" >/data/claim && sync /data/claim /data; } || exit
-    claim=$(</data/claim)
-}
-
-# Sets `members` to the member list. Needs a quorum.
-read_members() {
-    members=$(metcd --local --timeout 3s -o json member list 2>/dev/null) && members=${members//[[:space:]]/}
-}
-
-has_data() { grep -qs '^cluster_id' $data/identity.toml; }
-
-record_cluster() {
-    [[ $members =~ \"cluster_id\":\"([0-9a-f]+)\" ]] || return
-    local id=${BASH_REMATCH[1]}
-    read_record || return
-    [[ $recorded == "$id" ]] || write_record "$id"
-}
-
-# Removes one surplus member, and succeeds only if there was none. All pods select the same member, so removals do not overlap.
-# Unreachable members are selected first, because the quorum could otherwise be lost.
-prune() {
-    local member rank id highest=-1
-    ((replicas > 0)) || return 0
-    while read -r -d '}' member; do
-        [[ $member =~ \"peer_url\":\"https?://$SET_NAME-([0-9]+)\.$DOMAIN: ]] && rank=${BASH_REMATCH[1]} && ((rank >= replicas)) || continue
-        [[ $member != *'"healthy":false'* ]] || ((rank += 1000000))
-        if ((rank > highest)) && [[ $member =~ \"id\":([0-9]+) ]]; then highest=$rank id=${BASH_REMATCH[1]}; fi
-    done <<<"$members"
-    ((highest >= 0)) || return 0
-    log "removing member $id, because the StatefulSet has $replicas replicas"
-    metcd --local member remove "$id" >&2
     return 1
 }
 
-# Also removes members whose pods were deleted without their hook, for example on a failed node.
-maintain() {
-    while sleep 1; do
-        if read_members && record_cluster && read_replicas && prune; then sleep 10; fi
-    done
+# Prints the value of a configuration key, without quotes.
+setting() {
+    local variable=METCD__${1//./__}
+    variable=${variable^^}
+    if [[ -v $variable ]]; then echo "${!variable}"; else sed -n "s/^$1 = //p" "$here/metcd.toml" | tr -d '"'; fi
 }
 
-# Sets `role` to "create" or "join". Fails if a cluster could exist on a pod that does not respond.
-choose_role() {
-    local other headers claim silent=
-    role=join
-    read_claim
-    read_record && read_replicas || { pause "waiting for the Kubernetes API"; return 1; }
-    [[ $recorded != claimed-by-* || $recorded == "$claim" ]] ||
-        log "a lost volume was creating the cluster. If no pod has data, delete the key cluster-id in $state, then delete this pod"
-    [[ ${recorded:-$claim} == "$claim" ]] || { log "cluster $recorded exists, so this pod joins it. See docs/kubernetes.md if a majority has lost its volumes"; return 0; }
-    for ((other = 1; other < replicas; other++)); do
-        headers=$(curl -fsS -m 2 --noproxy '*' -D - -o /dev/null "http://$SET_NAME-$other.$DOMAIN:3381/livez" 2>/dev/null) || silent+=" $SET_NAME-$other"
-        # Only a process with a member ID sends this header.
-        [[ ${headers,,} != *metcd-member:* ]] || return 0
-    done
-    [[ -z $silent ]] || { pause "the cluster is created after all pods have started: waiting for$silent"; return 1; }
-    write_record "$claim" || { pause "waiting for the Kubernetes API"; return 1; }
-    role=create
+data=$(setting node.data_dir)
+METCD_CLIENT_CERT=$(setting cluster.join_cert) METCD_CLIENT_KEY=$(setting cluster.join_key)
+export METCD_CLIENT_CERT METCD_CLIENT_KEY
+
+# Sets `cluster_id` and `member_id`. Fails if the data directory belongs to no cluster.
+read_identity() {
+    local identity
+    identity=$(tr -d '\0 ' 2>/dev/null <"$data/identity.toml")
+    cluster_id='' member_id=''
+    [[ ! $identity =~ node_id=([0-9]+) ]] || member_id=${BASH_REMATCH[1]}
+    [[ $identity =~ cluster_id=\"([0-9a-f]{16})\" ]] && cluster_id=${BASH_REMATCH[1]}
 }
 
-start() {
-    trap 'exit 0' TERM
-    while [[ -e /data/hold ]]; do pause "the member is not started while /data/hold exists"; done
-    if [[ -e $data/departed || -e $data/outdated ]]; then
-        log "moving the unusable data directory to /data/removed"
-        rm -rf /data/removed && mv $data /data/removed || exit
-    fi
-    role=join
-    if ! has_data; then
-        while read_replicas && ((ordinal >= replicas)); do pause "this pod does not join, because it is about to be deleted"; done
-        ((ordinal > 0)) || until choose_role; do :; done
-    elif ((ordinal == 0)); then
-        # A single member that created its cluster rejects --join.
-        role=restart
-    fi
-    maintain &
-    [[ $role != join ]] || set -- --join "$CLIENT_URL"
-    exec metcd serve --config /etc/metcd/metcd.toml "$@"
+# Runs a command of metcd, and sets `output` or `error`.
+call() {
+    output=$(metcd --timeout 3s -o json "$@" 2>&1) && output=${output//[[:space:]]/} && return
+    error=$output
+    return 1
 }
 
-# The output of a hook is discarded, so it goes to the log of the container.
-pre_stop() {
-    exec 2>>/proc/1/fd/2
-    while ((SECONDS < 50)) && has_data; do
-        read_replicas || read_replicas || return 0
-        ((replicas > 0 && ordinal >= replicas)) || return 0
-        read_members && prune && return 0
-        sleep 0.2
-    done
-}
+# Like `call`. Arguments: a client URL, a token, which can be empty, and the command.
+call_at() { METCD_TOKEN=$2 METCD_CACERT=$(setting cluster.join_ca) call --endpoints "$1" "${@:3}"; }
+
+# Sets `members` to the member list. Needs a quorum.
+read_members() { call --local member list && members=$output; }
+
+. "$here/kubernetes.sh"
+. "$here/maintain.sh"
+. "$here/start.sh"
 
 case ${1:-} in
 start) shift && start "$@" ;;

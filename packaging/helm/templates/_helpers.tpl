@@ -1,7 +1,17 @@
+{{/* The name must not depend on the alias of the chart, because existing volumes have it in their names. */}}
+{{- define "metcd.releaseName" -}}
+{{ ternary .release (printf "%s-%s" .release .base) (contains .base .release) }}
+{{- end }}
+
 {{- define "metcd.name" -}}
-{{- $name := ternary .Release.Name (printf "%s-metcd" .Release.Name) (contains "metcd" .Release.Name) -}}
-{{- if gt (len $name) 52 }}{{ fail "the release name is too long for a StatefulSet" }}{{ end -}}
+{{- $name := .Values.fullnameOverride | default (include "metcd.releaseName" (dict "release" .Release.Name "base" (.Values.nameOverride | default "metcd"))) -}}
+{{- if gt (len $name) 52 }}{{ fail (printf "the name %s is too long for a StatefulSet: set fullnameOverride to at most 52 characters" $name) }}{{ end -}}
 {{- $name -}}
+{{- end }}
+
+{{/* Identifies this chart among the charts of all releases in the namespace. */}}
+{{- define "metcd.instance" -}}
+{{ .Release.Name }}/{{ dir .Template.BasePath }}
 {{- end }}
 
 {{- define "metcd.image" -}}
@@ -45,42 +55,40 @@
 {{ concat $names .Values.tls.extraNames | toJson }}
 {{- end }}
 
-{{/* Prints nested values as dotted TOML keys. toToml would print integers as floats. */}}
-{{- define "metcd.toml" -}}
-{{- range $key, $value := .values }}
-{{- if kindIs "map" $value }}
-{{- include "metcd.toml" (dict "prefix" (printf "%s%s." $.prefix $key) "values" $value) }}
-{{- else }}
-{{ $.prefix }}{{ $key }} = {{ toJson $value }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{- define "metcd.settings" -}}
-node: {data_dir: /data/metcd}
-listen: {client: "0.0.0.0:3379", peer: "0.0.0.0:3380", metrics_urls: ["http://0.0.0.0:3381"]}
-cluster:
-  replace_lost_members: true
-  {{- if .Values.auth.enabled }}
-  join_token_file: /run/metcd/root/token
-  {{- end }}
-  {{- if ne .Values.tls.source "none" }}
-  join_ca: /run/metcd/tls/ca.crt
-tls:
-  client: {cert: /run/metcd/tls/tls.crt, key: /run/metcd/tls/tls.key}
-  peer:
-    cert: /run/metcd/tls/tls.crt
-    key: /run/metcd/tls/tls.key
-    ca: /run/metcd/tls/ca.crt
-    allowed_names: ["*.{{ include "metcd.domain" . }}"]
-  {{- end }}
-{{- if .Values.auth.enabled }}
-auth: {root_token_file: /run/metcd/root/token}
-{{- end }}
-{{- end }}
-
+{{/* The security context of the pods, as JSON. OpenShift assigns the IDs and rejects pods with other IDs. */}}
 {{- define "metcd.podSecurity" -}}
-{runAsUser: 3379, runAsGroup: 3379, runAsNonRoot: true, fsGroup: 3379, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}
+{{- $values := deepCopy (pick .Values "podSecurityContext" "detectOpenShift") -}}
+{{- /* `helm upgrade --reuse-values` from release 0.2.0 provides none of the newer defaults. */ -}}
+{{- if not (hasKey .Values "fullnameOverride") -}}
+{{- $released := "{runAsUser: 3379, runAsGroup: 3379, runAsNonRoot: true, fsGroup: 3379, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}" -}}
+{{- $values = mergeOverwrite (dict "podSecurityContext" (fromYaml $released) "detectOpenShift" true) $values -}}
+{{- end -}}
+{{- $isOpenShift := and $values.detectOpenShift (.Capabilities.APIVersions.Has "security.openshift.io/v1") -}}
+{{- $context := dict -}}
+{{- range $key, $value := $values.podSecurityContext -}}
+{{- $isAssigned := and $isOpenShift (has $key (list "runAsUser" "runAsGroup" "fsGroup")) (eq (toString $value) "3379") -}}
+{{- if not (or $isAssigned (kindIs "invalid" $value)) }}{{ $_ := set $context $key $value }}{{ end -}}
+{{- end -}}
+{{ toJson $context }}
+{{- end }}
+
+{{/* 0440, or 0444 without fsGroup, because the files of a Secret then belong to the group root. */}}
+{{- define "metcd.secretMode" -}}
+{{ ternary 288 292 (hasKey (include "metcd.podSecurity" . | fromJson) "fsGroup") }}
+{{- end }}
+
+{{/* The fields that the members and the Job share, as YAML. */}}
+{{- define "metcd.podFields" -}}
+securityContext: {{ include "metcd.podSecurity" . }}
+{{- $secrets := list }}
+{{- range .Values.image.pullSecrets }}
+{{- $secrets = append $secrets (ternary (dict "name" .) . (kindIs "string" .)) }}
+{{- end }}
+{{- range $key, $value := dict "imagePullSecrets" $secrets "nodeSelector" .Values.nodeSelector "tolerations" .Values.tolerations "priorityClassName" .Values.priorityClassName }}
+{{- if $value }}
+{{ $key }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- define "metcd.containerSecurity" -}}

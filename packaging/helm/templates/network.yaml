@@ -12,6 +12,7 @@ spec:
   ports:
     - {name: client, port: 3379}
     - {name: peer, port: 3380}
+    - {name: metrics, port: 3381}
 ---
 # Selects a ready member for clients and for joining members.
 apiVersion: v1

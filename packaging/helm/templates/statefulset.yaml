@@ -1,6 +1,10 @@
 {{- $name := include "metcd.name" . -}}
 {{- $hasTls := ne .Values.tls.source "none" -}}
 {{- $backup := .Values.backup -}}
+{{- $settings := include "metcd.settings" . | fromJson -}}
+{{- $mode := include "metcd.secretMode" . -}}
+{{- $needsTmp := true -}}
+{{- range .Values.extraVolumeMounts }}{{ if eq (clean .mountPath) "/tmp" }}{{ $needsTmp = false }}{{ end }}{{ end -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -15,12 +19,15 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
+  annotations:
+    metcd/instance: {{ include "metcd.instance" . | quote }}
+    metcd/grants: {{ include "metcd.grants" . | quote }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ .Values.replicas }}
   # The first pod cannot become ready without a quorum.
   podManagementPolicy: Parallel
-  # A member that replaces a lost member is ready shortly before it votes.
+  # A member of release 0.2.0 is ready shortly before it votes.
   minReadySeconds: 2
   selector:
     matchLabels:
@@ -37,12 +44,7 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-      securityContext: {{ include "metcd.podSecurity" . }}
-      {{- range $key, $value := dict "imagePullSecrets" .Values.image.pullSecrets "nodeSelector" .Values.nodeSelector "tolerations" .Values.tolerations "priorityClassName" .Values.priorityClassName }}
-      {{- if $value }}
-      {{ $key }}: {{ toJson $value }}
-      {{- end }}
-      {{- end }}
+      {{- include "metcd.podFields" . | nindent 6 }}
       {{- if eq .Values.spread.nodes "required" }}
       affinity:
         podAntiAffinity:
@@ -53,10 +55,10 @@ spec:
                   app: {{ $name }}
       {{- end }}
       topologySpreadConstraints:
-        {{- range $key, $mode := dict "kubernetes.io/hostname" "preferred" "topology.kubernetes.io/zone" .Values.spread.zones }}
+        {{- range $key, $rule := dict "kubernetes.io/hostname" "preferred" "topology.kubernetes.io/zone" .Values.spread.zones }}
         - topologyKey: {{ $key }}
           maxSkew: 1
-          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq $mode "required") }}
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (eq $rule "required") }}
           labelSelector:
             matchLabels:
               app: {{ $name }}
@@ -72,6 +74,8 @@ spec:
                 command: [bash, /etc/metcd/member.sh, pre-stop]
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_IPS, valueFrom: {fieldRef: {fieldPath: status.podIPs}}}
+            - {name: GRACE_SECONDS, value: {{ .Values.terminationGracePeriodSeconds | int | quote }} }
             - {name: SET_NAME, value: {{ quote $name }} }
             - {name: DOMAIN, value: {{ include "metcd.domain" . | quote }} }
             - {name: CLIENT_URL, value: {{ include "metcd.clientUrl" . | quote }} }
@@ -80,14 +84,18 @@ spec:
             - {name: METCD__ADVERTISE__PEER_URL, value: "{{ include "metcd.scheme" . }}://$(POD_NAME).$(DOMAIN):3380"}
             {{- if $backup.url }}
             - {name: METCD__BACKUP__URL, value: {{ quote $backup.url }} }
+            {{- end }}
             {{- if $backup.keySecret }}
             - {name: METCD__BACKUP__KEY_FILE, value: /run/metcd/backup/key}
             {{- end }}
+            {{- with get $settings "cluster.join_cert" }}
+            - {name: METCD_CLIENT_CERT, value: {{ quote . }} }
+            - {name: METCD_CLIENT_KEY, value: {{ get $settings "cluster.join_key" | quote }} }
             {{- end }}
             {{- range .Values.extraEnv }}
             - {{ toJson . }}
             {{- end }}
-          {{- if and $backup.url $backup.credentialsSecret }}
+          {{- if $backup.credentialsSecret }}
           envFrom:
             - secretRef:
                 name: {{ $backup.credentialsSecret }}
@@ -116,13 +124,16 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: config, mountPath: /etc/metcd, readOnly: true}
+            {{- if $needsTmp }}
+            - {name: metcd-tmp, mountPath: /tmp}
+            {{- end }}
             {{- if $hasTls }}
             - {name: tls, mountPath: /run/metcd/tls, readOnly: true}
             {{- end }}
             {{- if .Values.auth.enabled }}
             - {name: root, mountPath: /run/metcd/root, readOnly: true}
             {{- end }}
-            {{- if and $backup.url $backup.keySecret }}
+            {{- if $backup.keySecret }}
             - {name: backup-key, mountPath: /run/metcd/backup, readOnly: true}
             {{- end }}
             {{- range .Values.extraVolumeMounts }}
@@ -130,14 +141,17 @@ spec:
             {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ $name }} }}
+        {{- if $needsTmp }}
+        - {name: metcd-tmp, emptyDir: {}}
+        {{- end }}
         {{- if $hasTls }}
-        - {name: tls, secret: {secretName: {{ include "metcd.tlsSecret" . }}, defaultMode: 288}}
+        - {name: tls, secret: {secretName: {{ include "metcd.tlsSecret" . }}, defaultMode: {{ $mode }} }}
         {{- end }}
         {{- if .Values.auth.enabled }}
-        - {name: root, secret: {secretName: {{ include "metcd.rootSecret" . }}, defaultMode: 288}}
+        - {name: root, secret: {secretName: {{ include "metcd.rootSecret" . }}, defaultMode: {{ $mode }} }}
         {{- end }}
-        {{- if and $backup.url $backup.keySecret }}
-        - {name: backup-key, secret: {secretName: {{ $backup.keySecret }}, defaultMode: 288}}
+        {{- if $backup.keySecret }}
+        - {name: backup-key, secret: {secretName: {{ $backup.keySecret }}, defaultMode: {{ $mode }} }}
         {{- end }}
         {{- range .Values.extraVolumes }}
         - {{ toJson . }}

@@ -1,7 +1,24 @@
 {{- $auth := .Values.auth -}}
 {{- if or $auth.roles $auth.users }}
 {{- if not $auth.enabled }}{{ fail "auth.roles and auth.users require auth.enabled" }}{{ end }}
-{{- $hasTls := ne .Values.tls.source "none" -}}
+{{- $settings := include "metcd.settings" . | fromJson -}}
+{{- $files := dict "METCD_CACERT" (get $settings "cluster.join_ca") "METCD_CLIENT_CERT" (get $settings "cluster.join_cert") "METCD_CLIENT_KEY" (get $settings "cluster.join_key") -}}
+{{- /* The Job mounts only the volumes and keys that contain these files. */ -}}
+{{- $items := list }}{{ $mounts := list }}{{ $volumes := list -}}
+{{- range values $files | compact | uniq | sortAlpha -}}
+{{- if eq (dir .) "/run/metcd/tls" }}{{ $items = append $items (dict "key" (base .) "path" (base .)) }}{{ end -}}
+{{- $file := . -}}
+{{- range $mount := $.Values.extraVolumeMounts -}}
+{{- if hasPrefix (printf "%s/" (clean $mount.mountPath)) (printf "%s/" $file) -}}
+{{- $mounts = append $mounts $mount -}}
+{{- range $.Values.extraVolumes }}{{ if eq .name $mount.name }}{{ $volumes = append $volumes . }}{{ end }}{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- if $items -}}
+{{- $mounts = append $mounts (dict "name" "tls" "mountPath" "/run/metcd/tls" "readOnly" true) -}}
+{{- $volumes = append $volumes (dict "name" "tls" "secret" (dict "secretName" (include "metcd.tlsSecret" .) "items" $items)) -}}
+{{- end -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -14,12 +31,7 @@ spec:
     spec:
       restartPolicy: OnFailure
       automountServiceAccountToken: false
-      securityContext: {{ include "metcd.podSecurity" . }}
-      {{- range $key, $value := dict "imagePullSecrets" .Values.image.pullSecrets "nodeSelector" .Values.nodeSelector "tolerations" .Values.tolerations }}
-      {{- if $value }}
-      {{ $key }}: {{ toJson $value }}
-      {{- end }}
-      {{- end }}
+      {{- include "metcd.podFields" . | nindent 6 }}
       containers:
         - name: users
           image: {{ include "metcd.image" . | quote }}
@@ -29,7 +41,8 @@ spec:
             - bash
             - -ec
             - |
-              until metcd health; do sleep 1; done
+              until METCD_TOKEN= metcd health; do sleep 1; done
+              metcd user list >/dev/null || { echo "auth.roles and auth.users need a valid root token in the Secret {{ include "metcd.rootSecret" . }}" >&2; exit 1; }
               # Exit code 3: the role or the user exists.
               add() { metcd "$1" add "$2" || (($? == 3)); }
               # A password change revokes all login tokens, so an unchanged password is not set again.
@@ -57,14 +70,11 @@ spec:
             - {name: PASSWORD_{{ $index }}, valueFrom: {secretKeyRef: {name: {{ . }}, key: password}}}
             {{- end }}
             {{- end }}
-            {{- if $hasTls }}
-            - {name: METCD_CACERT, value: /run/metcd/tls/ca.crt}
-          volumeMounts:
-            - {name: tls, mountPath: /run/metcd/tls, readOnly: true}
-      volumes:
-        - name: tls
-          secret:
-            secretName: {{ include "metcd.tlsSecret" . }}
-            items: [{key: ca.crt, path: ca.crt}]
+            {{- range $variable, $file := $files }}
+            {{- if $file }}
+            - {name: {{ $variable }}, value: {{ quote $file }} }
             {{- end }}
+            {{- end }}
+          volumeMounts: {{ uniq $mounts | toJson }}
+      volumes: {{ uniq $volumes | toJson }}
 {{- end }}

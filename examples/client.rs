@@ -1,4 +1,4 @@
-//! The Rust program of `docs/clients.md`. `scripts/client-test` checks that both are identical.
+//! Puts and gets a key, increments a counter, acquires a lock, then lists and watches a prefix. See `docs/clients.md`.
 #![allow(clippy::print_stdout)]
 
 use std::time::Duration;

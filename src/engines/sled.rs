@@ -23,7 +23,7 @@ pub fn open(config: ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
     }
 }
 
-/// Like [`open`], but recovers from the data alone if the page table snapshot is corrupted or ahead of the data. The newest writes can then
+/// Like [`open`], but recovers only from the data if the page table snapshot is corrupted or ahead of the data. The newest writes can then
 /// be missing, so the caller must verify or repair the content.
 pub fn open_repairable(config: impl Fn() -> ::sled::Config, dir: &Path) -> ::sled::Result<::sled::Db> {
     match open(config(), dir) {

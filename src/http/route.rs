@@ -230,7 +230,7 @@ pub(crate) fn reject_method(target: &Target, method: &http::Method, raw_path: &s
     }
     if matches!(route, Route::ShortKey | Route::Key) {
         let advice = match *method == http::Method::POST {
-            true => "To write the key, use `curl -X PUT`: `-d` alone sends a POST. Use `POST /v1/txn` for transactions",
+            true => "To write the key, use `curl -X PUT`: `-d` without it sends a POST. Use `POST /v1/txn` for transactions",
             false => "Use `POST /v1/txn` for transactions and `GET /v1/kv?prefix=` for lists",
         };
         let detail = format!("keys support {allow}. {advice}");

@@ -104,7 +104,13 @@ impl MemberUrl {
         self.authority.host() == "localhost" || self.ip().is_some_and(|ip| ip.is_loopback())
     }
 
-    fn ip(&self) -> Option<IpAddr> {
+    /// Returns the host. An IPv6 address has brackets.
+    pub fn host(&self) -> &str {
+        self.authority.host()
+    }
+
+    /// Returns the host if it is an IP address.
+    pub fn ip(&self) -> Option<IpAddr> {
         self.authority.host().trim_matches(['[', ']']).parse().ok()
     }
 }

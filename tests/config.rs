@@ -549,6 +549,7 @@ const OTHER: &[(&str, &str)] = &[
     ("cluster.join_cert", PATH),
     ("cluster.join_key", PATH),
     ("cluster.join_peers", "http://other:5"),
+    ("cluster.future_peers", "http://other:5"),
     ("cluster.feature_level", "1"),
     ("raft.tick", "51ms"),
     ("raft.heartbeat_ticks", "3"),

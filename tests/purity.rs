@@ -5,7 +5,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Files and directories under `src/` that are pure.
-const PURE: &[&str] = &["consensus", "state", "store/memory", "replica", "recovery/log.rs"];
+const PURE: &[&str] = &[
+    "consensus",
+    "state",
+    "store/memory",
+    "replica",
+    "recovery/log.rs",
+    "server/first_start/decision.rs",
+    "server/first_start/agreement.rs",
+];
 
 /// Names that are forbidden in pure modules, with the reason.
 const FORBIDDEN: &[(&str, &str)] = &[
@@ -55,7 +63,10 @@ const WALL_CLOCK_USERS: &[(&str, &str)] = &[
     ("serve/date.rs", "the Date header"),
     ("cli/client/holder.rs", "the acquisition time of a lock, for messages"),
     ("tls/time.rs", "certificate validity"),
-    ("runtime/time_of_day.rs", "informational timestamps of changes"),
+    (
+        "runtime/time_of_day.rs",
+        "informational timestamps of changes, and the age of a cluster",
+    ),
 ];
 
 /// Marker that exempts a line in a pure module, followed by the reason: `// pure: the name of a type only`.

@@ -242,7 +242,7 @@ impl AuthorizedNode {
             return match &self.awaits_auth {
                 Some(awaits_auth) if awaits_auth.load(Ordering::Relaxed) => Err(RequestError::not_ready(
                     "this cluster requires authentication, and this member has not loaded the users yet; in a new cluster, start \
-                     all initial members",
+                     the initial members",
                 )
                 .into()),
                 Some(_) | None => Ok(None),

@@ -116,6 +116,13 @@ impl Api {
         })
     }
 
+    /// Lists the members in the local state, without a request to the leader.
+    pub fn known_members(&self, context: &Context<'_>) -> Result<Vec<Member>, FailedRequest> {
+        let reader = self.0.access.look(&context.caller, Request::Members)?.reader();
+        let applied = reader.applied();
+        Ok(reader.members().into_iter().map(|record| self.describe(record, &applied)).collect())
+    }
+
     async fn progress(&self, context: &Context<'_>) -> Result<Vec<PeerProgress>, FailedRequest> {
         let reply = self.0.access.ask_leader(context, LeaderRequest::Progress).await?;
         let LeaderReply::Progress { peers, .. } = reply else {

@@ -75,8 +75,8 @@ use crate::state::auth::share::{Consumer, Tier};
 pub use crate::state::auth::{ANONYMOUS, AuthDone, AuthError, Credentials, Needed};
 use crate::state::command::Body;
 pub use crate::state::command::{
-    Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, KeySpan, LeaseGrant, MemberUpdate, Put, RevisionFilter, SortBy,
-    Txn, TxnGet, TxnOp, TxnOpBody,
+    Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, FEATURE_LEVEL, KeySpan, LeaseGrant, MemberUpdate, Put,
+    RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
 pub use crate::state::folders::{FolderPage, FolderQuery};
 pub use crate::state::history::{HistoryPage, HistoryQuery, PastChange};

@@ -14,7 +14,7 @@ use super::owner::{self, Claimant};
 use super::{BackupError, retention};
 use crate::config::BackupConfig;
 use crate::disk;
-use crate::runtime::{BackupShared, BackupStatus, Event, NodeShared};
+use crate::runtime::{BackupShared, BackupStatus, CheckState, Event, NodeShared};
 use crate::state::SnapshotView;
 
 /// Interval at which a waiting thread checks its condition.
@@ -80,7 +80,9 @@ impl Member {
     /// Returns the term if this member is the leader and serves requests.
     pub(super) fn leading_term(&self) -> Option<u64> {
         let (term, leader) = *self.node.leaderships().borrow();
-        (leader == self.node.id && self.node.serving().is_ok()).then_some(term)
+        // A cluster that was created by mistake must not claim the destination.
+        let is_checked = self.node.cluster_check.report().state == CheckState::Serving;
+        (leader == self.node.id && is_checked && self.node.serving().is_ok()).then_some(term)
     }
 
     pub(super) fn is_stopping(&self) -> bool {

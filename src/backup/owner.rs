@@ -1,7 +1,7 @@
 //! Ensures that only one cluster writes to a destination.
 //!
-//! The cluster ID is not sufficient, because it is derived from the configuration: a cluster that is started again with empty data
-//! directories has the same ID. The owner record therefore also lists the incarnations of the members.
+//! The cluster ID is not sufficient, because releases before 0.3.0 derive it from the configuration: a cluster that is started again with
+//! empty data directories has the same ID. The owner record therefore also lists the incarnations of the members.
 //!
 //! A copy of the data directories has the same incarnations. The record therefore also names the uploader and its term. A cluster has one
 //! leader per term, so a confirmed leader that finds another uploader with the same or a higher term has found a copy.

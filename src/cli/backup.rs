@@ -18,6 +18,10 @@ use crate::snapshot::{SnapshotError, verify_file};
 
 pub use spool::SnapshotInput;
 
+/// A destination belongs to one cluster, and each restore or recovery creates another cluster.
+const NEW_DESTINATION: &str =
+    "note: if the old cluster had a continuous backup, set backup.url to a new prefix before the start, or the new cluster has no backup";
+
 /// `metcd snapshot restore`
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd snapshot restore backup.snap --data-dir metcd-data\n  \
@@ -95,6 +99,9 @@ pub fn report_effects(restored: &Restored, config: &config::Config, has_old_toke
             "note: authentication is disabled in this backup. The cluster enables it before serving, with the user root and the token in auth.root_token_file",
         );
     }
+    if config.backup.url.is_some() && !config.node.witness {
+        warn(NEW_DESTINATION);
+    }
     if config.cluster.members.len() == 1 && restored.id != 1 {
         warn("note: the restored cluster has one member. For several members, restore each of them with the complete --member list");
     }
@@ -146,12 +153,19 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
         "warning: writes that did not reach this member are lost. The other members of the old cluster must stay stopped. To \
          reuse them, delete their data directories and start them with --join; their old IDs are allowed",
     );
+    warn(NEW_DESTINATION);
     Ok(())
 }
 
 /// Describes the new cluster.
 pub fn described(restored: &Restored) -> String {
-    format!("the new cluster {:016x}, at revision {}", restored.cluster_id, restored.revision)
+    let (id, revision) = (restored.cluster_id, restored.revision);
+    match restored.is_single {
+        true => format!("the new cluster {id:016x}, at revision {revision}"),
+        false => {
+            format!("the new cluster with the fingerprint {id:016x}, at revision {revision}")
+        }
+    }
 }
 
 /// Derives the member ID and the storage engines from the data directory.

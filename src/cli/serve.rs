@@ -2,7 +2,9 @@
 
 use std::ffi::OsStr;
 use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 
 use clap::Args;
 use clap::builder::{PossibleValue, StringValueParser, TypedValueParser};
@@ -13,7 +15,7 @@ use super::signals::{has_terminal, is_ignored};
 use super::CliError;
 use crate::config::{self, Config, Flag, FlagValue, Loaded, Sources, StoreBackend, WalEngine};
 use crate::datadir::file_system;
-use crate::server::{self, descriptors};
+use crate::server::{self, ServerError, descriptors};
 use crate::telemetry::{self, LogHandle};
 
 const EXAMPLES: &str = "\
@@ -249,12 +251,28 @@ fn run_to_the_end(config: Config, log: LogHandle) -> Result<(), CliError> {
 
 async fn serve(config: Config, log: LogHandle) -> Result<(), CliError> {
     let stop = stop_signal().map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))?;
-    server::run(config, log, stop)
-        .await
-        .map_err(|error| match error.is_configuration() {
-            true => CliError::Usage(error.to_string()),
-            false => CliError::Failed(error.to_string()),
-        })
+    match server::run(config, log, stop).await {
+        Ok(()) => Ok(()),
+        Err(error @ ServerError::StartAgain) => {
+            tracing::warn!("an older cluster lists this member, whose own cluster has no data; starting again");
+            Err(CliError::Failed(format!(
+                "{error} (the automatic restart failed: {})",
+                restart_process()
+            )))
+        }
+        Err(error) if error.is_configuration() => Err(CliError::Usage(error.to_string())),
+        Err(error) => Err(CliError::Failed(error.to_string())),
+    }
+}
+
+/// Replaces this process with the same command. It keeps its process ID, so a supervisor sees no exit. Returns only after a failure.
+fn restart_process() -> std::io::Error {
+    let mut args = std::env::args_os();
+    match std::env::current_exe() {
+        // The first argument selects the flags of etcd.
+        Ok(program) => Command::new(program).arg0(args.next().unwrap_or_default()).args(args).exec(),
+        Err(error) => error,
+    }
 }
 
 async fn reload_on(mut signal: Signal) {

@@ -91,6 +91,10 @@ fn members(config: &Config, problems: &mut Problems<'_>) {
         let message = "cluster.join and cluster.join_peers are alternatives: set only one of them".to_owned();
         problems.add(&["cluster.join_peers"], message);
     }
+    if config.cluster.joins() && !config.cluster.future_peers.is_empty() {
+        let message = "cluster.future_peers applies only to a member that can create a cluster: remove it or --join".to_owned();
+        problems.add(&["cluster.future_peers"], message);
+    }
     let (mut ids, mut urls) = (BTreeSet::new(), BTreeSet::new());
     for member in &config.cluster.members {
         if !ids.insert(member.id) {

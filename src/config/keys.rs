@@ -131,7 +131,7 @@ configuration! {
         peer_url: String, example "http://127.0.0.1:3380", Text(texts::peer_url);
     }
     cluster: ClusterConfig in "cluster" {
-        /// Cluster name, part of the cluster identity. Initial members with different names reject each other. Ignored when joining.
+        /// Cluster name. Initial members with different names do not form a cluster. Ignored when joining.
         name: String, default "metcd", Text(texts::name);
         /// Initial members, including this member. The list must be identical on all of them. Default: a single-member cluster.
         /// After the first start, the list only provides addresses: this member advertises its own entry, and the other entries are
@@ -154,6 +154,9 @@ configuration! {
         /// Peer URLs of a running cluster that has already added this member with its peer URL (`metcd member add`). An alternative to
         /// `join` that needs no client credentials.
         join_peers: Vec<String>, default [], TextList(texts::peer_url);
+        /// Peer URLs of the members that will join this member. An empty member creates its cluster only after each of them has responded
+        /// as empty. If one belongs to a cluster, this member joins that cluster instead. No effect on a directory with data.
+        future_peers: Vec<String>, default [], TextList(texts::peer_url);
         /// Let a member with an empty data directory replace the unreachable member with the same name or peer URL, without a command.
         /// The new member gets a new ID, which overrides `node.id`. Set it on all members.
         replace_lost_members: bool, default false, Bool;

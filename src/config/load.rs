@@ -139,6 +139,7 @@ fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError>
             *path = expand_home(path).map_err(|error| wrong(name, error))?;
         }
     }
+    super::witness::adapt(config);
     config.cluster.members.sort_by_key(|member| member.id);
     advertise(config, settings)?;
     // A member that replaced a lost member keeps its configuration, but has another ID.

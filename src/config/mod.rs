@@ -29,6 +29,7 @@ mod template;
 mod texts;
 mod types;
 pub mod units;
+mod witness;
 
 pub use backup_url::{BackupLocation, BackupUrl, Bucket, Provider};
 pub use error::{ConfigError, Problem};

@@ -10,6 +10,7 @@ const LOCAL: &str = "
     node.name node.data_dir
     listen.client listen.extra_client_urls listen.extra_peers listen.metrics_urls listen.insecure advertise.client_url
     cluster.members cluster.join cluster.join_ca cluster.join_token_file cluster.join_cert cluster.join_key cluster.join_peers
+    cluster.future_peers
     raft.max_inflight raft.max_message_bytes raft.batch_delay raft.proposal_queue raft.snapshot_entries raft.keep_entries wal.sync
     limits.max_stream limits.min_free_disk limits.max_connections limits.max_watchers limits.request_timeout limits.max_timeout
     limits.header_timeout limits.idle_timeout backup.buffer_bytes auth.root_token_file

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::disk::write_atomically;
 use crate::member_url::MemberUrl;
 
-const ADVERTISED_NAME: &str = "advertised.toml";
+pub(super) const ADVERTISED_NAME: &str = "advertised.toml";
 
 /// The configured name and URLs of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,6 +5,7 @@
 use std::io;
 use std::path::Path;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -95,7 +96,20 @@ pub(super) fn write_boot(data_dir: &Path, boot: u64) -> Result<(), DataDirError>
     write_verified(&data_dir.join(BOOT_NAME), &format!("{boot}\n"))
 }
 
-pub(super) fn read_text(path: &Path) -> Result<Option<String>, DataDirError> {
+/// Reads a file of [`write_toml`]. Returns `None` if it is missing.
+pub(super) fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, DataDirError> {
+    let Some(text) = read_text(path)? else { return Ok(None) };
+    let value = toml::from_str(verified(path, &text)?);
+    value.map(Some).map_err(|error| DataDirError::damaged(path, error.message()))
+}
+
+/// Writes a file with a checksum durably.
+pub(super) fn write_toml(path: &Path, value: &impl Serialize) -> Result<(), DataDirError> {
+    let body = toml::to_string(value).map_err(|error| DataDirError::io(path, io::Error::other(error)))?;
+    write_verified(path, &format!("# Written by metcd; do not edit.\n{body}"))
+}
+
+fn read_text(path: &Path) -> Result<Option<String>, DataDirError> {
     match std::fs::read(path) {
         Ok(bytes) => String::from_utf8(bytes)
             .map(Some)
@@ -140,7 +154,7 @@ fn checksum_line(body: &str) -> String {
 }
 
 /// A `u64` as 16 hexadecimal digits.
-mod hex_always {
+pub(super) mod hex_always {
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
     pub fn serialize<S: Serializer>(value: &u64, serializer: S) -> Result<S::Ok, S::Error> {

@@ -4,7 +4,10 @@
 //! metcd-data/
 //! ├─ LOCK                locked while in use; contains the PID
 //! ├─ identity.toml       cluster, member and engines
-//! ├─ origin.toml         confirmed join URLs and the cluster before a recovery
+//! ├─ origin.toml         creation of the cluster, confirmed join URLs and the cluster before a recovery
+//! ├─ first-start.toml    until the first start ends: restored members, votes on the cluster ID
+//! ├─ listed-by.toml      marker: an older cluster lists the address of this member
+//! ├─ discarded           marker: the next start deletes this unused cluster
 //! ├─ boot                boot count
 //! ├─ advertised.toml     last published name and URLs
 //! ├─ reserve             deleted if the disk is full
@@ -20,8 +23,8 @@
 //! - A directory is never opened for another cluster, member, role or engine.
 //! - The incarnation is constant, and the [boot ID](DataDir::boot) increases durably before any message is sent. The pair is unique, even
 //!   among copies of the directory (`boot.rs`).
-//! - A directory [is new](DataDir::is_new) until [`set_cluster`](DataDir::set_cluster), so an initial member checks its peers again after a
-//!   rejected or interrupted first start.
+//! - An empty or restored directory is [unbound](DataDir::unbound) until [`bind`](DataDir::bind), so the member checks its peers again
+//!   after a rejected or interrupted first start.
 
 pub mod advertised;
 mod boot;
@@ -30,6 +33,7 @@ mod identity;
 pub mod origin;
 mod replace;
 pub mod reserve;
+pub mod unbound;
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read, Seek, Write};
@@ -46,6 +50,8 @@ pub use identity::{FORMAT, Identity};
 pub const ADMIN_TOKEN: &str = "admin-token";
 const LOCK_NAME: &str = "LOCK";
 const WAL_NAME: &str = "wal";
+const STORE_NAME: &str = "store";
+const SNAPSHOTS_NAME: &str = "snapshots";
 const DEPARTED_NAME: &str = "departed";
 const OUTDATED_NAME: &str = "outdated";
 
@@ -157,6 +163,7 @@ impl DataDir {
         disk::create_dir_durably(path).map_err(io_error)?;
         let lock = lock(path)?;
         replace::settle(path)?;
+        unbound::settle_discard(path)?;
         let found = Identity::read(path)?;
         if let Some(identity) = &found {
             check(path, identity, config)?;
@@ -167,7 +174,12 @@ impl DataDir {
         replace::check_restore(path, is_new, restores)?;
         let identity = match found {
             Some(identity) if identity.cluster_id.is_some() => identity,
-            unfinished => begin(path, config, unfinished)?,
+            unfinished => {
+                if unfinished.is_some() {
+                    unbound::clear_data(path).map_err(io_error)?;
+                }
+                begin(path, config, unfinished)?
+            }
         };
         let boot = start(path, &identity)?;
         // The reserve file is only needed on a full disk.
@@ -216,12 +228,12 @@ impl DataDir {
 
     /// Returns the directory of the store.
     pub fn store_dir(&self) -> PathBuf {
-        self.path.join("store")
+        self.path.join(STORE_NAME)
     }
 
     /// Returns the directory of the snapshots.
     pub fn snapshot_dir(&self) -> PathBuf {
-        self.path.join("snapshots")
+        self.path.join(SNAPSHOTS_NAME)
     }
 
     /// Returns the owner of the directory.
@@ -332,7 +344,7 @@ fn reject_marked(path: &Path, identity: &Identity) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Derives the cluster ID from the cluster name and the IDs and peer URLs of the initial members.
+/// Derives the fingerprint of a new cluster from its name and its initial members. Before 0.3.0, it was also the cluster ID.
 pub fn initial_cluster_id(name: &str, members: &[InitialMember]) -> u64 {
     let mut members: Vec<&InitialMember> = members.iter().collect();
     members.sort_by_key(|member| member.id);

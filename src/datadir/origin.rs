@@ -5,12 +5,14 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::identity::{hex, read_text, verified, write_verified};
+use super::identity::{hex, hex_always, read_toml, write_toml};
 use super::replace::last_kept;
 use super::{DataDirError, Identity};
 use crate::disk;
 
-const ORIGIN_NAME: &str = "origin.toml";
+pub(super) const ORIGIN_NAME: &str = "origin.toml";
+/// The file of a [`Claim`].
+pub const CLAIM_NAME: &str = "listed-by.toml";
 const RESTORED_OPEN_NAME: &str = "restored-open";
 
 /// The content of `origin.toml`.
@@ -21,12 +23,55 @@ pub struct Origin {
     pub recovered_from: Option<u64>,
     /// The last `cluster.join` that led to the cluster of this member. `None` if the member joined without recording it.
     pub join: Option<Vec<String>>,
+    /// `None` if a release before 0.3.0 created the cluster, or until a joining member has learned it from a peer.
+    pub founding: Option<Founding>,
+}
+
+/// The facts about the creation of a cluster, which are equal on all members.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Founding {
+    /// A hash of the initial members and of the cluster name or the backup. Separate clusters can have the same fingerprint.
+    #[serde(with = "hex_always")]
+    pub fingerprint: u64,
+    /// The feature level of the first state. A restored cluster has the level of its backup instead.
+    pub level: u32,
+    /// Wall-clock time. It only selects the cluster that stops serving if two clusters list one address.
+    pub created_ms: u64,
+    /// Whether a restore or a recovery provided the first state.
+    pub is_restored: bool,
+}
+
+/// An older cluster lists the address of this member. The member rejects requests while the file exists.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// The older cluster.
+    #[serde(with = "hex_always")]
+    pub cluster_id: u64,
+    /// The peer URLs of its other members.
+    pub peer_urls: Vec<String>,
+}
+
+impl Claim {
+    /// Reads the file. A corrupted file is a claim of an unknown cluster.
+    pub fn read(data_dir: &Path) -> Option<Claim> {
+        read_toml(&data_dir.join(CLAIM_NAME)).unwrap_or_else(|_| Some(Claim::default()))
+    }
+
+    /// Writes the file durably.
+    pub fn write(&self, data_dir: &Path) -> Result<(), DataDirError> {
+        write_toml(&data_dir.join(CLAIM_NAME), self)
+    }
+
+    /// Deletes the file durably.
+    pub fn remove(data_dir: &Path) -> Result<(), DataDirError> {
+        super::unbound::remove_durably(data_dir, CLAIM_NAME).map_err(|source| DataDirError::io(data_dir, source))
+    }
 }
 
 impl Origin {
     /// Reads the file. If it is missing or corrupted, derives the origin from the other files of the directory.
     pub fn read(data_dir: &Path) -> Origin {
-        match Origin::read_file(&data_dir.join(ORIGIN_NAME)) {
+        match read_toml(&data_dir.join(ORIGIN_NAME)) {
             Ok(Some(origin)) => return origin,
             Ok(None) => {}
             Err(_) => tracing::warn!(data_dir = %data_dir.display(), "ignoring {ORIGIN_NAME}, which is unreadable or corrupted"),
@@ -37,29 +82,23 @@ impl Origin {
         let identity = Identity::read(data_dir).ok().flatten();
         let is_initial_member = identity.is_some_and(|identity| !identity.cluster_name.is_empty());
         Origin {
-            recovered_from: None,
             join: is_initial_member.then(Vec::new),
+            ..Origin::default()
         }
-    }
-
-    fn read_file(path: &Path) -> Result<Option<Origin>, DataDirError> {
-        let Some(text) = read_text(path)? else { return Ok(None) };
-        toml::from_str(verified(path, &text)?).map_err(|error| DataDirError::damaged(path, error.message()))
     }
 
     /// Returns the origin of a cluster that is recovered from `old_dir`.
     pub fn after_recovery(old_dir: &Path) -> Origin {
         Origin {
             recovered_from: Identity::read(old_dir).ok().flatten().and_then(|identity| identity.cluster_id),
+            founding: None,
             ..Origin::read(old_dir)
         }
     }
 
     /// Writes the file durably.
     pub fn write(&self, data_dir: &Path) -> Result<(), DataDirError> {
-        let path = data_dir.join(ORIGIN_NAME);
-        let body = toml::to_string(self).map_err(|error| DataDirError::io(&path, io::Error::other(error)))?;
-        write_verified(&path, &format!("# Written by metcd; do not edit.\n{body}"))
+        write_toml(&data_dir.join(ORIGIN_NAME), self)
     }
 }
 

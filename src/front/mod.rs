@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use tracing::Instrument as _;
 
 pub use monitoring::Monitoring;
-pub use starting::Starting;
+pub use starting::{Starting, Waiting};
 
 use self::guard::Guard;
 use self::metrics::Metrics;

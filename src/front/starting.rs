@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use http::request::Parts;
 use http::{Method, Request, StatusCode};
+use parking_lot::Mutex;
 use tokio::sync::SetOnce;
 use tokio::time::{Instant, timeout};
 
@@ -28,12 +29,21 @@ use crate::http::accept::{Form, negotiate};
 use crate::http::error::ApiError;
 use crate::http::params::Params;
 use crate::http::route::{self, Route};
-use crate::http::{probes, respond, watch};
+use crate::http::{ops, probes, respond, watch};
 
 /// Interval of the comments in a waiting event stream.
 const COMMENT_EVERY: Duration = Duration::from_secs(5);
 /// Size limit of an error body.
 const MAX_PROBLEM_BYTES: usize = 64 << 10;
+
+/// The first start waits for a peer or for an operator.
+#[derive(Clone)]
+pub struct Waiting {
+    /// The cause and the remedy.
+    pub reason: String,
+    /// The configuration for `/status` and `/metrics`. `None` if the cluster can require credentials.
+    pub public: Option<Arc<Config>>,
+}
 
 /// Forwards requests to the member once it has started. Cheap to clone.
 #[derive(Clone)]
@@ -45,6 +55,7 @@ struct Inner {
     member: Arc<AtomicU64>,
     request_timeout: Duration,
     max_timeout: Duration,
+    waiting: Mutex<Option<Waiting>>,
     /// `None` if startup failed.
     api: SetOnce<Option<Service>>,
 }
@@ -57,6 +68,7 @@ impl Starting {
             member,
             request_timeout: config.limits.request_timeout,
             max_timeout: config.limits.max_timeout,
+            waiting: Mutex::default(),
             api: SetOnce::new(),
         }))
     }
@@ -65,6 +77,11 @@ impl Starting {
     pub fn started(&self, api: Service) {
         // A member starts only once.
         let _ = self.0.api.set(Some(api));
+    }
+
+    /// Sets the reason that responses report until the member has started.
+    pub fn set_waiting(&self, waiting: Option<Waiting>) {
+        *self.0.waiting.lock() = waiting;
     }
 
     /// Returns an error response with the common headers.
@@ -89,14 +106,31 @@ impl Inner {
         {
             return Ok(Some(response));
         }
+        if let Some(Waiting {
+            reason,
+            public: Some(config),
+        }) = &*self.waiting.lock()
+            && route.allows(&parts.method)
+            && let Some(response) = ops::without_cluster(route, config, self.member.load(Ordering::Relaxed), reason)
+        {
+            return Ok(Some(response));
+        }
         if route.is_data() {
             return Ok(None);
         }
         // Status and administrative requests fail immediately.
         Err(ApiError {
             health: route == Route::Health,
-            ..not_ready()
+            ..self.not_ready()
         })
+    }
+
+    fn not_ready(&self) -> ApiError {
+        let detail = match &*self.waiting.lock() {
+            Some(Waiting { reason, .. }) => format!("this member has no cluster yet: {reason}"),
+            None => "this member is starting (joining the cluster, opening its log or loading its store)".to_owned(),
+        };
+        RequestError::not_ready(detail).into()
     }
 
     fn longest(&self, parts: &Parts) -> Result<Duration, ApiError> {
@@ -176,10 +210,6 @@ fn is_event_source(parts: &Parts) -> bool {
         && negotiate(&parts.headers, Form::EventStream, Form::Ndjson) == Form::EventStream
 }
 
-fn not_ready() -> ApiError {
-    RequestError::not_ready("this member is starting (joining the cluster, opening its log or loading its store)").into()
-}
-
 fn not_started() -> ApiError {
     RequestError::not_ready("this member stopped during startup: see its log for the cause").into()
 }
@@ -244,7 +274,7 @@ where
                     let response = Early::answer(inner.clone(), parts.clone());
                     Ok(inner.finish(&parts, Ok(response)))
                 }
-                Err(_) => Ok(inner.finish(&parts, Err(not_ready()))),
+                Err(_) => Ok(inner.finish(&parts, Err(inner.not_ready()))),
             }
         })
     }

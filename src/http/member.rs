@@ -9,7 +9,8 @@ use super::error::ApiError;
 use super::json::{Object, invalid};
 use super::params::decimal;
 use super::respond;
-use crate::api::{Changed, Leader, Member, MemberUpdate, NewMember, Progress};
+use super::start_command::start_command;
+use crate::api::{Changed, Context, Leader, Member, MemberUpdate, NewMember, Progress};
 use crate::config::{MAX_MEMBER_ID, MAX_NAME_BYTES};
 use crate::member_url::{Flaw, MemberUrl};
 use crate::v1;
@@ -67,16 +68,40 @@ fn changed(status: StatusCode, changed: &Changed) -> Response {
     }
 }
 
+/// Like [`changed`], with the command that starts the new member.
+fn with_command(call: &HttpCall<'_>, context: &Context<'_>, status: StatusCode, added: &Changed) -> Response {
+    let Some(member) = &added.member else {
+        return changed(status, added);
+    };
+    let (api, mut body) = (&call.app.api, json!(describe(member)));
+    let mut others = api.known_members(context).unwrap_or_default();
+    others.retain(|other| other.id != member.id);
+    if let Some(command) = start_command(&call.app.config, member, &others, api.is_auth_enabled()) {
+        body["command"] = command.into();
+    }
+    respond::json(status, &body)
+}
+
 /// `POST /members`
 pub(super) async fn add(call: &mut HttpCall<'_>) -> Reply {
     let context = call.finish_params()?;
-    let member = new_member(call.read_json(context.deadline).await?)?;
+    let body = call.read_body(context.deadline).await?;
+    if body.trim_ascii().is_empty() {
+        return Err(invalid(
+            r#"the body needs `peer_url`, for example {"peer_url":"http://127.0.0.1:6380"}"#,
+        ));
+    }
+    let member = new_member(super::json::parse(&body)?)?;
+    let is_running = member.incarnation.is_some();
     let added = call.app.api.add_member(&context, member).await?;
     let status = match added.progress {
         Progress::Before => StatusCode::OK,
         Progress::Done | Progress::Underway => StatusCode::CREATED,
     };
-    Ok(changed(status, &added))
+    match is_running {
+        true => Ok(changed(status, &added)),
+        false => Ok(with_command(call, &context, status, &added)),
+    }
 }
 
 /// `POST /members/replace`
@@ -95,7 +120,7 @@ pub(super) async fn replace(call: &mut HttpCall<'_>) -> Reply {
         Progress::Underway => StatusCode::ACCEPTED,
         Progress::Done | Progress::Before => StatusCode::OK,
     };
-    Ok(changed(status, &replaced))
+    Ok(with_command(call, &context, status, &replaced))
 }
 
 /// `POST /members/{id}/promote`

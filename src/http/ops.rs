@@ -1,5 +1,6 @@
 //! Operational endpoints for operators and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
 
+use axum::response::Response;
 use http::StatusCode;
 use serde_json::json;
 
@@ -8,7 +9,9 @@ use super::error::{ApiError, Problem};
 use super::json::invalid;
 use super::member::cluster_id;
 use super::respond;
-use crate::config::Ui;
+use super::route::Route;
+use crate::api::FEATURE_LEVEL;
+use crate::config::{Config, Ui};
 use crate::telemetry::LogHandle;
 use crate::v1::Compact;
 
@@ -77,6 +80,37 @@ pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
         "backup": status.backup.as_ref().map(super::backup::status),
     });
     Ok(respond::ok(&body))
+}
+
+/// Responds to `GET /status` and `GET /metrics` while the first start waits. Returns `None` for all other routes.
+pub(crate) fn without_cluster(route: Route, config: &Config, id: u64, reason: &str) -> Option<Response> {
+    if route == Route::Metrics {
+        return Some(respond::text(
+            "metcd_ready 0\nmetcd_raft_leader 0\netcd_server_has_leader 0\n".to_owned(),
+        ));
+    }
+    let mut body = json!({
+        "id": id,
+        "name": config.name().unwrap_or_default(),
+        "version": VERSION,
+        "cluster_id": cluster_id(0),
+        "role": "follower",
+        "witness": config.node.witness,
+        "leader": null,
+        "store": {"backend": config.store.backend.name(), "bytes": 0},
+        "wal": {"engine": config.wal.engine.name(), "bytes": 0, "first_index": 0, "last_index": 0, "syncs": 0},
+        "ready": false,
+        "not_ready_reason": format!("this member has no cluster yet: {reason}"),
+        "quarantined": null,
+        "cluster_conflict": null,
+        "peers": [],
+        "own_feature_level": FEATURE_LEVEL,
+        "backup": null,
+    });
+    let counts =
+        "term commit_index applied_index revision compacted_revision proposals_pending leases watchers feature_level uptime_seconds";
+    counts.split(' ').for_each(|field| body[field] = 0.into());
+    (route == Route::Status).then(|| respond::ok(&body))
 }
 
 /// `GET /openapi.json`

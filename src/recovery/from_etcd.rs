@@ -2,7 +2,7 @@
 //!
 //! The invariants of [`super::new_cluster`] apply, with two differences:
 //! - The revisions and the history stay, so clients of etcd can continue.
-//! - The cluster ID is derived from the content instead of the bytes. The databases of several etcd members therefore form one cluster if, and
+//! - The fingerprint is derived from the content instead of the bytes. The databases of several etcd members therefore form one cluster if, and
 //!   only if, their content is equal.
 
 use std::path::Path;
@@ -35,6 +35,6 @@ pub fn restore_from_etcd(source: &Path, config: &Config) -> Result<Restored, Rec
     }
     Ok(Restored {
         warnings: summary.warnings,
-        ..write_member(&state, Some(keys), data_dir)?
+        ..write_member(&state, Some(keys), data_dir, config)?
     })
 }

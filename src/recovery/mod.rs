@@ -1,7 +1,8 @@
 //! Recovers a consistent state and log from files (rules 7 and 11).
 //!
 //! - [`open`] opens the log and the store at startup, and rebuilds the store from a snapshot if necessary.
-//! - [`restore`] creates a member of a new cluster from a backup.
+//! - [`create`] writes the first state of an initial member.
+//! - [`restore`] prepares a member of a new cluster from a backup.
 //! - [`restore_from_etcd`] does the same from a snapshot or a data directory of etcd.
 //! - [`force_new_cluster`] creates a new cluster from the state and the log of one member after quorum loss.
 //!
@@ -19,7 +20,7 @@ use std::path::PathBuf;
 
 pub use from_etcd::restore_from_etcd;
 pub use log::reconcile;
-pub use new_cluster::{REVISION_JUMP, Restored, force_new_cluster, prepare_restore, restore};
+pub use new_cluster::{REVISION_JUMP, Restored, create, force_new_cluster, prepare_restore, random_cluster_id, restore};
 pub use replay::replay;
 pub use start::{RecoveredMember, check_formats, open};
 
@@ -62,6 +63,16 @@ pub enum RecoveryError {
     /// The requested operation is not possible.
     #[error("{0}")]
     Refused(String),
+}
+
+impl RecoveryError {
+    /// Adds the path and the remedy if the snapshot file with the state is corrupted.
+    fn of_state_file(file: PathBuf, source: SnapshotError) -> RecoveryError {
+        match matches!(source, SnapshotError::Corrupt(_)) {
+            true => RecoveryError::StateFile { file, source },
+            false => source.into(),
+        }
+    }
 }
 
 /// Adds the remedy to corruption errors, because the engines have no knowledge of the cluster.

@@ -1,8 +1,9 @@
-//! Creates the data directory of a new cluster from a backup or from a surviving member.
+//! Writes the first state of a new cluster: empty, from a backup, or from a surviving member.
 //!
 //! Invariants:
 //! - A file is verified completely before any write.
-//! - The cluster ID is derived from the file and the member list, so members can be restored independently.
+//! - A restore leaves the directory unbound. Its first start decides whether the cluster is created (`server::first_start`).
+//! - The fingerprint is derived from the file and the member list, so members can be restored independently.
 //! - The snapshot is durable before the identity is set. After a crash in between, the restore can be repeated.
 //! - The revision jumps by [`REVISION_JUMP`] and all history is compacted, so revisions of the old cluster are invalid.
 //!
@@ -19,6 +20,7 @@ use super::offline::latest_state;
 use crate::config::Config;
 use crate::datadir::DataDir;
 use crate::datadir::origin::{self, Origin};
+use crate::datadir::unbound::{self, RestoredState, Unbound};
 use crate::disk::create_dir_durably;
 use crate::snapshot::{self, RecordSource, SnapshotError, SnapshotReader, files};
 use crate::state::command::MemberRecord;
@@ -31,8 +33,10 @@ pub const REVISION_JUMP: u64 = 1_000_000_000;
 /// The result of a restore or recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Restored {
-    /// The ID of the new cluster.
+    /// The ID of a cluster of one member, otherwise the fingerprint. Several members agree on their cluster ID at their first start.
     pub cluster_id: u64,
+    /// Whether the cluster has one member.
+    pub is_single: bool,
     /// The member ID.
     pub id: u64,
     /// The new revision.
@@ -43,6 +47,29 @@ pub struct Restored {
     pub kept: Option<PathBuf>,
     /// Content of an etcd file that is missing or has another meaning in metcd. The caller reports it to the operator.
     pub warnings: Vec<String>,
+}
+
+/// Writes the first snapshot of an initial member, which is identical on all of them. An empty cluster has index 1, term 1 and the feature
+/// level `level`. No log contains that index, so a joining member always receives a snapshot. A restored state gets the cluster ID.
+///
+/// # Errors
+/// See [`RecoveryError`].
+pub fn create(config: &Config, data_dir: &DataDir, cluster_id: u64, level: u32) -> Result<(), RecoveryError> {
+    let snapshot_dir = data_dir.snapshot_dir();
+    create_dir_durably(&snapshot_dir)?;
+    if !data_dir.is_new() {
+        let missing = || RecoveryError::Refused(format!("{} has no snapshot: repeat the restore", snapshot_dir.display()));
+        let (_, file) = files::newest(&snapshot_dir)?.ok_or_else(missing)?;
+        // An offline command may have loaded the snapshot into the store.
+        unbound::empty(&data_dir.store_dir())?;
+        return snapshot::set_cluster_id(&file, cluster_id).map_err(|source| RecoveryError::of_state_file(file, source));
+    }
+    let mut members = initial_members(config);
+    members.iter_mut().for_each(|member| member.feature_level = level);
+    let mut state = State::open(Arc::new(MemoryStore::new()))?;
+    state.bootstrap(cluster_id, &members)?;
+    snapshot::write_file(state.snapshot_view(), &files::path_of(&snapshot_dir, state.applied().index))?;
+    Ok(())
 }
 
 /// Restores `file` into `config.node.data_dir` as one member of a new cluster. All members must use the same file, `cluster.members` and
@@ -142,7 +169,7 @@ pub(super) fn require_members(config: &Config) -> Result<(), RecoveryError> {
             "a restore creates a new cluster: list its members with --member instead of --join".into(),
         ));
     }
-    Ok(())
+    config.check_witness_can_create().map_err(RecoveryError::Refused)
 }
 
 /// Opens a data directory that has no owner yet.
@@ -157,7 +184,12 @@ pub(super) fn new_directory(config: &Config) -> Result<DataDir, RecoveryError> {
     Ok(data_dir)
 }
 
+/// Returns the value of [`Restored::cluster_id`]. The fingerprint is the cluster ID that 0.2.0 derives, so both releases can restore members
+/// of one cluster.
 pub(super) fn new_cluster_id(digest: &[u8; 32], config: &Config, drops_tokens: bool) -> u64 {
+    if config.cluster.members.len() == 1 {
+        return random_cluster_id();
+    }
     let mut hasher = blake3::Hasher::new();
     hasher.update(digest);
     for member in &config.cluster.members {
@@ -175,10 +207,15 @@ pub(super) fn new_cluster_id(digest: &[u8; 32], config: &Config, drops_tokens: b
     u64::from_le_bytes(id).max(1)
 }
 
+/// Returns a cluster ID that no other cluster has. It is never 0, which encodes a missing ID on the wire.
+pub fn random_cluster_id() -> u64 {
+    rand::random::<u64>().max(1)
+}
+
 /// `more` supplies the keys if `state` has only the small tables.
 fn begin(mut state: State, more: Option<Kept>, data_dir: DataDir, cluster_id: u64, config: &Config) -> Result<Restored, RecoveryError> {
     state.force_new_cluster(cluster_id, &initial_members(config), REVISION_JUMP)?;
-    write_member(&state, more, data_dir)
+    write_member(&state, more, data_dir, config)
 }
 
 pub(super) fn initial_members(config: &Config) -> Vec<MemberRecord> {
@@ -190,11 +227,12 @@ pub(super) fn initial_members(config: &Config) -> Vec<MemberRecord> {
     members.collect()
 }
 
-/// Writes the first snapshot of the new cluster, then the identity.
+/// Writes the first snapshot of the new cluster, then the identity. A witness gets no keys, leases or users.
 pub(super) fn write_member(
     state: &State,
     more: Option<impl RecordSource + 'static>,
     mut data_dir: DataDir,
+    config: &Config,
 ) -> Result<Restored, RecoveryError> {
     let id = data_dir
         .node_id()
@@ -205,12 +243,22 @@ pub(super) fn write_member(
     create_dir_durably(&snapshot_dir)?;
     let file = files::path_of(&snapshot_dir, state.applied().index);
     match more {
+        _ if config.node.witness => snapshot::write_file(state.reader().witness_view()?, &file)?,
         Some(more) => snapshot::write_file_with(view, more, &file)?,
         None => snapshot::write_file(view, &file)?,
     };
+    let restored = RestoredState {
+        fingerprint: cluster_id,
+        members: config.cluster.members.clone(),
+    };
+    data_dir.write_unbound(&Unbound {
+        restored: Some(restored),
+        votes: None,
+    })?;
     data_dir.set_cluster(cluster_id, id)?;
     Ok(Restored {
         cluster_id,
+        is_single: config.cluster.members.len() == 1,
         id,
         revision,
         is_auth_enabled: state.reader().is_auth_enabled(),
@@ -254,5 +302,5 @@ fn recover_into(config: &Config, data_dir: &DataDir, mut begun: Config, peer_url
             peer_url.clone_into(&mut founder.peer_url);
         }
     }
-    begin(state, None, new_dir, rand::random::<u64>().max(1), &begun)
+    begin(state, None, new_dir, random_cluster_id(), &begun)
 }

@@ -20,15 +20,12 @@ use crate::datadir::{DataDir, WAY_OUT};
 use crate::disk::create_dir_durably;
 use crate::snapshot::{self, SnapshotError, files};
 use crate::state::auth::AccountChange;
-use crate::state::command::{MemberRecord, MemberRole};
 use crate::state::{State, StateError};
 use crate::store::{self, KvStore};
 use crate::wal::{self, Recovered, Wal};
 
 /// Maximum size of the unapplied entries in memory after startup.
 const HELD_BYTES: u64 = 16 << 20;
-/// The applied index after bootstrap.
-const FOUNDED_INDEX: u64 = 1;
 
 /// The recovered data of a member.
 pub struct RecoveredMember {
@@ -64,32 +61,18 @@ pub fn check_formats(config: &Config, data_dir: &DataDir) -> Result<(), Recovery
     Ok(())
 }
 
-/// Opens the data of a member. If `founds` is set, bootstraps a cluster with that ID.
+/// Opens the data of a member.
 ///
 /// # Errors
 /// Data is corrupted, missing or belongs to another member.
-pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<RecoveredMember, RecoveryError> {
+pub fn open(config: &Config, data_dir: &DataDir) -> Result<RecoveredMember, RecoveryError> {
     let snapshot_dir = data_dir.snapshot_dir();
     create_dir_durably(&snapshot_dir)?;
     let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;
     let store = store::open(config.store.backend, &data_dir.store_dir())?;
-    let recovered = wal.recovered().clone();
 
     files::remove_incomplete(&snapshot_dir)?;
     let mut state = open_state(&store, &snapshot_dir)?;
-    if let Some(cluster_id) = founds
-        && recovered.last_index == 0
-        && files::newest(&snapshot_dir)?.is_none()
-    {
-        if state.applied().index == FOUNDED_INDEX {
-            // The first start was interrupted before its snapshot was written.
-            store.clear()?;
-            state.reload()?;
-        }
-        if state.applied().index == 0 {
-            bootstrap_cluster(config, data_dir, cluster_id, &mut state)?;
-        }
-    }
     if config.node.witness {
         state.make_witness()?;
     } else if state.reader().is_witness() {
@@ -200,31 +183,6 @@ fn open_state(store: &Arc<dyn KvStore>, snapshot_dir: &Path) -> Result<State, Re
         Err(error) => return Err(error.into()),
     }
     let load = if store.keeps_records() { snapshot::install } else { snapshot::fill };
-    match load(&file, store.as_ref()) {
-        Err(source @ SnapshotError::Corrupt(_)) => return Err(RecoveryError::StateFile { file, source }),
-        result => result?,
-    };
+    load(&file, store.as_ref()).map_err(|source| RecoveryError::of_state_file(file, source))?;
     Ok(State::open(store.clone())?)
-}
-
-/// Writes the first snapshot, which is identical on all initial members: index 1, term 1, all members voters. No log contains index 1, so a
-/// joining member always receives a snapshot.
-fn bootstrap_cluster(config: &Config, data_dir: &DataDir, cluster_id: u64, state: &mut State) -> Result<(), RecoveryError> {
-    let voter = |id: u64, peer_url: &str| MemberRecord {
-        id,
-        peer_url: peer_url.to_owned(),
-        wanted_role: MemberRole::Voter as i32,
-        ..MemberRecord::default()
-    };
-    let members: Vec<MemberRecord> = config
-        .cluster
-        .members
-        .iter()
-        .map(|member| voter(member.id, &member.peer_url))
-        .collect();
-    state.bootstrap(cluster_id, &members)?;
-    let view = state.snapshot_view();
-    let file = files::path_of(&data_dir.snapshot_dir(), view.applied.index);
-    snapshot::write_file(view, &file)?;
-    Ok(())
 }

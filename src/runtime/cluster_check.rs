@@ -5,6 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
+use crate::datadir::origin::Founding;
+
 /// Whether the check allows a member to serve keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -28,6 +30,10 @@ pub(crate) struct CheckReport {
     pub recovered_from: Option<u64>,
     /// The log has never contained an entry.
     pub is_unused: bool,
+    /// See [`Origin::founding`](crate::datadir::origin::Origin::founding).
+    pub founding: Option<Founding>,
+    /// The older cluster that lists the address of this member.
+    pub listed_by: Option<u64>,
 }
 
 /// The latest result.

@@ -95,6 +95,11 @@ impl Clients {
         self.member.store(id, Ordering::Relaxed);
     }
 
+    /// Sets the reason why this member has no cluster yet, for the responses to clients.
+    pub fn set_waiting(&self, waiting: Option<front::Waiting>) {
+        self.api.set_waiting(waiting);
+    }
+
     pub fn stats(&self) -> Arc<ServeStats> {
         self.stats.clone()
     }

@@ -4,35 +4,38 @@ mod addresses;
 mod certificate;
 mod clients;
 mod cluster_check;
+mod contacts;
 pub mod descriptors;
 pub mod files;
 mod first_admin;
+mod first_start;
 mod free_space;
-mod join;
-mod join_added;
 mod level;
 mod lost_files;
 mod open_ports;
+mod peer_port;
 mod peer_thread;
 mod peer_tls;
 mod peers;
+mod probe;
 mod readiness;
 pub mod reload;
 mod stop;
-mod witness;
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{Sender, channel, unbounded_channel};
 
 use addresses::keep_addresses;
 use clients::Clients;
 use descriptors::Descriptors;
-use join::Settled;
+use first_start::{Settled, join};
+use peer_port::PeerPort;
 use peer_thread::PeerThread;
 use stop::Running;
 
@@ -49,7 +52,8 @@ use crate::recovery::{self, RecoveryError};
 use crate::replica::admission::Admissions;
 use crate::replica::{self, Fatal, Replica, Verdict};
 use crate::runtime::{self, NodeShared, Phase, SharedParts};
-use crate::serve::{self, Acceptor, ServeLimits, ServeStats};
+use crate::serve::ServeLimits;
+use crate::state::level::THIRD;
 use crate::telemetry::LogHandle;
 use crate::tls::Security;
 use crate::transport::{Identity, PeerServer, Transport, TransportLimits};
@@ -101,6 +105,9 @@ pub enum ServerError {
     /// A setting, or a file that it refers to, is invalid.
     #[error("{0}")]
     Config(String),
+    /// The member has discarded a cluster without data. The caller starts the process again, because the engines can still be open.
+    #[error("an older cluster lists this member, whose own cluster had no data and was discarded: start this member again")]
+    StartAgain,
 }
 
 impl ServerError {
@@ -126,21 +133,28 @@ fn bind_hint(error: &std::io::Error) -> &'static str {
 
 /// Runs a member until `stop` resolves or the member fails.
 pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>) -> Result<(), ServerError> {
-    let config = witness::adapt(config);
     let drain = config.server.drain;
     // An invalid key file is reported before the member joins a cluster.
     backup_destination(&config)?;
+    first_admin::read_root_token(&config.auth).map_err(ServerError::Config)?;
     let mut data_dir = DataDir::open(&config)?;
-    witness::check_first_start(&config, &data_dir)?;
+    check_witness(&config, &data_dir)?;
     recovery::check_formats(&config, &data_dir)?;
     let clients = Clients::listen(&config, data_dir.node_id()).await?;
+    let (config, signals) = (Arc::new(config), Arc::new(cluster_check::Signals::default()));
     let mut stop = pin!(stop);
+    let settle = async {
+        let port = PeerPort::bind(&config).await?;
+        Ok((first_start::settle(&config, &mut data_dir, &port, &clients).await?, port))
+    };
     let settled = tokio::select! {
-        settled = join::settle(&config, &mut data_dir) => settled.map(Some),
+        settled = settle => settled.map(Some),
         () = &mut stop => Ok(None),
     };
     let started = match settled {
-        Ok(Some(settled)) => start(config, log, &mut data_dir, settled, &clients).await.map(Some),
+        Ok(Some(settled)) => start(config.clone(), log, &mut data_dir, settled, &clients, signals.clone())
+            .await
+            .map(Some),
         not_settled => not_settled.map(|_| None),
     };
     let (member, api, backup) = match started {
@@ -153,7 +167,12 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     let client_server = clients.started(api, member.shared.clone());
 
     let shared = member.shared.clone();
+    let mut starts_again = false;
     let failure = tokio::select! {
+        () = signals.start_again.notified() => {
+            starts_again = true;
+            None
+        }
         () = &mut stop => stop::drain(&shared, drain).await,
         fatal = failed(&shared) => Some(fatal),
     };
@@ -173,13 +192,36 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
         .is_err()
     {
         tracing::warn!("graceful shutdown timed out; no acknowledged write is lost");
+        if starts_again {
+            return Err(ServerError::StartAgain);
+        }
     }
     if let Some(backup) = backup {
         backup.finish(deadline).await;
     }
     match failure.or_else(|| failed_in_stopping(&shared)) {
+        None if starts_again && stop.now_or_never().is_none() => {
+            // A write can have been in flight when the member began to reject requests.
+            if cluster_check::is_unused_cluster(&config, &shared.reader) {
+                data_dir.note_discarded()?;
+            }
+            Err(ServerError::StartAgain)
+        }
         None => Ok(()),
         Some(fatal) => Err(ServerError::Failed(fatal.reason)),
+    }
+}
+
+/// Rejects a feature level without witnesses, and a witness that would create a cluster without two data members.
+fn check_witness(config: &Config, data_dir: &DataDir) -> Result<(), ServerError> {
+    if config.node.witness && config.cluster.feature_level.is_some_and(|level| level < THIRD) {
+        return Err(ServerError::Config(format!(
+            "a witness needs feature level {THIRD}: remove cluster.feature_level on all members"
+        )));
+    }
+    match data_dir.is_new() && !config.cluster.joins() {
+        true => config.check_witness_can_create().map_err(ServerError::Config),
+        false => Ok(()),
     }
 }
 
@@ -193,19 +235,16 @@ fn failed_in_stopping(shared: &NodeShared) -> Option<Fatal> {
 
 /// Opens the data and starts Raft, the peer listener and the background tasks.
 async fn start(
-    config: Config,
+    config: Arc<Config>,
     log: LogHandle,
     data_dir: &mut DataDir,
-    settled: Settled,
+    (settled, port): (Settled, PeerPort),
     clients: &Clients,
+    signals: Arc<cluster_check::Signals>,
 ) -> Result<(Running, front::Service, Option<backup::Service>), ServerError> {
-    let config = Arc::new(config);
-    let Settled { id, cluster_id, founds } = settled;
+    let Settled { id, cluster_id, peer_urls } = settled;
     clients.set_member(id);
-    let mut peer_listeners = vec![bind("peers", "--listen-peer", config.listen.peer).await?.into_std()?];
-    for address in &config.listen.extra_peers {
-        peer_listeners.push(bind("peers", "listen.extra_peers", *address).await?.into_std()?);
-    }
+    port.limits.member.store(id, Ordering::Relaxed);
     // Logged after the checks above, so that a rejected start prints only its error.
     tracing::info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.node.data_dir.display(), "starting");
 
@@ -213,11 +252,10 @@ async fn start(
     let name = config.node.name.clone().unwrap_or_else(|| crate::config::default_name(id));
     log.set_node(&name);
     data_dir.check_log()?;
-    let found = recovery::open(&config, data_dir, founds.then_some(cluster_id))?;
-    if founds || found.state.applied().index == 0 {
+    let found = recovery::open(&config, data_dir)?;
+    if found.state.applied().index == 0 {
         told(&config, &name).write_first(data_dir.path())?;
     }
-    data_dir.set_cluster(cluster_id, id)?;
     data_dir.note_log()?;
     let identity = Identity {
         cluster_id,
@@ -233,32 +271,32 @@ async fn start(
     let first_token = first_admin::read_root_token(&config.auth).map_err(ServerError::Config)?;
 
     let (unknown_peers_tx, unknown_peers_rx) = channel(1);
-    let security = peer_tls::security(&config)?;
-    let peer_tls = peer_tls::acceptor(&security, &config)?;
-    let peer_stats = Arc::new(ServeStats::of_peers(&security));
-    let protocol = start_protocol(&config, data_dir, &identity, &name, found, unknown_peers_tx, security)?;
+    let protocol = start_protocol(&config, data_dir, &identity, &name, found, unknown_peers_tx, port.security.clone())?;
     let (shared, transport) = (protocol.shared, protocol.transport);
     if is_restart && !config.node.witness {
         shared.clone().catch_up_after_restart(election_timeout(&config));
     }
     let node = Node::new(shared.clone(), transport.clone());
-    let peer_service = Arc::new(peers::Service::new(node.clone(), protocol.intake, data_dir.snapshot_dir()));
+    let peer_service = Arc::new(peers::Service::new(
+        node.clone(),
+        protocol.intake,
+        data_dir.snapshot_dir(),
+        signals.clone(),
+    ));
     let peer_app = PeerServer::new(peer_service, identity.clone(), transport_limits(&config), Some(transport.clone()));
-    let limits = ServeLimits {
-        open_files: Descriptors::of(&config).peers,
-        max_connections: config.limits.max_connections.max(descriptors::MIN_PEER_CONNECTIONS),
-        ..serve_limits(&config, Arc::new(AtomicU64::new(id)))
-    };
-    let peer_server =
-        protocol
-            .peer_thread
-            .handle()
-            .spawn(serve_peers(peer_listeners, peer_tls, peer_app, limits, peer_stats, shared.clone()));
+    let serve_peers = port.serve(peer_app, closing(shared.clone()))?;
+    drop(port);
 
     tokio::spawn(peers::ask_unknown_peers(shared.clone(), transport.clone(), unknown_peers_rx));
     spawn_while_running(&shared, release_memory());
     if applied_index == 0 {
-        tokio::spawn(join::find_peers(config.clone(), cluster_id, shared.clone(), transport.clone()));
+        tokio::spawn(join::find_peers(
+            config.clone(),
+            cluster_id,
+            peer_urls,
+            shared.clone(),
+            transport.clone(),
+        ));
     }
     spawn_while_running(&shared, peers::ask_who_departed(shared.clone(), transport.clone()));
     tokio::spawn(lost_files::watch(data_dir.path(), shared.clone()));
@@ -266,7 +304,10 @@ async fn start(
     spawn_while_running(&shared, keep_addresses(shared.clone(), transport.clone()));
     spawn_while_running(&shared, open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
     spawn_while_running(&shared, level::follow(config.clone(), shared.clone()));
-    cluster_check::start(config.clone(), cluster_id, committed_index, shared.clone(), transport.clone()).await;
+    let check = cluster_check::Checker::new(config.clone(), cluster_id, shared.clone(), transport.clone(), signals);
+    // The responses to peers contain the report of the check.
+    let peer_server = protocol.peer_thread.handle().spawn(serve_peers);
+    check.start(committed_index).await;
     tracing::info!(id, client = %config.advertise.client_url, peer = %config.advertise.peer_url, "serving");
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = Api::new(node.clone(), config.clone(), administration);
@@ -414,24 +455,6 @@ fn start_protocol(
         peer_thread,
         backup,
     })
-}
-
-/// Serves peers on the current runtime.
-async fn serve_peers<S: serve::HttpService>(
-    sockets: Vec<std::net::TcpListener>,
-    tls: Option<Arc<Acceptor>>,
-    app: S,
-    limits: ServeLimits,
-    stats: Arc<ServeStats>,
-    shared: Arc<NodeShared>,
-) {
-    // A listener is bound to the runtime that registers it.
-    let is_plaintext = false;
-    let register = |socket| TcpListener::from_std(socket).map(|socket| serve::Listener { socket, is_plaintext });
-    match sockets.into_iter().map(register).collect() {
-        Ok(listeners) => serve::serve_all(listeners, tls, app, limits, stats, closing(shared)).await,
-        Err(error) => tracing::error!(%error, "cannot serve the peers"),
-    }
 }
 
 async fn bind(what: &'static str, flag: &'static str, address: std::net::SocketAddr) -> Result<TcpListener, ServerError> {

@@ -12,6 +12,7 @@ use serde::Deserialize as _;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::cluster_check::Signals;
 use crate::api::node::Node;
 use crate::replica::admission::{Introduction, MemberTable, REINCARNATED};
 use crate::replica::{self, Fatal, LeaderError, LeaderReply, LeaderRequest};
@@ -184,14 +185,16 @@ pub struct Service {
     node: Node,
     intake: Arc<Intake>,
     snapshot_dir: PathBuf,
+    check: Arc<Signals>,
 }
 
 impl Service {
-    pub fn new(node: Node, intake: Arc<Intake>, snapshot_dir: PathBuf) -> Service {
+    pub fn new(node: Node, intake: Arc<Intake>, snapshot_dir: PathBuf, check: Arc<Signals>) -> Service {
         Service {
             node,
             intake,
             snapshot_dir,
+            check,
         }
     }
 }
@@ -199,6 +202,10 @@ impl Service {
 impl PeerService for Service {
     fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection> {
         self.intake.admit(sender)
+    }
+
+    fn foreign_request(&self, sender: &SenderIdentity<'_>, to: u64) {
+        self.check.contacts.note(sender, to);
     }
 
     fn end_if_outdated(&self, known: u64) -> bool {
@@ -217,9 +224,13 @@ impl PeerService for Service {
     fn members(&self) -> serde_json::Value {
         let shared = self.node.shared();
         let stopping = !shared.life.is_running();
+        // Read before the table, which is then at least as new.
+        let is_current = shared.applied_index() >= shared.view().last_index || (shared.is_led() && shared.has_state().is_ok());
         let table = shared.admissions.lock().table(&shared.reader, || shared.view(), stopping);
         let mut table = serde_json::to_value(table).unwrap_or_default();
         table["check"] = serde_json::json!(shared.cluster_check.report());
+        table["is_led"] = shared.is_led().into();
+        table["is_current"] = is_current.into();
         table
     }
 

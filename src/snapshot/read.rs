@@ -22,6 +22,7 @@ type Visit<'a> = dyn FnMut(Table, &[u8], &[u8]) + 'a;
 pub struct SnapshotReader<R> {
     input: R,
     hasher: blake3::Hasher,
+    pub(super) header: HeaderRecord,
     meta: SnapshotMeta,
     chunks: u64,
     is_finished: bool,
@@ -49,6 +50,7 @@ impl<R: Read> SnapshotReader<R> {
         let mut reader = SnapshotReader {
             input,
             hasher,
+            header: HeaderRecord::default(),
             meta,
             chunks: 0,
             is_finished: false,
@@ -63,6 +65,7 @@ impl<R: Read> SnapshotReader<R> {
             return Err(SnapshotError::TooNew { found, own });
         }
         reader.hash(&head, &payload);
+        reader.header = header.clone();
         reader.meta = SnapshotMeta {
             bytes: reader.meta.bytes,
             ..header.into()

@@ -1,6 +1,7 @@
 //! Writes snapshots to a stream or file.
 
-use std::io::Write as _;
+use std::fs::File;
+use std::io::{BufReader, Write as _};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use prost::Message as _;
 use super::format::{
     CHUNK, CHUNK_BYTES, FRAME_HEAD, HEADER, HeaderRecord, MAGIC, SnapshotMeta, TRAILER, TrailerRecord, push_frame, push_record,
 };
-use super::{SnapshotError, io_error};
+use super::{SnapshotError, SnapshotReader, io_error, open_reader};
 use crate::disk::{GradualWriter, Headroom, NewFile, parent_of};
 use crate::state::{Record, SnapshotView};
 
@@ -112,6 +113,39 @@ pub fn write_file_paced(view: SnapshotView, path: &Path, pace: &mut dyn FnMut(u6
 pub fn write_file_with(view: SnapshotView, more: impl RecordSource + 'static, path: &Path) -> Result<SnapshotMeta, SnapshotError> {
     let header = HeaderRecord::from(&view);
     write_to(SnapshotWriter::of(header, Box::new(Chained { view, more })), path, &mut |_| {})
+}
+
+/// Replaces a snapshot file atomically with a copy that has another cluster ID.
+pub fn set_cluster_id(path: &Path, cluster_id: u64) -> Result<(), SnapshotError> {
+    let reader = open_reader(path)?;
+    if reader.meta().cluster_id == cluster_id {
+        return Ok(());
+    }
+    let header = HeaderRecord {
+        cluster_id,
+        ..reader.header.clone()
+    };
+    write_to(
+        SnapshotWriter::of(header, Box::new(Renamed { reader, cluster_id })),
+        path,
+        &mut |_| {},
+    )
+    .map(drop)
+}
+
+struct Renamed {
+    reader: SnapshotReader<BufReader<File>>,
+    cluster_id: u64,
+}
+
+impl RecordSource for Renamed {
+    fn next_records(&mut self, _: usize) -> Result<Option<Vec<Record>>, SnapshotError> {
+        let mut records = self.reader.next_records()?;
+        for record in records.iter_mut().flatten() {
+            record.set_cluster_id(self.cluster_id)?;
+        }
+        Ok(records)
+    }
 }
 
 struct Chained<S> {

@@ -21,7 +21,7 @@ use reqwest::Url;
 use serde_json::json;
 
 use super::{
-    Busy, Identity, OUTDATED, PeerRejection, PeerService, Transport, TransportLimits,
+    Busy, Identity, OUTDATED, PeerRejection, PeerService, SenderIdentity, Transport, TransportLimits,
     queue::StreamKind,
     ride,
     snapshot_in::{ReceiveError, Receiver},
@@ -43,7 +43,7 @@ const UNREACHED_AFTER: Duration = Duration::from_millis(500);
 /// Maximum timeout of a relayed request.
 const MAX_CALL_DEADLINE: Duration = Duration::from_secs(600);
 
-type PeerResponse = Response<Full<Bytes>>;
+pub(super) type PeerResponse = Response<Full<Bytes>>;
 
 /// The peer listener's service. Cheap to clone.
 #[derive(Clone)]
@@ -64,7 +64,7 @@ struct Inner {
 const UNKNOWN_ROUTE: &str = "unknown_route";
 
 /// An error response.
-struct Problem {
+pub(super) struct Problem {
     status: StatusCode,
     code: &'static str,
     detail: String,
@@ -73,13 +73,42 @@ struct Problem {
 }
 
 impl Problem {
-    fn new(status: StatusCode, code: &'static str, detail: impl Display) -> Problem {
+    pub(super) fn new(status: StatusCode, code: &'static str, detail: impl Display) -> Problem {
         Problem {
             status,
             code,
             detail: detail.to_string(),
             allow: None,
         }
+    }
+
+    pub(super) fn unknown_route() -> Problem {
+        let detail = "this is the listener for other members; clients are served at listen.client (port 3379 unless configured)";
+        Problem::new(StatusCode::NOT_FOUND, UNKNOWN_ROUTE, detail)
+    }
+
+    pub(super) fn response(&self) -> PeerResponse {
+        tracing::debug!(status = self.status.as_u16(), code = self.code, detail = %self.detail, "peer request rejected");
+        let Problem {
+            status,
+            code,
+            detail,
+            allow,
+        } = self;
+        let title = status.canonical_reason().unwrap_or("Error");
+        let mut document = json!({ "type": "about:blank", "title": title, "status": status.as_u16(), "detail": detail, "code": code });
+        if *code == UNKNOWN_ROUTE {
+            // Signal to a client at the wrong port that its request had no effect.
+            document["outcome"] = "not_applied".into();
+        }
+        let mut answer = json_response(*status, &document);
+        answer
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        if let Some(allow) = allow.as_ref().and_then(|method| HeaderValue::from_str(method.as_str()).ok()) {
+            answer.headers_mut().insert(header::ALLOW, allow);
+        }
+        answer
     }
 
     fn invalid(detail: impl Display) -> Problem {
@@ -144,7 +173,12 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let inner = self.0.clone();
-        Box::pin(async move { Ok(inner.answer(request).await.unwrap_or_else(|problem| inner.refuse(&problem))) })
+        Box::pin(async move {
+            Ok(inner
+                .answer(request)
+                .await
+                .unwrap_or_else(|problem| inner.signed(problem.response())))
+        })
     }
 }
 
@@ -158,13 +192,7 @@ impl Inner {
         let wanted = match head.uri.path() {
             "/raft" | "/raft/call" | "/raft/snapshot" => Method::POST,
             "/raft/members" => Method::GET,
-            _ => {
-                return Err(Problem::new(
-                    StatusCode::NOT_FOUND,
-                    UNKNOWN_ROUTE,
-                    "this is the listener for other members; clients are served at listen.client (port 3379 unless configured)",
-                ));
-            }
+            _ => return Err(Problem::unknown_route()),
         };
         if head.method != wanted {
             return Err(Problem {
@@ -214,8 +242,7 @@ impl Inner {
         let is_valid = |url: &Url| url.host_str().is_some_and(|host| certificate.identifies_peer(host));
         let own_cluster = self.transport.as_ref().filter(|_| sender.cluster_id == self.identity.cluster_id);
         let known = own_cluster.and_then(|transport| transport.has_address(sender.member, is_valid));
-        let advertised = || sender.peer_url.and_then(|url| url.parse().ok()).is_some_and(|url| is_valid(&url));
-        if known.unwrap_or_else(advertised) {
+        if known.unwrap_or_else(|| is_valid_for_sender(certificate, sender)) {
             return Ok(());
         }
         let detail = format!(
@@ -235,13 +262,13 @@ impl Inner {
             "member {} belongs to cluster {own:016x}, the sender to {theirs:016x}",
             self.identity.member
         );
-        self.note(
-            addressing,
-            PeerRejection {
-                code: "cluster_mismatch",
-                detail,
-            },
-        )
+        self.service.foreign_request(&addressing.sender, addressing.to);
+        let code = "cluster_mismatch";
+        match addressing.to {
+            // The rejection tells a probing member the cluster ID, so it is no sign of a fault.
+            0 => Err(PeerRejection { code, detail }),
+            _ => self.note(addressing, PeerRejection { code, detail }),
+        }
     }
 
     fn check_receiver(&self, addressing: &Addressing<'_>) -> Result<(), PeerRejection> {
@@ -375,30 +402,6 @@ impl Inner {
         Ok(json_response(StatusCode::OK, &outcome))
     }
 
-    fn refuse(&self, problem: &Problem) -> PeerResponse {
-        tracing::debug!(status = problem.status.as_u16(), code = problem.code, detail = %problem.detail, "peer request rejected");
-        let Problem {
-            status,
-            code,
-            detail,
-            allow,
-        } = problem;
-        let title = status.canonical_reason().unwrap_or("Error");
-        let mut document = json!({ "type": "about:blank", "title": title, "status": status.as_u16(), "detail": detail, "code": code });
-        if *code == UNKNOWN_ROUTE {
-            // Signal to a client at the wrong port that its request had no effect.
-            document["outcome"] = "not_applied".into();
-        }
-        let mut answer = json_response(*status, &document);
-        answer
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
-        if let Some(allow) = allow.as_ref().and_then(|method| HeaderValue::from_str(method.as_str()).ok()) {
-            answer.headers_mut().insert(header::ALLOW, allow);
-        }
-        self.signed(answer)
-    }
-
     /// Adds the member ID header, as the client listener does. Regular Raft responses omit it.
     fn signed(&self, mut answer: PeerResponse) -> PeerResponse {
         let headers = answer.headers_mut();
@@ -406,6 +409,12 @@ impl Inner {
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         answer
     }
+}
+
+/// Whether the certificate is valid for the URL that the sender advertises.
+pub(super) fn is_valid_for_sender(certificate: &ClientCertificate, sender: &SenderIdentity<'_>) -> bool {
+    let url = sender.peer_url.and_then(|url| url.parse::<Url>().ok());
+    url.is_some_and(|url| url.host_str().is_some_and(|host| certificate.identifies_peer(host)))
 }
 
 fn body_problem<E: Display>(err: ReadBodyError<E>) -> Problem {
@@ -423,7 +432,7 @@ fn empty_response() -> PeerResponse {
     Response::new(Full::new(Bytes::new()))
 }
 
-fn json_response(status: StatusCode, value: &impl serde::Serialize) -> PeerResponse {
+pub(super) fn json_response(status: StatusCode, value: &impl serde::Serialize) -> PeerResponse {
     let Ok(body) = serde_json::to_vec(value) else {
         let mut failed = empty_response();
         *failed.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;

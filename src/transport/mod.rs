@@ -16,6 +16,7 @@
 //! - The result of each snapshot transfer is reported exactly once (rule 28).
 
 mod addresses;
+mod first_start;
 pub(crate) mod fuzzing;
 mod http;
 mod inbound;
@@ -44,6 +45,7 @@ use raft::eraftpb::Message;
 
 use crate::replica::{LeaderError, LeaderReply, LeaderRequest};
 
+pub use first_start::{FirstStartServer, FirstStartService, NO_CLUSTER};
 pub use inbound::PeerServer;
 pub use outbound::{FetchError, PeerMetrics, Transport, with_sources};
 pub use queue::StreamMetrics;
@@ -141,6 +143,8 @@ pub struct Busy;
 pub trait PeerService: Send + Sync + 'static {
     /// Checks that the sender is a member with this incarnation. Called for every request, so it must be cheap.
     fn admit(&self, sender: &SenderIdentity<'_>) -> Result<(), PeerRejection>;
+    /// Notes a rejected request from another cluster for its member `to`. A probe has the receiver 0.
+    fn foreign_request(&self, _sender: &SenderIdentity<'_>, _to: u64) {}
     /// Stops this member and returns `true` if its data directory predates `known`, a boot ID that a peer has seen.
     fn end_if_outdated(&self, known: u64) -> bool;
     /// Enqueues validated messages. Their commit indexes have *not* been checked against the log.

@@ -23,6 +23,7 @@ use tokio::{
 use super::{
     Identity, Peer, PeerEvents, SenderIdentity, SnapshotSource, TransportLimits,
     addresses::PeerAddresses,
+    first_start::FIRST_START_PATH,
     http::{self, Client},
     queue::{Pushed, Queue, StreamKind, StreamMetrics},
     resolve::Resolver,
@@ -116,6 +117,9 @@ pub enum FetchError {
     /// No valid response arrived in time.
     #[error("{0}")]
     Unreachable(String),
+    /// A server responded, but the TLS settings of both sides do not match.
+    #[error("{0}")]
+    Untrusted(String),
     /// The peer returned an error.
     #[error("{status} {code}: {detail}")]
     Refused {
@@ -399,12 +403,24 @@ impl Transport {
         self.fetch_table(&sender, 0, url, timeout).await
     }
 
+    /// Fetches the report of a member that has rejected a request with [`NO_CLUSTER`](super::NO_CLUSTER).
+    pub async fn fetch_first_start(&self, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+        self.fetch(&self.0.identity, 0, url_of(url, FIRST_START_PATH)?, timeout).await
+    }
+
     /// Fetches the member table from `member` at `url`. ID 0 matches any member.
     async fn fetch_table(&self, sender: &Identity, member: u64, url: &str, timeout: Duration) -> Result<serde_json::Value, FetchError> {
-        let unreachable = |err: http::Error| FetchError::Unreachable(with_sources(&err));
+        self.fetch(sender, member, url_of(url, "raft/members")?, timeout).await
+    }
+
+    async fn fetch(&self, sender: &Identity, member: u64, url: Url, timeout: Duration) -> Result<serde_json::Value, FetchError> {
+        let unreachable = |err: http::Error| match err {
+            http::Error::Untrusted(_) => FetchError::Untrusted(with_sources(&err)),
+            http::Error::Http(_) => FetchError::Unreachable(with_sources(&err)),
+        };
         let client = &self.0.side_client;
         let request = client
-            .request(Method::GET, url_of(url, "raft/members")?)
+            .request(Method::GET, url)
             .headers(wire::own_headers(sender, member))
             .timeout(timeout)
             .build()
@@ -420,7 +436,11 @@ impl Transport {
             });
         }
         let body = read_answer(response).await.map_err(FetchError::Unreachable)?;
-        serde_json::from_slice(&body).map_err(|err| FetchError::Unreachable(format!("the response is not valid JSON: {err}")))
+        serde_json::from_slice(&body).map_err(|err| FetchError::Refused {
+            status: status.as_u16(),
+            code: "invalid_answer".to_owned(),
+            detail: format!("the response is not valid JSON: {err}"),
+        })
     }
 
     /// Returns the state that the streams to a peer share.

@@ -149,7 +149,42 @@ fn members_join_as_with_kubeadm_and_restart_with_their_first_flags() {
     }
     std::fs::remove_dir_all(dir.join("node3")).unwrap();
     let wiped = run(&mut nodes[2].command(dir), b"");
-    assert!(wiped.code == 1 && wiped.stderr.contains("Remove member 3"), "{}", wiped.stderr);
+    assert!(wiped.code == 1 && wiped.stderr.contains("member remove 3"), "{}", wiped.stderr);
+}
+
+#[test]
+fn restore_without_a_member_list_accepts_no_write_under_the_unchanged_list() {
+    let dir = prepare();
+    let (dir, mut node) = (dir.path(), Node::new(1));
+    let running = node.start(dir);
+    node.wait_until_ready(dir);
+    let metcd = |args: &[&str]| {
+        let done = run(program(env!("CARGO_BIN_EXE_metcd")).args(args).env_clear().current_dir(dir), b"");
+        assert_eq!(done.code, 0, "{}", done.stderr);
+    };
+    let access = [
+        "--endpoints",
+        &node.client_url,
+        "--cacert",
+        "ca.crt",
+        "--cert",
+        "client.crt",
+        "--key",
+        "client.key",
+    ];
+    metcd(&[&["snapshot", "save", "backup"], &access[..]].concat());
+    drop(running);
+    std::fs::remove_dir_all(dir.join("node1")).unwrap();
+    metcd(&["snapshot", "restore", "backup", "--data-dir", "node1"]);
+    let [second, third] = [2, 3].map(|number| Node::new(number).peer_url);
+    (node.flags).push(format!("--initial-cluster=node1={},node2={second},node3={third}", node.peer_url));
+    let _running = node.start(dir);
+    until("the member reports the conflict", || {
+        std::fs::read_to_string(dir.join("node1.log"))
+            .unwrap()
+            .contains("contains a single-member cluster")
+    });
+    assert_eq!(node.call(dir, "kv/put", &json!({"key": "YQ==", "value": "Yg=="})), None);
 }
 
 #[test]

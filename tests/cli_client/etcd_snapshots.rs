@@ -219,8 +219,19 @@ fn metcd_restores_a_snapshot_and_the_data_directory_of_etcd() {
     let (from_file, from_directory) = (restore(&file, &first, b""), restore(&old, &second, b""));
     assert_eq!((from_file.code, from_file.stderr.as_str()), (0, ""));
     assert!(from_directory.stderr.contains("If etcd crashed"), "{}", from_directory.stderr);
-    // Equal content produces the same cluster ID.
-    assert_eq!(from_directory.text().replace(&second, &first), from_file.text());
+    // Equal content has the same fingerprint, so both sources can be members of one cluster.
+    let fingerprints = [(&file, "a"), (&old, "b")].map(|(source, name)| {
+        let members = ["--id=1", "--member=1=http://a:1", "--member=2=http://b:1", "--data-dir"];
+        let done = run(
+            metcd()
+                .args(["snapshot", "restore", source])
+                .args(members)
+                .arg(dir.path().join(name)),
+            b"",
+        );
+        done.text().split_once("fingerprint").unwrap().1.to_owned()
+    });
+    assert_eq!(fingerprints[0], fingerprints[1]);
     for data_dir in [first, second] {
         let server = start(&data_dir, &[]);
         assert!(content(&server.url) == expected);

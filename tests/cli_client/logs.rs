@@ -87,7 +87,7 @@ fn request_span_has_the_trace_id_when_enabled() {
 #[test]
 fn slow_request_is_logged_with_its_breakdown_except_long_polls() {
     let dir = tempfile::tempdir().unwrap();
-    let ports: Vec<(u16, u16)> = (0..3).map(|_| (free_port(), free_port())).collect();
+    let ports: Vec<(u16, u16)> = (0..2).map(|_| (free_port(), free_port())).collect();
     let members: Vec<String> = (1..)
         .zip(&ports)
         .map(|(id, (_, peer))| format!("--member={id}=http://127.0.0.1:{peer}"))
@@ -101,9 +101,16 @@ fn slow_request_is_logged_with_its_breakdown_except_long_polls() {
     ];
     let args: Vec<&str> = own.iter().chain(&members).map(String::as_str).collect();
     let (client, peer) = ports[0];
-    // Only one of three members runs, so writes wait for a leader.
-    let _server = Server::with(client, peer, &args);
-    until("the server listens", || TcpStream::connect(("127.0.0.1", client)).is_ok());
+    let server = Server::with(client, peer, &args);
+    let other = ["--id=2".to_owned(), format!("--data-dir={}", dir.path().join("e").display())];
+    let other: Vec<&str> = other.iter().chain(&members).map(String::as_str).collect();
+    let other = Server::with(ports[1].0, ports[1].1, &other);
+    server.ready();
+    // Without the other member, writes wait for a leader.
+    drop(other);
+    until("the leader is lost", || {
+        ask(client, "GET /status HTTP/1.1\r\n\r\n").contains("\"leader\":null")
+    });
     let traced = format!("traceparent: 00-{TRACE}-00f067aa0ba902b7-00\r\n");
     let waited = ask(
         client,

@@ -149,15 +149,13 @@ async fn sole_member_updates_its_address_at_startup() {
     assert_eq!(registered(&cluster, 1, 1).await, Some(first));
 }
 
-/// Starts two voters with a wrong address for member 1, as an earlier release allowed. Member 2 can only piggyback responses.
+/// Starts two voters and moves member 1 away from its registered address. Member 2 can only piggyback responses.
 async fn two_voters_of_whom_one_does_not_reach_the_other() -> (Cluster, Vec<String>) {
-    let mut cluster = Cluster::prepare(Setup::of(2)).await;
-    let ports = [cluster.node(1).peer_port, cluster.node(2).peer_port];
-    let members = vec![format!("1={}", nowhere()), format!("2=http://127.0.0.1:{}", ports[1])];
-    for (id, port) in [(1, ports[0]), (2, ports[1])] {
-        set_peer_flags(cluster.node(id), port, None, &members);
-        cluster.node(id).start();
-    }
+    let mut cluster = Cluster::start(Setup::of(2)).await;
+    let members = cluster.node(1).values_of("--member");
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    set_peer_flags(cluster.node(1), free_port(), None, &members);
+    cluster.nodes.iter_mut().for_each(|node| node.start());
     eventually("a warning with the remedy", SOON, async || {
         let log = cluster.node(1).log_text();
         (log.contains("cannot reach this member") && log.contains("--advertise-peer-url")).then_some(())

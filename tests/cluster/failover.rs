@@ -93,7 +93,7 @@ async fn rule_1_member_applies_a_write_before_acknowledging_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_followers_replace_a_killed_leader_before_the_election_timeout() {
-    let mut cluster = Cluster::start(Setup::of(3)).await;
+    let mut cluster = Cluster::start(Setup::of(3).alone()).await;
     // The followers get an election timeout of 200 s, which exceeds the deadlines of this test.
     for id in [2, 3] {
         let node = cluster.node(id);
@@ -111,7 +111,7 @@ async fn idle_followers_replace_a_killed_leader_before_the_election_timeout() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kill_of_the_leader_under_load_fails_no_request_and_loses_no_acknowledgement() {
     is_hardly_noticed("kill -9 of the leader", ELECTION_GAP, async || {
-        let mut cluster = Cluster::start(Setup::of(3)).await;
+        let mut cluster = Cluster::start(Setup::of(3).alone()).await;
         let leader = cluster.leader().await;
         let (ids, urls) = others(&cluster, leader);
         let writers = Writers::start(&urls, WRITERS, "w");
@@ -155,7 +155,7 @@ async fn a_leader_that_hangs_fails_no_keepalive_and_no_membership_request() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rule_16_paused_ex_leader_serves_no_stale_read() {
     is_hardly_noticed("SIGSTOP of the leader", ELECTION_GAP, async || {
-        let mut cluster = Cluster::start(Setup::of(3)).await;
+        let mut cluster = Cluster::start(Setup::of(3).alone()).await;
         let leader = cluster.leader().await;
         let (ids, urls) = others(&cluster, leader);
         assert!(cluster.put(leader, "k", "old").await.unwrap().is_success());
@@ -245,7 +245,7 @@ async fn rule_16_paused_ex_leader_does_not_renew_a_revoked_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sigterm_transfers_leadership_and_completes_in_flight_requests() {
     is_hardly_noticed("SIGTERM of the leader", Duration::from_secs(1), async || {
-        let mut cluster = Cluster::start(Setup::of(3)).await;
+        let mut cluster = Cluster::start(Setup::of(3).alone()).await;
         let leader = cluster.leader().await;
         let (_, urls) = others(&cluster, leader);
         let survivors = Writers::start(&urls, WRITERS, "w");
@@ -273,7 +273,7 @@ async fn sigterm_transfers_leadership_and_completes_in_flight_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_crash_does_not_affect_clients_of_other_members() {
     is_hardly_noticed("kill -9 of a follower", Duration::from_secs(1), async || {
-        let mut cluster = Cluster::start(Setup::of(3)).await;
+        let mut cluster = Cluster::start(Setup::of(3).alone()).await;
         let leader = cluster.leader().await;
         let follower = cluster.ids().into_iter().find(|&id| id != leader).unwrap();
         let (_, urls) = others(&cluster, follower);
@@ -525,7 +525,7 @@ async fn second_sigterm_aborts_a_blocked_shutdown() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn five_members_tolerate_two_failures() {
     is_hardly_noticed("kill -9 of two of five", ELECTION_GAP + Duration::from_secs(2), async || {
-        let mut cluster = Cluster::start(Setup::of(5)).await;
+        let mut cluster = Cluster::start(Setup::of(5).alone()).await;
         let leader = cluster.leader().await;
         let second = leader % 5 + 1;
         let rest: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader && id != second).collect();
@@ -551,7 +551,7 @@ async fn five_members_tolerate_two_failures() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_transfer_causes_only_a_brief_pause() {
     is_hardly_noticed("five transfers", Duration::from_millis(1_500), async || {
-        let cluster = Cluster::start(Setup::of(3)).await;
+        let cluster = Cluster::start(Setup::of(3).alone()).await;
         let writers = Writers::start(&cluster.urls(), WRITERS, "w");
         writers.progress(300).await;
         for _ in 0..5 {

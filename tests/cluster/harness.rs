@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use reqwest::StatusCode;
@@ -25,10 +25,15 @@ use crate::secrets::{self, Secrets};
 const REQUEST_TIMEOUT: (&str, &str) = ("METCD__LIMITS__REQUEST_TIMEOUT", "60s");
 const POLL: Duration = Duration::from_millis(20);
 
-/// Limits the tests to one cluster at a time, so that they do not disturb each other's timing.
-fn turn() -> Arc<Semaphore> {
-    static TURN: std::sync::OnceLock<Arc<Semaphore>> = std::sync::OnceLock::new();
-    TURN.get_or_init(|| Arc::new(Semaphore::new(1))).clone()
+/// Clusters that run at once. They mostly wait for elections and disks.
+const CONCURRENT_CLUSTERS: u32 = 4;
+
+/// Waits until a cluster can start.
+async fn turn(setup: &Setup) -> OwnedSemaphorePermit {
+    static TURN: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(CONCURRENT_CLUSTERS as usize)));
+    // The credentials of a secured cluster are global.
+    let permits = if setup.is_alone || setup.secured { CONCURRENT_CLUSTERS } else { 1 };
+    TURN.clone().acquire_many_owned(permits).await.unwrap()
 }
 
 /// Returns the binary under test: this build, or the path from `scripts/chaos --bin`.
@@ -48,6 +53,8 @@ pub struct Setup {
     pub proxied: bool,
     /// Enables client TLS, peer TLS and authentication. At most one cluster per test process can use it.
     pub secured: bool,
+    /// No other cluster runs at the same time.
+    pub is_alone: bool,
 }
 
 impl Default for Setup {
@@ -60,6 +67,7 @@ impl Default for Setup {
             envs: Vec::new(),
             proxied: false,
             secured: false,
+            is_alone: false,
         }
     }
 }
@@ -79,6 +87,12 @@ impl Setup {
 
     pub fn engines(mut self, wal: &'static str, store: &'static str) -> Setup {
         (self.wal, self.store) = (wal, store);
+        self
+    }
+
+    /// For a test that measures, or that saturates the machine.
+    pub fn alone(mut self) -> Setup {
+        self.is_alone = true;
         self
     }
 
@@ -214,6 +228,15 @@ impl Node {
         self.program = program;
     }
 
+    /// Returns the values of a repeated flag.
+    pub fn values_of(&self, flag: &str) -> Vec<String> {
+        self.args
+            .windows(2)
+            .filter(|pair| pair[0] == flag)
+            .map(|pair| pair[1].clone())
+            .collect()
+    }
+
     pub fn drop_args(&mut self, flag: &str) {
         while let Some(at) = self.args.iter().position(|arg| arg == flag) {
             self.args.drain(at..at + 2);
@@ -279,7 +302,7 @@ impl Cluster {
 
     /// Configures a cluster without starting its processes.
     pub async fn prepare(setup: Setup) -> Cluster {
-        let turn = turn().acquire_owned().await.unwrap();
+        let turn = turn(&setup).await;
         let dir = tempfile::tempdir().unwrap();
         let secrets = setup.secured.then(|| Secrets::create(dir.path(), &binary()));
         let mut cluster = Cluster {

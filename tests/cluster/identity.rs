@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
+use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually, nowhere};
 use crate::membership::voters_are;
 
 /// Runs a command that must succeed. Returns stdout followed by stderr.
@@ -34,7 +34,7 @@ pub fn wipe(cluster: &mut Cluster, id: u64) {
     std::fs::remove_dir_all(&cluster.node(id).data_dir).unwrap();
 }
 
-fn join(cluster: &mut Cluster, id: u64, through: u64) {
+pub fn join(cluster: &mut Cluster, id: u64, through: u64) {
     let url = cluster.url(through);
     cluster.node(id).drop_args("--join");
     cluster.node(id).add_args(&["--join", &url]);
@@ -75,6 +75,8 @@ pub fn restore(cluster: &mut Cluster, id: u64, file: &Path, list: &[u64]) {
         &node.peer_url,
     ]);
     args.extend(flags.iter().map(String::as_str));
+    let settings = node.values_of("--set");
+    args.extend(settings.iter().flat_map(|setting| ["--set", setting]));
     metcd(&args);
 }
 
@@ -110,7 +112,19 @@ async fn reports(cluster: &mut Cluster, id: u64, status: u16, text: &str) {
     .await;
 }
 
-async fn is_blocked(cluster: &mut Cluster, id: u64, text: &str) {
+/// Waits until a member without a cluster reports this reason.
+pub async fn waits(cluster: &mut Cluster, id: u64, text: &str) {
+    eventually(&format!("member {id} to wait with {text}"), SOON, async || {
+        let (status, body) = cluster.get(id, "readyz").await;
+        (status == 503 && body.contains(text)).then_some(())
+    })
+    .await;
+    logs(cluster, id, text).await;
+    assert_eq!(cluster.put(id, "k?timeout=100ms", "split").await.unwrap(), 503);
+    assert_eq!(cluster.get(id, "livez").await.0, 200);
+}
+
+pub async fn is_blocked(cluster: &mut Cluster, id: u64, text: &str) {
     reports(cluster, id, 503, text).await;
     assert_eq!(cluster.put(id, "k", "split").await.unwrap(), 503);
     for path in ["k", "k?consistency=serializable", "health"] {
@@ -208,7 +222,8 @@ async fn reused_join_url_is_a_warning_and_a_new_foreign_url_is_an_error() {
     voters_are(&cluster, 2, &[1, 2, 3]).await;
     voters_are(&cluster, 3, &[1, 2, 3]).await;
     wipe(&mut cluster, 1);
-    cluster.node(1).add_args(&["--set", "cluster.name=other"]);
+    // Only the client address is reused. The cluster would claim its peer address.
+    cluster.give_new_address(1);
     standalone(&mut cluster, 1, "other").await;
     start_with(&mut cluster, 2, &[]);
     reports(&mut cluster, 2, 200, "at a --join URL").await;
@@ -221,19 +236,15 @@ async fn reused_join_url_is_a_warning_and_a_new_foreign_url_is_an_error() {
 }
 
 #[tokio::test]
-async fn typo_in_the_first_member_list_reports_the_directory_to_delete() {
+async fn typo_in_the_first_member_list_is_corrected_by_a_restart() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
-    let correct = std::mem::replace(&mut cluster.node(2).peer_url, nowhere());
+    let correct = std::mem::replace(&mut cluster.node(3).peer_url, nowhere());
     start_with(&mut cluster, 1, &[1, 2, 3]);
-    logs(&mut cluster, 1, "serving").await;
-    cluster.node(2).peer_url = correct;
-    start_with(&mut cluster, 1, &[1, 2, 3]);
-    reports(&mut cluster, 1, 503, "delete its data directory").await;
+    cluster.node(3).peer_url = correct;
     cluster.node(2).start();
-    assert_eq!(cluster.node(2).ended(SOON).await.code(), Some(1));
-    logs(&mut cluster, 2, "delete the data directory of member 1").await;
-    wipe(&mut cluster, 1);
-    cluster.nodes.iter_mut().for_each(|node| node.start());
+    waits(&mut cluster, 1, "Member 2 has another ID, cluster.name or cluster.members").await;
+    waits(&mut cluster, 2, "Member 1 has another ID, cluster.name or cluster.members").await;
+    start_with(&mut cluster, 1, &[1, 2, 3]);
     cluster.all_ready().await;
 }
 
@@ -249,12 +260,13 @@ async fn members_restored_from_different_backups_report_the_cause() {
         start_with(&mut cluster, id, &[1, 2, 3]);
     }
     for id in [1, 2] {
-        reports(&mut cluster, id, 503, "restore all members from one backup").await;
+        waits(&mut cluster, id, "restore all members from one backup").await;
     }
     restore(&mut cluster, 3, &new, &[1, 2, 3]);
     cluster.node(3).start();
-    serves_with_a_warning(&mut cluster, 3).await;
-    reports(&mut cluster, 1, 503, "does not belong to the cluster").await;
+    cluster.ready(3).await;
+    assert_eq!(cluster.get(3, "k").await, (200, "new".to_owned()));
+    waits(&mut cluster, 1, "does not belong to the cluster").await;
     assert_eq!(cluster.get(1, "k?consistency=serializable&timeout=200ms").await.0, 503);
 }
 
@@ -309,19 +321,19 @@ async fn recovery_of_one_member_does_not_stop_a_healthy_majority() {
         logs(&mut cluster, id, "cluster check passed").await;
     }
     recover(&mut cluster, 1);
+    cluster.leader_of(&[2, 3]).await;
     cluster.node(1).start();
-    is_blocked(&mut cluster, 1, "does not belong to the cluster").await;
-    for id in [2, 3] {
-        start_with(&mut cluster, id, &[1, 2, 3]);
-        serves_with_a_warning(&mut cluster, id).await;
-    }
+    waits(&mut cluster, 1, "does not belong to the cluster").await;
+    assert!(cluster.put(2, "k", "v").await.unwrap().is_success());
 }
 
 #[tokio::test]
 async fn unrelated_cluster_at_outdated_addresses_is_only_a_warning() {
     let mut cluster = recovered_member_1().await;
-    // Release 0.1.0 did not write this file.
-    std::fs::remove_file(cluster.node(1).data_dir.join("origin.toml")).unwrap();
+    // Release 0.1.0 did not write these files.
+    for name in ["origin.toml", "first-start.toml"] {
+        std::fs::remove_file(cluster.node(1).data_dir.join(name)).unwrap();
+    }
     for id in [2, 3] {
         wipe(&mut cluster, id);
         start_with(&mut cluster, id, &[2, 3]);
@@ -332,7 +344,7 @@ async fn unrelated_cluster_at_outdated_addresses_is_only_a_warning() {
     assert!(cluster.put(2, "k", "v").await.unwrap().is_success());
 }
 
-/// The default configuration has this effect on two hosts.
+/// A copied directory has this effect, and so has the default configuration of 0.2.0 on two hosts.
 #[tokio::test]
 async fn single_members_with_the_same_cluster_id_are_different_clusters() {
     let mut cluster = Cluster::prepare(Setup::of(2)).await;
@@ -341,6 +353,9 @@ async fn single_members_with_the_same_cluster_id_are_different_clusters() {
         cluster.node(2).drop_args(flag);
         cluster.node(2).add_args(&[flag, value]);
     }
+    standalone(&mut cluster, 1, "v").await;
+    cluster.node(1).kill();
+    copy_dir(&cluster.node(1).data_dir.clone(), &cluster.node(2).data_dir);
     // The second start of member 2 rules out equal boot IDs.
     for id in [1, 2, 2] {
         standalone(&mut cluster, id, "v").await;

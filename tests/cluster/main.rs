@@ -1,7 +1,7 @@
 //! End-to-end tests with real processes, signals and disks: `cargo test --features rocksdb --test cluster`.
 //!
-//! Each test is named after the guarantee that it checks. Clusters run one at a time, so that the printed measurements (`-- --nocapture`)
-//! are not disturbed.
+//! Each test is named after the guarantee that it checks. Up to four clusters run at once. For undisturbed measurements, use
+//! `-- --nocapture --test-threads 1`.
 
 #![allow(clippy::print_stdout, reason = "measurements are printed for --nocapture")]
 #![allow(clippy::disallowed_methods, reason = "processes are polled, with a deadline")]
@@ -33,6 +33,7 @@ mod connections;
 mod directories;
 mod failover;
 mod figures;
+mod first_start;
 mod full_disk;
 mod grpc;
 mod hashes;

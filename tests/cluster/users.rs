@@ -56,12 +56,13 @@ fn role(prefixes: &[&str]) -> Value {
     json!({ "permissions": prefixes.iter().map(permission).collect::<Vec<_>>() })
 }
 
-/// Until all initial members have advertised their release, the cluster is at feature level 1, which has no users.
+/// Feature level 1 has no users.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn auth_requests_wait_for_the_last_initial_member() {
+async fn auth_requests_need_the_feature_level_of_every_initial_member() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    cluster.node(3).add_args(&["--set", "cluster.feature_level=1"]);
     cluster.node(1).start();
-    cluster.node(2).start();
+    cluster.node(3).start();
     cluster.ready(1).await;
     let late = json!({ "permissions": [] });
     eventually("the error not_ready", SOON, async || {
@@ -71,9 +72,14 @@ async fn auth_requests_wait_for_the_last_initial_member() {
         (rejection["code"] == "not_ready").then_some(())
     })
     .await;
+    cluster.node(2).start();
+    cluster.node(3).kill();
+    cluster.node(3).drop_args("--set");
     cluster.node(3).start();
-    let (status, made) = ask(&cluster, 1, "", "PUT /v1/auth/roles/early?timeout=60s", &late).await;
-    assert_eq!(status, 201, "{made}");
+    eventually("the new level", SOON, async || {
+        (ask(&cluster, 1, "", "PUT /v1/auth/roles/early?timeout=60s", &late).await.0 == 201).then_some(())
+    })
+    .await;
 }
 
 /// Starts a three-member cluster with one key and member 1 or 2 as leader.

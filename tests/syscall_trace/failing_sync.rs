@@ -284,7 +284,8 @@ fn rule_5_failed_sync_of_the_sled_store_is_an_unclean_shutdown() {
     let place = Place::new();
     let fault = Fault {
         calls: "fdatasync",
-        files: files(&["store/sled-1/db"]),
+        // Loading the first snapshot replaces the first generation of the store.
+        files: files(&["store/sled-2/db"]),
         from: 1,
     };
     let serve = ["--store", "sled"];
@@ -296,7 +297,7 @@ fn rule_5_failed_sync_of_the_sled_store_is_an_unclean_shutdown() {
     });
     assert!(!has_failed(&place) && acknowledged == 20, "the store was synced before shutdown");
     traced.signal("TERM");
-    assert_exit_message(&mut traced, &place, "store/sled-1/db");
+    assert_exit_message(&mut traced, &place, "store/sled-2/db");
     assert!(has_failed(&place));
     drop(traced);
     assert!(!place.data().join("store/CLEAN").exists());

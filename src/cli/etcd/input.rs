@@ -11,6 +11,14 @@ use super::flags::{self, Definition, Kind};
 use crate::cli::CliError;
 
 const VARIABLE_PREFIX: &str = "ETCD_";
+/// The keys of the configuration file that contain other keys.
+const SECTIONS: [&str; 5] = [
+    "client-transport-security",
+    "peer-transport-security",
+    "socket-options",
+    "discovery-config",
+    "discovery-config: client",
+];
 
 /// The meaning of a command line.
 pub(super) enum Request {
@@ -101,6 +109,16 @@ pub(super) fn read(args: &[OsString], env: &[(OsString, OsString)]) -> Result<Re
     let others = input.given.values().filter(|given| given.flag.name != "config-file");
     let others = others.map(|given| format!("{} is ignored, because {name} replaces all flags", given.origin));
     from_file.warnings.extend(others);
+    let is_setting = |variable: &str| {
+        let flag = variable.strip_prefix(VARIABLE_PREFIX).and_then(flag_of_variable);
+        flag.is_some_and(|flag| flag.name != "config-file")
+    };
+    let variables = env
+        .iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(variable, _)| variable.to_string_lossy());
+    let variables = variables.filter(|variable| is_setting(variable));
+    (from_file.warnings).extend(variables.map(|variable| format!("{variable} is ignored, because {name} replaces all variables")));
     Ok(Request::Serve(from_file))
 }
 
@@ -134,6 +152,23 @@ fn suggestion(name: &str, prefix: &str) -> String {
     nearest.map_or_else(String::new, |flag| format!(": did you mean {prefix}{}?", flag.name))
 }
 
+/// Without its member list, each member would create a cluster of its own.
+fn reject_misspelled_cluster_setting(name: &str, origin: &str) -> Result<(), CliError> {
+    let letters = |text: &str| text.to_lowercase().replace(['-', '_'], "");
+    let is_meant = |flag: &&str| name.len() < 64 && strsim::damerau_levenshtein(&letters(flag), &letters(name)) <= 2;
+    match ["initial-cluster", "initial-cluster-state"].into_iter().find(is_meant) {
+        Some(flag) => Err(CliError::Failed(format!(
+            "{origin} is not a setting of etcd, so this member could create a second cluster: did you mean {flag}?"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// `name` has no prefix.
+fn flag_of_variable(name: &str) -> Option<Definition> {
+    flags::find(&name.to_lowercase().replace('_', "-"))
+}
+
 fn add_variables(input: &mut Input, env: &[(OsString, OsString)]) -> Result<(), CliError> {
     for (variable, value) in env {
         let variable = variable.to_string_lossy();
@@ -141,7 +176,8 @@ fn add_variables(input: &mut Input, env: &[(OsString, OsString)]) -> Result<(), 
             continue;
         };
         // Kubernetes sets variables such as ETCD_PORT for a Service named etcd, so an unknown variable is no error.
-        let Some(flag) = flags::find(&name.to_lowercase().replace('_', "-")) else {
+        let Some(flag) = flag_of_variable(name) else {
+            reject_misspelled_cluster_setting(name, &variable)?;
             input.warnings.push(format!("{variable} is not a setting of etcd and is ignored"));
             continue;
         };
@@ -178,10 +214,11 @@ fn add_section(input: &mut Input, file: &str, section: &str, entries: &Value) ->
         }
     };
     for (key, value) in entries {
-        let key = scalar(key).unwrap_or_default();
+        // etcd matches keys without regard to case.
+        let key = scalar(key).unwrap_or_default().to_lowercase();
         let origin = format!("{file}: {section}{key}");
-        if section.is_empty() && ["client-transport-security", "peer-transport-security", "socket-options"].contains(&key.as_str()) {
-            add_section(input, file, &format!("{key}: "), value)?;
+        if SECTIONS.contains(&format!("{section}{key}").as_str()) {
+            add_section(input, file, &format!("{section}{key}: "), value)?;
             continue;
         }
         let Some(flag) = flags::find(&flag_of(section, &key)) else {
@@ -190,6 +227,7 @@ fn add_section(input: &mut Input, file: &str, section: &str, entries: &Value) ->
                     "{origin} is not a known TLS setting: correct or remove it"
                 )));
             }
+            reject_misspelled_cluster_setting(&key, &origin)?;
             input
                 .warnings
                 .push(format!("{origin} is not a setting of etcd and is ignored{}", suggestion(&key, "")));
@@ -214,7 +252,7 @@ fn flag_of(section: &str, key: &str) -> String {
         ("client", "crl-file") => format!("client-{key}"),
         ("client", "skip-client-san-verification") => format!("peer-{key}"),
         ("peer", "allowed-cn" | "allowed-hostname") => format!("peer-cert-{key}"),
-        (prefix @ ("peer" | "socket"), _) => format!("{prefix}-{key}"),
+        (prefix @ ("peer" | "socket" | "discovery"), _) => format!("{prefix}-{key}"),
         _ => key.to_owned(),
     }
 }

@@ -86,7 +86,7 @@ fn flags_of_kubeadm_are_translated() {
 fn initial_members_derive_the_same_cluster_from_lists_in_any_order() {
     let member = |name: &str, list: &str| {
         config(&format!(
-            "-name {name} -initial-advertise-peer-urls http://{name}:1 -initial-cluster {list}"
+            "-name {name} -initial-advertise-peer-urls http://{name}:1,http://c:1 -initial-cluster {list}"
         ))
     };
     let (a, b) = (
@@ -231,6 +231,29 @@ fn unknown_tls_setting_in_the_file_is_an_error() {
 }
 
 #[test]
+fn setting_that_describes_a_cluster_is_never_dropped() {
+    for (file, message) in [
+        ("discovery-config:\n  token: t\n", "discovery-config: token is not supported"),
+        (
+            "discovery-config:\n  client:\n    endpoints: ['http://a:1']\n",
+            "endpoints is not supported",
+        ),
+        ("Discovery-SRV: example.com\n", "discovery-srv is not supported"),
+        ("initial_cluster: a=http://a:1\n", "did you mean initial-cluster?"),
+    ] {
+        let input = input::from_yaml("etcd.yml", file).map_err(|error| error.to_string());
+        let error = input.and_then(|input| translate::settings(&input, &[], None)).unwrap_err();
+        assert!(error.contains(message), "{error}");
+    }
+    let unused = input::from_yaml("etcd.yml", "discovery-config:\n  token: ''\n  client:\n    endpoints: []\n").unwrap();
+    translate::settings(&unused, &[], None).unwrap();
+    let one_name = "--name=e --initial-advertise-peer-urls=http://a:1 --initial-cluster=e=http://a:1,e=http://b:1,e=http://c:1";
+    assert!(try_load(one_name, &[]).is_err_and(|error| error.to_string().contains("its own --name")));
+    config("--name=e --initial-advertise-peer-urls=http://a:1,http://b:1 --initial-cluster=e=http://a:1,e=http://b:1");
+    assert!(try_load("", &[("ETCD_INITIAL_CLUSTERS", "a=http://a:1")]).is_err());
+}
+
+#[test]
 fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
     let directory = tempfile::tempdir().unwrap();
     let common = format!(
@@ -250,11 +273,14 @@ fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
     advertised.write(directory.path()).unwrap();
 
     assert_eq!(config(&format!("{common} {initial}")), first);
-    for flags in ["", "--initial-cluster=b=http://b:7,c=http://c:7 --initial-cluster-token=two"] {
+    for (flags, peers) in [
+        ("", 0),
+        ("--initial-cluster=b=http://b:7,c=http://c:7 --initial-cluster-token=two", 1),
+    ] {
         let later = config(&format!("{common} {flags}"));
         assert_eq!(
-            (&later.advertise, &later.cluster.name, later.cluster.members.len()),
-            (&first.advertise, &first.cluster.name, 1)
+            (&later.advertise, &later.cluster.name, later.cluster.join_peers.len()),
+            (&first.advertise, &first.cluster.name, peers)
         );
         crate::datadir::DataDir::open(&later).unwrap();
     }

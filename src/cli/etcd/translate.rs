@@ -10,6 +10,7 @@ use super::flags::Effect;
 use super::input::{Input, parse_duration};
 use crate::config::{Flag, FlagValue, InitialMember, ListenUrl, parse_peer_url};
 use crate::datadir::advertised::Advertised;
+use crate::datadir::origin::Origin;
 use crate::datadir::{Identity, initial_cluster_id};
 
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
@@ -27,6 +28,8 @@ pub(super) struct Directory {
     identity: Identity,
     /// The last advertised peer URL.
     peer_url: Option<String>,
+    /// The fingerprint of its cluster.
+    fingerprint: Option<u64>,
 }
 
 /// metcd's settings, and a note for each flag that has no effect.
@@ -44,6 +47,7 @@ pub(super) fn translate(input: &Input, env: &[(OsString, OsString)]) -> Result<T
         ));
     }
     let directory = identity.filter(|identity| identity.cluster_id.is_some()).map(|identity| Directory {
+        fingerprint: (Origin::read(Path::new(&path)).founding.map(|founding| founding.fingerprint)).or(identity.cluster_id),
         identity,
         peer_url: Advertised::read(Path::new(&path)).peer_url().map(str::to_owned),
     });
@@ -52,6 +56,10 @@ pub(super) fn translate(input: &Input, env: &[(OsString, OsString)]) -> Result<T
 
 fn name(input: &Input) -> &str {
     input.text("name").unwrap_or("default")
+}
+
+fn is_same(a: &str, b: &str) -> bool {
+    parse_peer_url(a).is_ok_and(|a| Ok(a) == parse_peer_url(b))
 }
 
 fn data_dir(input: &Input) -> String {
@@ -340,7 +348,6 @@ impl<'a> Translation<'a> {
         let advertised = self.advertised("initial-advertise-peer-urls", last_url.unwrap_or(DEFAULT_PEER_URL));
         let members = self.initial_cluster(advertised)?;
         let own_urls = input.list("initial-advertise-peer-urls");
-        let is_same = |a: &str, b: &str| parse_peer_url(a).is_ok_and(|a| Ok(a) == parse_peer_url(b));
         let listed = members.get(own_name).copied();
         let listed = listed.filter(|url| is_same(url, advertised) || own_urls.iter().any(|own| is_same(url, own)));
         self.set("initial-advertise-peer-urls", "advertise.peer_url", listed.unwrap_or(advertised));
@@ -354,29 +361,34 @@ impl<'a> Translation<'a> {
                 ));
             }
         };
+        // A renamed single member has one entry with another name.
+        let is_other = |name: &str| name != own_name && (members.len() > 1 || is_joining);
+        let others: Vec<&str> = members.iter().filter(|(name, _)| is_other(name)).map(|(_, url)| *url).collect();
         if is_joining {
             // A member that restarts before it has received the state still needs these URLs.
-            let others = members.iter().filter(|(name, _)| **name != own_name);
-            self.set_list(FLAG, "cluster.join_peers", others.map(|(_, url)| url));
+            self.set_list(FLAG, "cluster.join_peers", &others);
         }
         // All members derive the same IDs from the sorted names.
         let numbered = || (1_u64..).zip(&members);
         let list = || numbered().map(|(id, (_, url))| format!("{id}={url}"));
-        if let Some(Directory { identity, .. }) = directory {
+        if let Some(Directory { identity, fingerprint, .. }) = directory {
             if !identity.cluster_name.is_empty() {
                 self.set("initial-cluster-token", "cluster.name", &identity.cluster_name);
             }
-            // A changed list is ignored. The original list still provides addresses, and shows that the first start was correct.
+            // The original list still provides addresses, and shows that the first start was correct.
             let initial = numbered().filter_map(|(id, (_, url))| {
                 Some(InitialMember {
                     id,
                     peer_url: parse_peer_url(url).ok()?,
                 })
             });
-            let is_original = identity.cluster_id == Some(initial_cluster_id(&identity.cluster_name, &initial.collect::<Vec<_>>()));
+            let is_original = *fingerprint == Some(initial_cluster_id(&identity.cluster_name, &initial.collect::<Vec<_>>()));
             if let Some(id) = identity.node_id.filter(|_| is_original && !is_joining) {
                 self.set_list(FLAG, "cluster.members", list());
                 self.set(FLAG, "node.id", id);
+            } else if !is_joining && !self.has_variable("cluster.join") && !self.has_variable("cluster.future_peers") {
+                // The IDs of a changed list are unknown. Its URLs show whether the directory wrongly contains a cluster of one member.
+                self.set_list(FLAG, "cluster.join_peers", others);
             }
             return Ok(());
         }
@@ -386,6 +398,7 @@ impl<'a> Translation<'a> {
                 self.origin(FLAG)
             ));
         }
+        self.check_own_entries(&own_urls, advertised)?;
         if is_joining && members.len() == 1 {
             return Err("--initial-cluster-state=existing requires the other members in --initial-cluster".to_owned());
         }
@@ -398,6 +411,20 @@ impl<'a> Translation<'a> {
             self.set("initial-cluster-token", "cluster.name", token);
         }
         Ok(())
+    }
+
+    /// Several entries with one name are one member with several URLs. As in etcd, the member must advertise all of them.
+    fn check_own_entries(&self, own_urls: &[&str], advertised: &str) -> Result<(), String> {
+        let own_name = name(self.input);
+        let entries = self.input.list("initial-cluster");
+        let mut listed = entries.iter().filter_map(|entry| entry.strip_prefix(own_name)?.strip_prefix('='));
+        match listed.find(|url| !own_urls.iter().chain([&advertised]).any(|own| is_same(url, own))) {
+            Some(url) => Err(format!(
+                "{} lists {own_name}={url}, which is not in --initial-advertise-peer-urls: give each member its own --name",
+                self.origin("initial-cluster")
+            )),
+            None => Ok(()),
+        }
     }
 
     fn raft(&mut self) -> Result<(), String> {

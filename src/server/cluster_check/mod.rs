@@ -4,12 +4,12 @@
 //! configured addresses, and `rules.rs` separates harmless differences from a split into two clusters.
 //!
 //! *Invariants*
-//! - Only responses from configured or registered addresses count. An incoming request never blocks a member.
+//! - Only responses to probes count. An incoming request only names an address to probe.
 //! - An unrelated cluster at a reused address only causes a warning.
-//! - Once a member of a cluster of several members has served, it is not blocked until it restarts.
+//! - Once a member of a cluster of several members has served, only the claim of an older cluster blocks it (`claims.rs`).
 //! - A blocked member runs Raft and accepts backups and membership changes, which can resolve the conflict.
 
-pub(super) mod probe;
+mod claims;
 mod rules;
 
 use std::collections::BTreeSet;
@@ -17,53 +17,55 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{election_timeout, join};
+use super::contacts::Contacts;
+use super::first_start::join;
+use super::{election_timeout, probe};
 use crate::client::{Client, Member};
 use crate::config::Config;
-use crate::datadir::origin::Origin;
+use crate::datadir::origin::{Claim, Origin};
 use crate::replica::{self, Fatal};
 use crate::runtime::{CheckReport, CheckState, Event, NodeShared};
+use crate::state::StateReader;
 use crate::transport::Transport;
 use rules::{Action, Local, Observations};
 
 /// Probe interval until the member serves.
 const STARTING_INTERVAL: Duration = Duration::from_millis(500);
 const SERVING_INTERVAL: Duration = Duration::from_secs(3);
+const CONTACT_DELAY: Duration = Duration::from_millis(20);
 /// Time limit for applying the committed log, which can contain membership changes, before the first check.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Election timeouts after which a new cluster is expected to have a leader.
 const FIRST_ELECTION_TIMEOUTS: u32 = 4;
 
-/// Starts the periodic check. If the configuration is suspect, completes the first check before any request can be served.
-pub async fn start(config: Arc<Config>, cluster_id: u64, committed_index: u64, shared: Arc<NodeShared>, transport: Transport) {
-    let mut checker = Checker {
-        origin: Origin::read(&config.node.data_dir),
-        // The credentials may have been deleted after the member joined.
-        client: (!config.cluster.join.is_empty()).then(|| join::client(&config).ok()).flatten(),
-        config,
-        cluster_id,
-        shared,
-        transport,
-        seen: Observations::default(),
-        denied_urls: BTreeSet::new(),
-        has_served: false,
-        has_api: false,
-        started: Instant::now(),
-    };
-    checker.publish(CheckState::Starting, None);
-    if checker.local().is_suspect() {
-        // After a timeout, a later check corrects the result.
-        let _ = timeout(REPLAY_TIMEOUT, checker.shared.reader.wait_applied(committed_index)).await;
-        checker.check().await;
-    }
-    super::spawn_while_running(&checker.shared.clone(), checker.run());
+/// The signals between the check and the rest of the server.
+#[derive(Default)]
+pub struct Signals {
+    /// Filled by the peer listener.
+    pub contacts: Contacts,
+    /// This member has created a cluster that [is unused](is_unused_cluster), and an older cluster lists it.
+    pub start_again: Notify,
 }
 
-struct Checker {
+/// Whether this member created an empty cluster alone, and no client has changed it. The administrator from the configuration does not count.
+pub fn is_unused_cluster(config: &Config, reader: &StateReader) -> bool {
+    let configured = usize::from(config.auth.root_token_file.is_some());
+    let has_accounts = reader.users().len() > configured || reader.tokens(None).len() > configured;
+    let has_roles = reader.roles().iter().any(|role| role.revision != 0);
+    let has_peers = reader.members().len() != 1 || !reader.removed().is_empty();
+    reader.revision() == 1 && reader.lease_count() == 0 && !has_accounts && !has_roles && !has_peers
+}
+
+/// The periodic check.
+pub struct Checker {
     config: Arc<Config>,
     origin: Origin,
+    claim: Option<Claim>,
+    is_claim_stored: bool,
+    signals: Arc<Signals>,
     cluster_id: u64,
     shared: Arc<NodeShared>,
     transport: Transport,
@@ -78,11 +80,49 @@ struct Checker {
 }
 
 impl Checker {
+    /// Publishes the first report.
+    pub fn new(config: Arc<Config>, cluster_id: u64, shared: Arc<NodeShared>, transport: Transport, signals: Arc<Signals>) -> Checker {
+        let checker = Checker {
+            claim: Claim::read(&config.node.data_dir),
+            is_claim_stored: true,
+            signals,
+            origin: Origin::read(&config.node.data_dir),
+            // The credentials may have been deleted after the member joined.
+            client: (!config.cluster.join.is_empty()).then(|| join::client(&config).ok()).flatten(),
+            config,
+            cluster_id,
+            shared,
+            transport,
+            seen: Observations::default(),
+            denied_urls: BTreeSet::new(),
+            has_served: false,
+            has_api: false,
+            started: Instant::now(),
+        };
+        checker.publish(CheckState::Starting, None);
+        checker
+    }
+
+    /// If the configuration is suspect, completes the first check before any request can be served.
+    pub async fn start(mut self, committed_index: u64) {
+        if self.local().is_suspect() {
+            // After a timeout, a later check corrects the result.
+            let _ = timeout(REPLAY_TIMEOUT, self.shared.reader.wait_applied(committed_index)).await;
+            self.check().await;
+        }
+        super::spawn_while_running(&self.shared.clone(), self.run());
+    }
+
     async fn run(mut self) {
         self.has_api = true;
         loop {
             self.check().await;
-            sleep(if self.has_served { SERVING_INTERVAL } else { STARTING_INTERVAL }).await;
+            let is_calm = self.has_served && self.claim.is_none();
+            let interval = if is_calm { SERVING_INTERVAL } else { STARTING_INTERVAL };
+            if timeout(interval, self.signals.contacts.arrived.notified()).await.is_ok() {
+                // Limits the probes that requests can cause.
+                sleep(CONTACT_DELAY).await;
+            }
         }
     }
 
@@ -90,6 +130,7 @@ impl Checker {
         Local {
             config: &self.config,
             origin: &self.origin,
+            claim: self.claim.as_ref(),
             id: self.shared.id,
             cluster_id: self.cluster_id,
             members: self.shared.reader.members(),
@@ -106,6 +147,8 @@ impl Checker {
 
     async fn check(&mut self) {
         self.probe_peers().await;
+        self.learn_founding().await;
+        self.follow_claim().await;
         self.probe_own_departure().await;
         self.probe_endpoints().await;
         let (action, conflict) = self.local().conflict(&self.seen).unzip();
@@ -124,6 +167,48 @@ impl Checker {
         }
         self.publish(state, conflict);
         self.record_join().await;
+        let is_empty_start = self.origin.founding.is_some_and(|founding| !founding.is_restored);
+        if self.claim.is_some() && is_empty_start && self.shared.has_state().is_ok() && is_unused_cluster(&self.config, &self.shared.reader)
+        {
+            self.signals.start_again.notify_one();
+        }
+    }
+
+    /// A joining member learns from its peers how the cluster was created.
+    async fn learn_founding(&mut self) {
+        let own = self.seen.peers.values().filter(|remote| remote.cluster_id == self.cluster_id);
+        if let (None, Some(founding)) = (self.origin.founding, own.filter_map(|remote| remote.report.founding).next()) {
+            self.origin.founding = Some(founding);
+            self.write_origin().await;
+        }
+    }
+
+    async fn follow_claim(&mut self) {
+        let data_dir = self.config.node.data_dir.clone();
+        let local = self.local();
+        let claim = match &self.claim {
+            None => local.find_claim(&self.seen),
+            Some(claim) if local.has_absorbed(claim) || (self.is_claim_stored && Claim::read(&data_dir).is_none()) => {
+                // The responses that caused the claim are outdated.
+                self.seen.peers.retain(|_, remote| remote.cluster_id == self.cluster_id);
+                None
+            }
+            Some(claim) => Some(claim.clone()),
+        };
+        if claim == self.claim && (self.is_claim_stored || claim.is_none()) {
+            return;
+        }
+        self.claim.clone_from(&claim);
+        if claim.is_some() {
+            self.publish(CheckState::Blocked, self.local().claim_remedy(&self.seen));
+            self.announce(self.shared.cluster_check.conflict().as_deref().map(|text| (Action::Block, text)));
+        }
+        let store = move || claim.map_or_else(|| Claim::remove(&data_dir), |claim| claim.write(&data_dir));
+        if let Ok(stored) = tokio::task::spawn_blocking(store).await {
+            self.is_claim_stored = stored
+                .inspect_err(|error| tracing::warn!(%error, "cannot record the conflict"))
+                .is_ok();
+        }
     }
 
     fn publish(&self, state: CheckState, conflict: Option<String>) {
@@ -131,15 +216,17 @@ impl Checker {
             state,
             recovered_from: self.origin.recovered_from,
             is_unused: self.is_unused(),
+            founding: self.origin.founding,
+            listed_by: self.claim.as_ref().map(|claim| claim.cluster_id),
         };
         self.shared.cluster_check.publish(report, conflict);
     }
 
     fn announce(&self, conflict: Option<(Action, &str)>) {
         let data_dir = self.config.node.data_dir.display();
-        let peers = self.seen.peers.iter().map(|((_, url), remote)| (url, &remote.cluster_id));
-        let foreign = peers.filter(|(_, id)| **id != self.cluster_id).chain(&self.seen.foreign_endpoints);
-        let urls = foreign.map(|(url, _)| url.as_str()).collect::<Vec<_>>().join(",");
+        let peers = self.seen.remotes().filter(|(_, remote)| remote.cluster_id != self.cluster_id);
+        let foreign = (peers.map(|(url, _)| url)).chain(self.seen.foreign_endpoints.keys().map(String::as_str));
+        let urls = Vec::from_iter(BTreeSet::from_iter(foreign)).join(",");
         match conflict {
             None => tracing::info!("the cluster conflict is no longer detected"),
             Some((Action::Warn, text)) => tracing::warn!(%data_dir, urls, "{text}"),
@@ -152,7 +239,15 @@ impl Checker {
 
     async fn probe_peers(&mut self) {
         let targets = self.local().peer_urls();
-        let results = join_all(targets.iter().map(|(_, url)| probe::peer(&self.transport, self.cluster_id, url))).await;
+        let mut contacts = self.signals.contacts.recent();
+        // A probe of a probing member would keep both busy permanently.
+        contacts.retain(|_, addressed| *addressed != 0 && self.origin.founding.is_some());
+        let urls = targets.iter().map(|(_, url)| url).chain(contacts.keys());
+        let mut results = join_all(urls.map(|url| probe::peer(&self.transport, self.cluster_id, url))).await;
+        let contacts = contacts.into_iter().zip(results.split_off(targets.len()));
+        self.seen.contacts = contacts
+            .filter_map(|((url, addressed), remote)| Some((url, (addressed, remote?))))
+            .collect();
         // A restart of the other cluster, or a partition, must not unblock this member.
         let is_blocked = self.shared.cluster_check.report().state == CheckState::Blocked;
         let peers = &mut self.seen.peers;
@@ -234,9 +329,13 @@ impl Checker {
             return;
         }
         self.origin.join = Some(urls.clone());
+        self.write_origin().await;
+    }
+
+    async fn write_origin(&self) {
         let (origin, data_dir) = (self.origin.clone(), self.config.node.data_dir.clone());
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || origin.write(&data_dir)).await {
-            tracing::warn!(%error, "cannot record cluster.join in the data directory");
+            tracing::warn!(%error, "cannot record the origin of this member in the data directory");
         }
     }
 }

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::probe::Remote;
 use crate::config::{Config, InitialMember};
 use crate::datadir::initial_cluster_id;
-use crate::datadir::origin::Origin;
+use crate::datadir::origin::{Claim, Origin};
 use crate::runtime::CheckState;
 use crate::server::addresses::is_same_url;
+use crate::server::probe::Remote;
 use crate::state::command::MemberRecord;
 
-const REJOIN: &str = "stop this member, move its data directory away and start it with --join CLIENT_URL";
+pub(super) const REJOIN: &str = "stop this member, move its data directory away and start it with --join CLIENT_URL";
 
 /// The consequence of a conflict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,12 +29,23 @@ pub struct Observations {
     pub foreign_endpoints: BTreeMap<String, u64>,
     /// A URL of `cluster.join` leads to this cluster.
     pub has_own_endpoint: bool,
+    /// The members of other clusters that have sent requests, by peer URL, with the member that they addressed.
+    pub contacts: BTreeMap<String, (u64, Remote)>,
+}
+
+impl Observations {
+    /// Returns all responses by peer URL.
+    pub fn remotes(&self) -> impl Iterator<Item = (&str, &Remote)> {
+        let peers = self.peers.iter().map(|((_, url), remote)| (url.as_str(), remote));
+        peers.chain(self.contacts.iter().map(|(url, (_, remote))| (url.as_str(), remote)))
+    }
 }
 
 /// The local facts.
 pub struct Local<'a> {
     pub config: &'a Config,
     pub origin: &'a Origin,
+    pub claim: Option<&'a Claim>,
     pub id: u64,
     pub cluster_id: u64,
     pub members: Vec<MemberRecord>,
@@ -73,7 +84,7 @@ impl Local<'_> {
                         the data, remove --join (cluster.join)";
             return Some((Action::Exit, text.to_owned()));
         }
-        if let Some(text) = self.blocking_remedy(seen) {
+        if let Some(text) = self.claim_remedy(seen).or_else(|| self.blocking_remedy(seen)) {
             return Some((Action::Block, text));
         }
         let text = if self.has_changed_first_list() {
@@ -97,6 +108,22 @@ impl Local<'_> {
                 "cluster.members lists other members, but the data directory contains a single-member cluster. To keep this data, start the \
                  other members with empty data directories and --join instead of --member, or restart this member without --member. After a \
                  restore, repeat `metcd snapshot restore` on each member with the complete --member list"
+                    .to_owned(),
+            );
+        }
+        if self.is_standalone()
+            && self
+                .config
+                .cluster
+                .join_peers
+                .iter()
+                .any(|url| !is_same_url(url, &self.config.advertise.peer_url))
+        {
+            return Some(
+                "the configuration lists other members (cluster.join_peers or etcd's --initial-cluster), but the data directory contains a \
+                 single-member cluster. To keep this data, add the other members with empty data directories, or list only this member. \
+                 After a restore, repeat `metcd snapshot restore` on each member with the complete --member list. To join another cluster, \
+                 use an empty data directory"
                     .to_owned(),
             );
         }
@@ -125,7 +152,9 @@ impl Local<'_> {
 
     /// Returns whether the configuration suggests a blocking conflict.
     pub fn is_suspect(&self) -> bool {
-        !self.members.is_empty() && (self.lacks_listed_majority() || self.new_join_urls().next().is_some())
+        let expects_peers = self.is_standalone() && !self.config.cluster.join_peers.is_empty();
+        let has_new_urls = self.new_join_urls().next().is_some();
+        self.claim.is_some() || expects_peers || (!self.members.is_empty() && (self.lacks_listed_majority() || has_new_urls))
     }
 
     /// Returns the listed and the registered URLs of all peers.
@@ -177,13 +206,14 @@ impl Local<'_> {
         unknown > 0 && 2 * unknown >= self.config.cluster.members.len()
     }
 
-    /// The ID that empty members with this configuration would give their cluster.
+    /// The fingerprint of the cluster that empty members with this configuration would create.
     fn configured_cluster(&self) -> u64 {
         initial_cluster_id(&self.config.cluster.name, &self.config.cluster.members)
     }
 
     fn has_changed_first_list(&self) -> bool {
-        self.is_stuck && !self.config.cluster.joins() && self.configured_cluster() != self.cluster_id
+        let fingerprint = self.origin.founding.map_or(self.cluster_id, |founding| founding.fingerprint);
+        self.is_stuck && !self.config.cluster.joins() && self.configured_cluster() != fingerprint
     }
 
     /// Only a newly configured URL counts: the URL that this member joined through may have been reused since.
@@ -222,12 +252,19 @@ impl Local<'_> {
             if let Some(remote) = seen.peers.get(&(listed.id, listed.peer_url.clone()))
                 && remote.cluster_id != self.cluster_id
                 && remote.report.state == CheckState::Serving
-                && remote.members.iter().any(|member| is_same_url(&member.peer_url, own_url))
+                && let Some(record) = remote.members.iter().find(|member| is_same_url(&member.peer_url, own_url))
+                && (record.incarnation != 0 || !self.predates_empty_start_of(remote))
             {
                 *counts.entry(remote.cluster_id).or_default() += 1;
             }
         }
         counts.values().any(|count| 2 * count > self.config.cluster.members.len())
+    }
+
+    /// The other cluster was created later and without data, so it yields to this cluster (`claims.rs`).
+    fn predates_empty_start_of(&self, remote: &Remote) -> bool {
+        let own_ms = self.origin.founding.map_or(0, |own| own.created_ms);
+        self.members.len() > 1 && (remote.report.founding).is_some_and(|other| !other.is_restored && other.created_ms > own_ms)
     }
 
     /// This cluster was created from a part of the list, and another part has formed a second cluster.

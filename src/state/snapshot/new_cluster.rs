@@ -3,15 +3,18 @@
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
 
+use prost::Message as _;
+
 use super::view::Record;
 use crate::state::State;
 use crate::state::apply::Gathered;
 use crate::state::error::StateError;
 use crate::state::log::command::MemberRecord;
+use crate::state::log::level::decode_whole;
 use crate::state::mvcc::key::{split_index_key, split_row_key};
 use crate::state::mvcc::row::Version;
 use crate::state::tables::member::Members;
-use crate::state::tables::meta::ConfRecord;
+use crate::state::tables::meta::{ConfRecord, META_KEY, MetaRecord};
 use crate::state::tables::session::Sessions;
 use crate::store::{KvStore, Order, Table, WriteBatch};
 
@@ -57,6 +60,22 @@ impl State {
         self.commit(gathered, None)?;
         // The compaction invalidates the previous checkpoint of the counts.
         self.shared.counts.copy(&*self.store, &self.core.meta)
+    }
+}
+
+impl Record {
+    /// Replaces the cluster ID if this is the meta record.
+    ///
+    /// # Errors
+    /// Fails if the record cannot be decoded.
+    pub fn set_cluster_id(&mut self, cluster_id: u64) -> Result<(), StateError> {
+        if self.table == Table::Meta && self.key == META_KEY {
+            let mut meta: MetaRecord =
+                decode_whole(&self.value).ok_or_else(|| StateError::Corrupt("the meta record cannot be decoded".into()))?;
+            meta.cluster_id = cluster_id;
+            self.value = meta.encode_to_vec().into();
+        }
+        Ok(())
     }
 }
 

@@ -244,11 +244,8 @@ async fn second_cluster(store: Store) {
     let everything = async || [store.names("owner").await, store.names("full").await, store.names("parts").await];
     let (objects, newest) = (everything().await, original.0);
 
-    // The same configuration with an empty data directory has the same cluster ID.
-    for (name, owner) in [
-        ("metcd", "another cluster with the same configuration"),
-        ("other", "another cluster ("),
-    ] {
+    // The same configuration with an empty data directory creates another cluster.
+    for (name, owner) in [("metcd", "another cluster ("), ("other", "another cluster (")] {
         let node = cluster.node(1);
         node.kill();
         std::fs::remove_dir_all(&node.data_dir).unwrap();

@@ -179,7 +179,7 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
         }
         None => (None, setup),
     };
-    let mut cluster = Cluster::prepare(setup).await;
+    let mut cluster = Cluster::prepare(setup.alone()).await;
     let disk = SmallDisk::mount(&mut cluster, DISK_MEGABYTES);
     for node in &mut cluster.nodes {
         node.open_files = Some(format!("-n {MAX_DESCRIPTORS}"));

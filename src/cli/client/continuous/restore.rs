@@ -169,11 +169,6 @@ fn to_data_directory(source: &mut Source<'_>, config: &Config, drops_tokens: boo
     let _ = std::fs::remove_dir_all(&scratch);
     let (restored, point, hash) = restored?;
     report_effects(&restored, config, !drops_tokens);
-    if config.backup.url.as_ref() == Some(source.destination.url()) {
-        warn(
-            "note: this backup belongs to the old cluster. Set backup.url to a new prefix before the start, or the new cluster has no backup",
-        );
-    }
     let (dir, cluster) = (config.node.data_dir.display().to_string(), format!("{:016x}", restored.cluster_id));
     let (time, hash) = (format_time(point.time_ms), format!("{hash:032x}"));
     let (id, revision) = (restored.id, point.revision);

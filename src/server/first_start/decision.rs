@@ -1,0 +1,545 @@
+//! PURE: the only decision that creates a cluster. Its inputs are the directory, the configuration and the responses of the peers.
+//!
+//! *Invariants*
+//! - A cluster is created only by a majority of its initial members, which have the same settings and the same content.
+//! - An empty member creates no cluster while any known address has a cluster, a restored directory or an unidentified server.
+//! - A restored member creates no cluster while a cluster that lists its address can write.
+//! - A member never takes an ID that another data directory has used.
+//! - A silent peer causes a wait or no effect, so the result does not depend on the start order.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::agreement::{Step, Voter};
+use crate::config::{Config, InitialMember};
+use crate::datadir::initial_cluster_id;
+use crate::datadir::origin::Founding;
+use crate::datadir::unbound::{Unbound, Votes};
+use crate::server::addresses::is_same_url;
+use crate::server::level;
+use crate::server::probe::{Remote, Report, Response, can_write};
+use crate::state::command::MemberRecord;
+
+/// Time for which a member listens before it creates a cluster. A running cluster retries a missing member every 500 ms.
+const LISTEN_FOR: Duration = Duration::from_millis(600);
+/// Time after which a majority creates the cluster without the other initial members.
+const WAIT_FOR_ALL: Duration = Duration::from_secs(2);
+/// Time for a peer that has shown signs of life to open its port, or to apply its log.
+const WAIT_FOR_START: Duration = Duration::from_secs(5);
+
+/// The directory and the configuration.
+pub struct Own<'a> {
+    pub config: &'a Config,
+    /// The restored or the configured member ID.
+    pub id: Option<u64>,
+    pub incarnation: u64,
+    pub directory: &'a Unbound,
+}
+
+/// Everything that comes from outside.
+#[derive(Default)]
+pub struct Survey {
+    /// By peer URL: all of [`Own::expected_urls`], and the senders of recent requests.
+    pub peers: BTreeMap<String, Peer>,
+    /// Time since the peer port was opened.
+    pub elapsed: Duration,
+    pub random_id: u64,
+    pub now_ms: u64,
+}
+
+/// The latest facts about one peer URL.
+#[derive(Debug, Clone, Default)]
+pub struct Peer {
+    pub response: Response,
+    /// The value of [`Survey::elapsed`] since which the responses have been of this kind.
+    pub since: Duration,
+    /// The member that a recent request of this peer addressed. A probe addresses 0.
+    pub addressed: Option<u64>,
+}
+
+/// The next action of a member that belongs to no cluster.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Decision {
+    /// Write the first state of this cluster. `founding` is `None` if an initial member of an older release has created it.
+    Create {
+        cluster_id: u64,
+        founding: Option<Founding>,
+    },
+    Join(Join),
+    /// Register at these client URLs without an ID, as the successor of a lost member.
+    Replace(Vec<String>),
+    Wait(Wait),
+    /// Exit with this message.
+    Refuse(String),
+}
+
+/// A way into a running cluster.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Join {
+    /// Register at these client URLs.
+    Register(Vec<String>),
+    /// The cluster already lists this member, and no other directory has used the ID.
+    Listed { cluster_id: u64, id: u64, peer_urls: Vec<String> },
+}
+
+/// A wait for other responses.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Wait {
+    /// The cause and the remedy. `/readyz` shows it without credentials, so it contains no paths or URLs. `None` in a normal start.
+    pub reason: Option<String>,
+    /// Set while this member takes part in the agreement on a new cluster.
+    pub votes: Option<Votes>,
+}
+
+fn wait(reason: impl Into<Option<String>>) -> Decision {
+    Decision::Wait(Wait {
+        reason: reason.into(),
+        votes: None,
+    })
+}
+
+/// Decides among create, join, replace, wait and refuse.
+pub fn decide(own: &Own<'_>, survey: &Survey) -> Decision {
+    let cluster = &own.config.cluster;
+    if !own.is_restored() && !cluster.join.is_empty() {
+        return Decision::Join(Join::Register(cluster.join.clone()));
+    }
+    let clusters = Cluster::all(own, survey);
+    let decision = match own.is_restored() {
+        true => clusters.iter().find_map(|cluster| cluster.meet_restored(own, survey)),
+        false => choose(own, &clusters).map(|chosen| chosen.map_or_else(|decision| decision, |cluster| cluster.meet_empty(own, survey))),
+    };
+    decision.unwrap_or_else(|| match own.fingerprint() {
+        Some(fingerprint) => create(own, fingerprint, survey),
+        None => wait(objection(own, survey).unwrap_or_else(|| "no peer responds as a member: check cluster.join_peers".to_owned())),
+    })
+}
+
+impl Own<'_> {
+    fn is_restored(&self) -> bool {
+        self.directory.restored.is_some()
+    }
+
+    /// Returns the fingerprint of the cluster that this member would create.
+    pub fn fingerprint(&self) -> Option<u64> {
+        let cluster = &self.config.cluster;
+        match &self.directory.restored {
+            Some(restored) => Some(restored.fingerprint),
+            None => (!cluster.joins()).then(|| initial_cluster_id(&cluster.name, &cluster.members)),
+        }
+    }
+
+    fn initial_members(&self) -> &[InitialMember] {
+        match &self.directory.restored {
+            Some(restored) => &restored.members,
+            None if self.config.cluster.joins() => &[],
+            None => &self.config.cluster.members,
+        }
+    }
+
+    /// Returns the other initial members. After a restore, the configuration can give them a second address.
+    fn initial_peers(&self) -> impl Iterator<Item = &InitialMember> {
+        let is_initial = |id: u64| self.initial_members().iter().any(|member| member.id == id);
+        let configured = self.config.cluster.members.iter().filter(move |member| is_initial(member.id));
+        let all = self.initial_members().iter().chain(configured);
+        all.filter(|member| Some(member.id) != self.id && !self.has_url(&member.peer_url))
+    }
+
+    fn future_peers(&self) -> impl Iterator<Item = &String> {
+        let urls = self.config.cluster.future_peers.iter();
+        urls.filter(|url| !self.is_restored() && !self.has_url(url))
+    }
+
+    /// Returns the peer URLs in the directory and the configuration.
+    pub fn expected_urls(&self) -> Vec<String> {
+        let cluster = &self.config.cluster;
+        let listed = self.initial_peers().map(|member| &member.peer_url);
+        let joined = cluster.join_peers.iter().filter(|url| !self.is_restored() && !self.has_url(url));
+        let mut urls: Vec<String> = listed.chain(joined).chain(self.future_peers()).cloned().collect();
+        urls.sort();
+        urls.dedup();
+        urls
+    }
+
+    fn has_url(&self, url: &str) -> bool {
+        is_same_url(url, &self.config.advertise.peer_url)
+    }
+
+    fn can_use(&self, record: &MemberRecord) -> bool {
+        [0, self.incarnation].contains(&record.incarnation)
+    }
+
+    /// Describes the server at a URL without the URL.
+    fn name_of(&self, url: &str) -> String {
+        match self.initial_peers().find(|member| member.peer_url == url) {
+            Some(member) => format!("the address of member {}", member.id),
+            None => "the address of a peer".to_owned(),
+        }
+    }
+
+    /// Returns the response of this member to its peers.
+    pub fn report(&self, is_voting: bool) -> Report {
+        Report {
+            id: self.id,
+            fingerprint: self.fingerprint(),
+            is_restored: self.is_restored(),
+            level: level::advertised(&self.config.cluster),
+            expects: self.expected_urls(),
+            is_voting,
+            votes: self.fingerprint().map(|fingerprint| self.votes(fingerprint)).unwrap_or_default(),
+        }
+    }
+
+    /// Votes for other settings do not count.
+    fn votes(&self, fingerprint: u64) -> Votes {
+        let stored = self.directory.votes.filter(|votes| votes.fingerprint == fingerprint);
+        stored.unwrap_or(Votes {
+            fingerprint,
+            ..Votes::default()
+        })
+    }
+}
+
+/// An existing cluster that concerns this member.
+struct Cluster<'a> {
+    id: u64,
+    /// The member with the highest applied index. A lagging member can list a removed member, or lack an incarnation.
+    newest: (&'a str, &'a Peer, &'a Remote),
+    founding: Option<Founding>,
+    /// It was created from the settings or the backup of this member.
+    has_fingerprint: bool,
+    /// It has a member at the peer URL of this member, or sends requests here.
+    lists_own_address: bool,
+    can_write: bool,
+    addressed: Option<u64>,
+}
+
+impl<'a> Cluster<'a> {
+    fn all(own: &Own<'_>, survey: &'a Survey) -> Vec<Cluster<'a>> {
+        let mut by_id = BTreeMap::<u64, Vec<(&str, &Peer, &Remote)>>::new();
+        for (url, peer) in &survey.peers {
+            if let Response::Member(remote) = &peer.response {
+                by_id.entry(remote.cluster_id).or_default().push((url, peer, remote));
+            }
+        }
+        let expected = own.expected_urls();
+        let of = |(id, members): (u64, Vec<(&'a str, &'a Peer, &'a Remote)>)| {
+            let newest = *members.iter().max_by_key(|(_, _, remote)| remote.applied_index)?;
+            let founding = members.iter().find_map(|(_, _, remote)| remote.report.founding);
+            let addressed = members.iter().find_map(|(_, peer, _)| peer.addressed.filter(|id| *id != 0));
+            let lists_own_address = addressed.is_some() || newest.2.members.iter().any(|record| own.has_url(&record.peer_url));
+            let is_expected = members.iter().any(|(url, _, _)| expected.iter().any(|expected| expected == url));
+            (lists_own_address || is_expected).then(|| Cluster {
+                id,
+                newest,
+                founding,
+                has_fingerprint: own.fingerprint() == Some(founding.map_or(id, |founding| founding.fingerprint)),
+                lists_own_address,
+                can_write: can_write(id, members.iter().map(|(url, _, remote)| (*url, *remote))),
+                addressed,
+            })
+        };
+        by_id.into_iter().filter_map(of).collect()
+    }
+
+    fn table(&self) -> &'a Remote {
+        self.newest.2
+    }
+
+    /// Returns the record of this member, if it is an initial member of this cluster.
+    fn initial_record(&self, own: &Own<'_>) -> Option<&'a MemberRecord> {
+        let mut records = self.table().members.iter();
+        records.find(|record| self.has_fingerprint && Some(record.id) == own.id && !record.bound_by_url)
+    }
+
+    /// After a restart, the member table can lack an incarnation until the peer has applied its log.
+    fn when_current(&self, survey: &Survey, decision: Decision) -> Decision {
+        let (_, peer, remote) = self.newest;
+        match remote.is_current() || survey.elapsed.saturating_sub(peer.since) >= WAIT_FOR_START {
+            true => decision,
+            false => wait(None),
+        }
+    }
+
+    fn follow_creation(&self, survey: &Survey) -> Decision {
+        let (cluster_id, founding) = (self.id, self.founding);
+        self.when_current(survey, Decision::Create { cluster_id, founding })
+    }
+
+    /// Returns `None` for the remains of an old cluster, which a restore replaces.
+    fn meet_restored(&self, own: &Own<'_>, survey: &Survey) -> Option<Decision> {
+        if self.initial_record(own).is_some_and(|record| own.can_use(record)) {
+            return Some(self.follow_creation(survey));
+        }
+        (self.lists_own_address && self.can_write).then(|| {
+            wait(format!(
+                "the restored data directory does not belong to the cluster {:016x}, which is running and lists this address. To use the \
+                 restored data, stop that cluster and restore all members from one backup with one --member list. To use the running \
+                 cluster, start this member with an empty data directory and --join",
+                self.id
+            ))
+        })
+    }
+
+    fn meet_empty(&self, own: &Own<'_>, survey: &Survey) -> Decision {
+        let table = self.table();
+        if table.members.is_empty() {
+            return wait(format!(
+                "the responding members of cluster {:016x} are still joining it: start its other members",
+                self.id
+            ));
+        }
+        let initial = self.initial_record(own);
+        if initial.is_some_and(|record| own.can_use(record)) {
+            return self.follow_creation(survey);
+        }
+        // A successor has the URL of its predecessor until their swap.
+        let at_own_url = table.members.iter().filter(|record| own.has_url(&record.peer_url));
+        let record = at_own_url.max_by_key(|record| (record.incarnation == own.incarnation, record.incarnation == 0));
+        let removed = own.id.filter(|id| self.has_fingerprint && table.removed.contains(id));
+        match (record.or(initial), removed) {
+            (Some(record), _) if own.can_use(record) => self.take(own, record, survey),
+            (Some(MemberRecord { id, .. }), _) => self.succeed(
+                own,
+                format!(
+                    "knows member {id} with another data directory: a member that lost its data must not vote again. Run `metcd member \
+                     remove {id}`, then start this member with a new ID and --join"
+                ),
+            ),
+            (None, Some(id)) => self.succeed(
+                own,
+                format!("knows member {id} as removed: start this member with a new ID and --join"),
+            ),
+            (None, None) => self.meet_unlisted(own),
+        }
+    }
+
+    /// Joins as a listed member that no other directory has used.
+    fn take(&self, own: &Own<'_>, record: &MemberRecord, survey: &Survey) -> Decision {
+        let (config, id) = (own.config, record.id);
+        if config.id_is_given && own.id != Some(id) && !config.cluster.replace_lost_members {
+            return self.refuse(
+                own,
+                &format!(
+                    "lists this peer URL as member {id}, but this member has another ID: start it with --id {id} --join CLIENT_URL, or \
+                     with etcd's --initial-cluster-state=existing"
+                ),
+            );
+        }
+        let is_added = record.bound_by_url || record.incarnation != 0;
+        if own.initial_members().len() > 1 && !is_added && !self.founding.is_some_and(|founding| founding.is_restored) {
+            return self.refuse_other_settings(own);
+        }
+        if config.node.witness && is_added && config.cluster.join_peers.is_empty() {
+            // The cluster must check the role.
+            return self.register(own, |urls| Decision::Join(Join::Register(urls)));
+        }
+        let peers = self.table().members.iter().filter(|peer| peer.id != id);
+        let peer_urls = peers.map(|peer| peer.peer_url.clone()).collect();
+        let cluster_id = self.id;
+        self.when_current(survey, Decision::Join(Join::Listed { cluster_id, id, peer_urls }))
+    }
+
+    /// Replaces a member that has lost its data. `problem` is the message if that is not allowed.
+    fn succeed(&self, own: &Own<'_>, problem: String) -> Decision {
+        match own.config.cluster.replace_lost_members {
+            true => self.register(own, Decision::Replace),
+            false => self.refuse(own, &problem),
+        }
+    }
+
+    fn meet_unlisted(&self, own: &Own<'_>) -> Decision {
+        let cluster = self.id;
+        if let Some(id) = self.addressed {
+            // A reused IP address or an outdated DNS record can cause this for a short time.
+            return wait(format!(
+                "cluster {cluster:016x} expects its member {id} at this address, under another peer URL. To become that member, use that \
+                 URL (--advertise-peer-url) and --join. To create a cluster, choose another --listen-peer address"
+            ));
+        }
+        if !own.config.cluster.join_peers.is_empty() {
+            return wait(format!(
+                "cluster {cluster:016x} has no new member with this peer URL: run `metcd member add` or `etcdctl member add`"
+            ));
+        }
+        match own.future_peers().any(|url| url == self.newest.0) {
+            true => self.register(own, |urls| Decision::Join(Join::Register(urls))),
+            false => self.refuse_other_settings(own),
+        }
+    }
+
+    fn register(&self, own: &Own<'_>, decision: fn(Vec<String>) -> Decision) -> Decision {
+        let records = self.table().members.iter().filter(|record| !record.witness);
+        let urls = records.map(|record| record.client_url.clone());
+        let urls: Vec<String> = urls
+            .filter(|url| !url.is_empty() && *url != own.config.advertise.client_url)
+            .collect();
+        match urls.is_empty() {
+            true => wait(format!(
+                "cluster {:016x} has published no client URL yet: start its other members",
+                self.id
+            )),
+            false => decision(urls),
+        }
+    }
+
+    fn refuse_other_settings(&self, own: &Own<'_>) -> Decision {
+        let problem = match self.table().report.is_unused {
+            true => {
+                "was created with another cluster.name or cluster.members and has never had a leader. If those settings were wrong, stop its \
+                 members, delete their data directories, which contain no keys, and start all members again. Otherwise use the same \
+                 --member list here"
+            }
+            false => {
+                "is a different cluster: it was created with another cluster.name or cluster.members, or was restored or recovered. To add \
+                 this member, start it with --join CLIENT_URL instead of --member, and with a new ID if that cluster has used this ID. If it \
+                 is an initial member of that cluster, use the same settings or the same `metcd snapshot restore` as on its peers"
+            }
+        };
+        self.refuse(own, problem)
+    }
+
+    fn refuse(&self, own: &Own<'_>, problem: &str) -> Decision {
+        let (path, url) = (own.config.node.data_dir.display(), self.newest.0);
+        Decision::Refuse(format!("{path} is empty, and cluster {:016x} at {url} {problem}", self.id))
+    }
+}
+
+/// Selects the cluster of an empty member. An outdated address can lead to a second cluster.
+fn choose<'c, 'a>(own: &Own<'_>, clusters: &'c [Cluster<'a>]) -> Option<Result<&'c Cluster<'a>, Decision>> {
+    let rank = |cluster: &Cluster<'_>| (cluster.lists_own_address, cluster.can_write);
+    let best = clusters.iter().max_by_key(|cluster| rank(cluster))?;
+    let Some(rival) = clusters.iter().find(|cluster| cluster.id != best.id && rank(cluster) == rank(best)) else {
+        return Some(Ok(best));
+    };
+    let found = format!("the peers belong to the clusters {:016x} and {:016x}", rival.id, best.id);
+    Some(Err(match own.config.cluster.join_peers.is_empty() {
+        true => wait(format!("{found}: stop the members of one cluster, or select a cluster with --join")),
+        false => Decision::Refuse(format!("{found}: keep only the URLs of one cluster in cluster.join_peers")),
+    }))
+}
+
+/// Returns a reason to suspect that another cluster exists or is about to be created.
+fn objection(own: &Own<'_>, survey: &Survey) -> Option<String> {
+    let expected = own.expected_urls();
+    survey.peers.iter().find_map(|(url, peer)| {
+        let (place, is_expected) = (own.name_of(url), expected.contains(url));
+        let is_future = own.future_peers().any(|future| future == url);
+        match (&peer.response, peer.addressed) {
+            (Response::Silent | Response::Foreign(_), Some(id @ 1..)) if !own.is_restored() => Some(format!(
+                "a cluster expects its member {id} at this address, but does not respond to this member: check the network and tls.peer, \
+                 or use --join"
+            )),
+            (Response::Foreign(_), _) if is_expected => Some(format!(
+                "{place} has a server that can belong to another cluster: etcd, a member with other tls.peer settings, or another \
+                 program. Stop it, or correct the TLS settings or the --member list"
+            )),
+            (Response::Silent, _) if is_future => Some("the cluster is created after all of cluster.future_peers have started".to_owned()),
+            (Response::Starting(report), _) if !own.is_restored() => {
+                let expects_own = report.expects.iter().any(|url| own.has_url(url));
+                let creates_other = report.fingerprint.is_some() && report.fingerprint != own.fingerprint();
+                if report.is_restored && (is_expected || expects_own) {
+                    Some(format!(
+                        "{place} has a restored member, and this member is empty: run the same `metcd snapshot restore` with the same \
+                         --member list here, or start a majority of restored members"
+                    ))
+                } else if creates_other && (is_future || expects_own && own.initial_members().len() == 1) {
+                    Some(format!(
+                        "{place} has a member that is creating another cluster: use one --member list on all members, or --join on all \
+                         but one"
+                    ))
+                } else {
+                    None
+                }
+            }
+            (Response::Pending | Response::Silent | Response::Foreign(_) | Response::Starting(_) | Response::Member(_), _) => None,
+        }
+    })
+}
+
+/// No cluster concerns this member.
+fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
+    let Some(id) = own.id else {
+        return Decision::Refuse("an initial member needs an ID: specify --id".to_owned());
+    };
+    if let Some(reason) = objection(own, survey) {
+        return wait(reason);
+    }
+    let expected = own.expected_urls();
+    let is_unprobed = expected.iter().any(|url| !survey.peers.contains_key(url));
+    if is_unprobed || survey.peers.values().any(|peer| matches!(peer.response, Response::Pending)) {
+        return wait(None);
+    }
+    let report_of = |member: &InitialMember| match &survey.peers.get(&member.peer_url)?.response {
+        Response::Starting(report) => Some((member.id, report)),
+        Response::Pending | Response::Silent | Response::Foreign(_) | Response::Member(_) => None,
+    };
+    let (peers, others): (BTreeMap<u64, &Report>, BTreeMap<u64, &Report>) = (own.initial_peers().filter_map(report_of))
+        .partition(|(id, report)| report.fingerprint == Some(fingerprint) && report.id == Some(*id));
+    let total = own.initial_members().len();
+    if 2 * (peers.len() + 1) <= total {
+        return wait(missing_majority(own, &peers, &others));
+    }
+    // An older release probes its peers, and creates the cluster without listening first.
+    let is_opening = |peer: &Peer| peer.addressed.is_some() && matches!(peer.response, Response::Silent);
+    let patience = match peers.len() + 1 == total {
+        true => LISTEN_FOR,
+        false if survey.peers.values().any(is_opening) => WAIT_FOR_START,
+        false => WAIT_FOR_ALL,
+    };
+    if survey.elapsed < patience {
+        return wait(None);
+    }
+    let levels = peers.values().map(|report| report.level);
+    let founding = Founding {
+        fingerprint,
+        level: levels.fold(level::advertised(&own.config.cluster), u32::min),
+        created_ms: survey.now_ms,
+        is_restored: own.is_restored(),
+    };
+    if total == 1 {
+        // The restore of a single member has drawn the ID.
+        let cluster_id = if own.is_restored() { fingerprint } else { survey.random_id };
+        let founding = Some(founding);
+        return Decision::Create { cluster_id, founding };
+    }
+    let is_proposer = !peers.iter().any(|(peer, report)| *peer < id && report.is_voting);
+    let voter = Voter {
+        id,
+        votes: own.votes(fingerprint),
+        total,
+        offer: is_proposer.then_some((survey.random_id, founding)),
+    };
+    match voter.step(&peers.values().map(|report| report.votes).collect::<Vec<_>>()) {
+        Step::Chosen(chosen) => Decision::Create {
+            cluster_id: chosen.cluster_id,
+            founding: Some(chosen.founding),
+        },
+        Step::Vote(votes) => Decision::Wait(Wait {
+            reason: (!peers.values().any(|report| report.is_voting) && survey.elapsed > WAIT_FOR_START)
+                .then(|| "the other initial members are waiting: see their logs, and check that they reach this member".to_owned()),
+            votes: Some(votes),
+        }),
+    }
+}
+
+fn missing_majority(own: &Own<'_>, peers: &BTreeMap<u64, &Report>, others: &BTreeMap<u64, &Report>) -> String {
+    let ids = own.initial_members().iter().map(|member| member.id);
+    let missing: Vec<String> = (ids.filter(|id| Some(*id) != own.id && !peers.contains_key(id)))
+        .map(|id| id.to_string())
+        .collect();
+    let mut reason = format!(
+        "waiting for a majority of the initial members (--member), or for their existing cluster. Missing members: {}",
+        missing.join(", ")
+    );
+    if let Some(id) = others.keys().next() {
+        reason += &match own.is_restored() {
+            true => format!(". Member {id} has other data or another list: restore all members from one backup with one --member list"),
+            false => format!(". Member {id} has another ID, cluster.name or cluster.members: use the same --member list on all members"),
+        };
+    }
+    reason
+}
+
+#[cfg(test)]
+mod tests;

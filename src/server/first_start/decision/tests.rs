@@ -1,0 +1,373 @@
+//! Enumerates the inputs of [`decide`], and checks its invariants on each combination.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "each check selects a few kinds")]
+
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::config::{Flag, FlagValue, Sources};
+use crate::datadir::unbound::{Ballot, Proposal, RestoredState};
+use crate::runtime::{CheckReport, CheckState};
+
+const URLS: [&str; 3] = ["http://a:1", "http://b:1", "http://c:1"];
+/// A member that no setting names.
+const STRANGER: &str = "http://d:1";
+const INCARNATION: u64 = 55;
+const RANDOM_ID: u64 = 777;
+const CLUSTER: u64 = 0xc1;
+const BACKUP: u64 = 0xbac;
+
+/// The settings of member 1.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Setup {
+    Alone,
+    FuturePeers,
+    Listed,
+    Join,
+    JoinPeers,
+}
+
+/// The record of member 1 in a running cluster.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Record {
+    Missing,
+    Unused,
+    Added,
+    Used,
+    Removed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Kind {
+    Pending,
+    Silent,
+    Foreign,
+    /// It has the same settings and content, and has accepted a cluster ID.
+    Twin,
+    OtherList,
+    OtherBackup,
+    Joining,
+    Member {
+        has_fingerprint: bool,
+        record: Record,
+        is_led: bool,
+    },
+}
+
+fn kinds() -> Vec<Kind> {
+    use Kind::*;
+    let mut kinds = vec![Pending, Silent, Foreign, Twin, OtherList, OtherBackup, Joining];
+    for record in [Record::Missing, Record::Unused, Record::Added, Record::Used, Record::Removed] {
+        for (has_fingerprint, is_led) in [(false, false), (false, true), (true, false), (true, true)] {
+            kinds.push(Member {
+                has_fingerprint,
+                record,
+                is_led,
+            });
+        }
+    }
+    kinds
+}
+
+fn config(setup: Setup, replaces: bool) -> Config {
+    let list = |items: &[&str]| FlagValue::List(items.iter().map(|item| (*item).to_owned()).collect());
+    let text = |text: &str| FlagValue::Text(text.to_owned());
+    let mut settings = vec![
+        ("node.id", text("1")),
+        ("node.data_dir", text("/nonexistent")),
+        ("advertise.peer_url", text(URLS[0])),
+        ("cluster.replace_lost_members", text(&replaces.to_string())),
+    ];
+    settings.extend(match setup {
+        Setup::Alone => None,
+        Setup::FuturePeers => Some(("cluster.future_peers", list(&URLS[1..]))),
+        Setup::Listed => Some(("cluster.members", list(&["1=http://a:1", "2=http://b:1", "3=http://c:1"]))),
+        Setup::Join => Some(("cluster.join", list(&["http://b:2"]))),
+        Setup::JoinPeers => Some(("cluster.join_peers", list(&URLS[1..]))),
+    });
+    let flag = |(path, value): (&str, FlagValue)| Flag {
+        path: path.to_owned(),
+        value,
+        origin: path.to_owned(),
+    };
+    let flags = settings.into_iter().map(flag).collect();
+    crate::config::load(&Sources {
+        flags,
+        ..Sources::default()
+    })
+    .unwrap()
+    .config
+}
+
+fn proposal(own: &Own<'_>) -> Proposal {
+    Proposal {
+        ballot: Ballot { round: 1, member: 2 },
+        cluster_id: CLUSTER,
+        founding: Founding {
+            fingerprint: own.fingerprint().unwrap_or(1),
+            level: 4,
+            created_ms: 5,
+            is_restored: own.is_restored(),
+        },
+    }
+}
+
+fn response(kind: Kind, id: u64, own: &Own<'_>) -> Response {
+    let proposal = proposal(own);
+    let starting = |fingerprint, is_restored| {
+        Response::Starting(Report {
+            id: Some(id),
+            fingerprint,
+            is_restored,
+            level: 4,
+            expects: vec![URLS[0].to_owned()],
+            is_voting: true,
+            votes: Votes {
+                fingerprint: proposal.founding.fingerprint,
+                promised: proposal.ballot,
+                accepted: Some(proposal),
+            },
+        })
+    };
+    let (has_fingerprint, record, is_led) = match kind {
+        Kind::Pending => return Response::Pending,
+        Kind::Silent => return Response::Silent,
+        Kind::Foreign => return Response::Foreign("404".to_owned()),
+        Kind::Twin => return starting(own.fingerprint(), own.is_restored()),
+        Kind::OtherList => return starting(Some(2), false),
+        Kind::OtherBackup => return starting(Some(3), true),
+        Kind::Joining => return starting(None, false),
+        Kind::Member {
+            has_fingerprint,
+            record,
+            is_led,
+        } => (has_fingerprint, record, is_led),
+    };
+    let member = |id: u64, incarnation| MemberRecord {
+        id,
+        incarnation,
+        peer_url: URLS[id as usize - 1].to_owned(),
+        client_url: format!("http://client{id}:1"),
+        bound_by_url: id == 1 && record == Record::Added,
+        ..MemberRecord::default()
+    };
+    let first = match record {
+        Record::Missing | Record::Removed => None,
+        Record::Unused | Record::Added => Some(member(1, 0)),
+        Record::Used => Some(member(1, 99)),
+    };
+    let fingerprint = if has_fingerprint { proposal.founding.fingerprint } else { 4 };
+    Response::Member(Remote {
+        cluster_id: CLUSTER + u64::from(!has_fingerprint),
+        // A record is added, used and removed in this order.
+        applied_index: 1 + record as u64,
+        members: first.into_iter().chain([member(2, 2), member(3, 3)]).collect(),
+        removed: Vec::from_iter((record == Record::Removed).then_some(1)),
+        report: CheckReport {
+            state: CheckState::Serving,
+            founding: Some(Founding {
+                fingerprint,
+                ..proposal.founding
+            }),
+            ..CheckReport::default()
+        },
+        is_led: Some(is_led),
+        is_current: Some(true),
+        ..Remote::default()
+    })
+}
+
+fn survey(own: &Own<'_>, kinds: [Kind; 2], stranger: Option<Kind>, elapsed: Duration) -> Survey {
+    let peer = |kind, id, addressed| Peer {
+        response: response(kind, id, own),
+        since: Duration::ZERO,
+        addressed,
+    };
+    let expected = own.expected_urls().into_iter().zip(kinds).zip(2..);
+    let mut peers: BTreeMap<String, Peer> = expected.map(|((url, kind), id)| (url, peer(kind, id, None))).collect();
+    // Only the member of a cluster sends Raft messages.
+    let addressed = |kind| u64::from(matches!(kind, Kind::Member { .. } | Kind::Silent | Kind::Foreign));
+    peers.extend(stranger.map(|kind| (STRANGER.to_owned(), peer(kind, 4, Some(addressed(kind))))));
+    Survey {
+        peers,
+        elapsed,
+        random_id: RANDOM_ID,
+        now_ms: 9,
+    }
+}
+
+/// Checks the invariants. Returns the kind of the decision.
+fn check(own: &Own<'_>, setup: Setup, peers: [Kind; 2], stranger: Option<Kind>, elapsed: Duration) -> &'static str {
+    let survey = survey(own, peers, stranger, elapsed);
+    let decision = decide(own, &survey);
+    let case = || format!("{setup:?}, {:?}, {peers:?}, {stranger:?}, {elapsed:?}: {decision:?}", own.directory);
+    let peers = &peers[..own.expected_urls().len()];
+    let all = || peers.iter().chain(&stranger).copied();
+    let records = |cluster_id: u64| -> Vec<Record> {
+        let of_cluster = |kind| match kind {
+            Kind::Member {
+                has_fingerprint, record, ..
+            } if has_fingerprint == (cluster_id == CLUSTER) => Some(record),
+            _ => None,
+        };
+        all().filter_map(of_cluster).collect()
+    };
+    let is_free = |cluster_id| {
+        let newest = records(cluster_id).into_iter().max_by_key(|record| *record as u8);
+        matches!(newest, Some(Record::Unused | Record::Added))
+    };
+    let has_cluster = all().any(|kind| matches!(kind, Kind::Member { .. }));
+    let takes_part = || {
+        assert!(
+            elapsed >= LISTEN_FOR && !matches!(setup, Setup::Join | Setup::JoinPeers),
+            "{}",
+            case()
+        );
+        assert!(
+            !all().any(|kind| kind == Kind::Pending) && !peers.contains(&Kind::Foreign),
+            "{}",
+            case()
+        );
+        assert!(setup != Setup::Listed || peers.contains(&Kind::Twin), "no majority: {}", case());
+        if own.is_restored() {
+            let is_rival = |kind| matches!(kind, Kind::Member { is_led: true, .. });
+            assert!(!stranger.is_some_and(is_rival), "{}", case());
+            return;
+        }
+        assert!(!has_cluster && !all().any(|kind| kind == Kind::OtherBackup), "{}", case());
+        assert!(!matches!(stranger, Some(Kind::Silent | Kind::Foreign)), "{}", case());
+        assert!(setup == Setup::Listed || !all().any(|kind| kind == Kind::OtherList), "{}", case());
+        assert!(setup != Setup::FuturePeers || !peers.contains(&Kind::Silent), "{}", case());
+    };
+    match &decision {
+        Decision::Create { cluster_id: CLUSTER, .. } if is_free(CLUSTER) => "follow",
+        Decision::Create { cluster_id, .. } => {
+            takes_part();
+            let expected = match (setup, own.is_restored()) {
+                (Setup::Listed, _) => CLUSTER,
+                (_, true) => BACKUP,
+                (_, false) => RANDOM_ID,
+            };
+            assert_eq!(*cluster_id, expected, "{}", case());
+            "create"
+        }
+        Decision::Wait(Wait { votes: Some(_), .. }) => {
+            takes_part();
+            "vote"
+        }
+        Decision::Wait(Wait { reason, .. }) => {
+            let is_brief = elapsed < WAIT_FOR_START || all().any(|kind| kind == Kind::Pending);
+            assert!(reason.as_ref().map_or(is_brief, |reason| !reason.contains("http")), "{}", case());
+            "wait"
+        }
+        Decision::Join(Join::Listed { cluster_id, id, .. }) => {
+            assert!(!own.is_restored() && *id == 1 && is_free(*cluster_id), "{}", case());
+            "join as listed"
+        }
+        Decision::Join(Join::Register(_)) => {
+            let is_allowed = setup == Setup::Join || (setup == Setup::FuturePeers && has_cluster);
+            assert!(!own.is_restored() && is_allowed, "{}", case());
+            "register"
+        }
+        Decision::Replace(urls) => {
+            let is_lost = |kind| {
+                matches!(
+                    kind,
+                    Kind::Member {
+                        record: Record::Used | Record::Removed,
+                        ..
+                    }
+                )
+            };
+            assert!(!own.is_restored() && own.config.cluster.replace_lost_members, "{}", case());
+            assert!(all().any(is_lost) && !urls.is_empty(), "{}", case());
+            "replace"
+        }
+        Decision::Refuse(message) => {
+            // An exit without a response would depend on the start order.
+            assert!(has_cluster && !own.is_restored(), "{}", case());
+            assert!(
+                ["--join", "cluster.join_peers"].iter().any(|way| message.contains(way)),
+                "{}",
+                case()
+            );
+            "refuse"
+        }
+    }
+}
+
+#[test]
+fn every_combination_of_directory_settings_and_responses_keeps_the_invariants() {
+    let kinds = kinds();
+    let mut seen = BTreeSet::new();
+    for setup in [Setup::Alone, Setup::FuturePeers, Setup::Listed, Setup::Join, Setup::JoinPeers] {
+        for (is_restored, replaces) in [(false, false), (false, true), (true, true)] {
+            let config = config(setup, replaces);
+            if is_restored && config.cluster.joins() {
+                // A restore rejects these settings, and `cluster_check` handles them at the start.
+                continue;
+            }
+            let restored = is_restored.then(|| RestoredState {
+                fingerprint: BACKUP,
+                members: config.cluster.members.clone(),
+            });
+            let own = Own {
+                config: &config,
+                id: Some(1),
+                incarnation: INCARNATION,
+                directory: &Unbound { restored, votes: None },
+            };
+            let listed = if own.expected_urls().is_empty() { &kinds[..1] } else { &kinds[..] };
+            for (position, &second) in listed.iter().enumerate() {
+                for &third in &listed[position..] {
+                    // A stranger differs from a listed peer only in the cause of its probe, so one listed peer next to it is enough.
+                    let strangers = if second == third || second == Kind::Silent {
+                        &kinds[..]
+                    } else {
+                        &[]
+                    };
+                    for stranger in strangers.iter().copied().map(Some).chain([None]) {
+                        seen.insert(check(&own, setup, [second, third], stranger, WAIT_FOR_START));
+                    }
+                    seen.insert(check(&own, setup, [third, second], None, LISTEN_FOR / 2));
+                }
+            }
+        }
+    }
+    let expected = [
+        "create",
+        "follow",
+        "join as listed",
+        "refuse",
+        "register",
+        "replace",
+        "vote",
+        "wait",
+    ];
+    assert_eq!(Vec::from_iter(seen), expected);
+}
+
+#[test]
+fn unused_id_is_taken_only_from_a_current_member_table() {
+    let config = config(Setup::Listed, false);
+    let own = Own {
+        config: &config,
+        id: Some(1),
+        incarnation: INCARNATION,
+        directory: &Unbound::default(),
+    };
+    let replaying = Kind::Member {
+        has_fingerprint: true,
+        record: Record::Unused,
+        is_led: false,
+    };
+    let mut survey = survey(&own, [replaying, Kind::Silent], None, WAIT_FOR_ALL);
+    let Response::Member(remote) = &mut survey.peers.get_mut(URLS[1]).unwrap().response else {
+        unreachable!()
+    };
+    remote.is_current = Some(false);
+    assert_eq!(decide(&own, &survey), wait(None));
+    // The quorum can depend on this member.
+    survey.elapsed = WAIT_FOR_START;
+    assert!(matches!(decide(&own, &survey), Decision::Create { cluster_id: CLUSTER, .. }));
+}

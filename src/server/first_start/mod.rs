@@ -1,0 +1,252 @@
+//! The first start of an empty or restored directory. The member listens on its peer port and probes its peers until [`decide`] selects a
+//! cluster. `serve`, `witness`, `etcd`, the chart and the first start after each restore or recovery run this code.
+//!
+//! The directory stays unbound until then, so a member that is stopped or rejected can start again with other settings.
+
+mod agreement;
+mod decision;
+pub(super) mod join;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::clients::Clients;
+use super::contacts::Contacts;
+use super::peer_port::PeerPort;
+use super::probe::{self, Report, Response};
+use super::{ServerError, told};
+use crate::config::{Config, default_name};
+use crate::datadir::DataDir;
+use crate::datadir::origin::{Founding, Origin, is_restored_open};
+use crate::datadir::unbound::Unbound;
+use crate::front::Waiting;
+use crate::recovery;
+use crate::runtime::now_ms;
+use crate::transport::{FirstStartServer, FirstStartService, SenderIdentity, Transport};
+use decision::{Decision, Join, Own, Survey, decide};
+
+/// Interval between decisions, and between the probes of a peer that is also starting.
+const INTERVAL: Duration = Duration::from_millis(40);
+/// Interval between probes while this member waits for an operator or for a machine.
+const SLOW_INTERVAL: Duration = Duration::from_millis(200);
+/// A wait is logged after this time.
+const QUIET_FOR: Duration = Duration::from_secs(1);
+
+/// The identity of this member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settled {
+    pub id: u64,
+    pub cluster_id: u64,
+    /// The peers that the first start has found.
+    pub peer_urls: Vec<String>,
+}
+
+/// The state that the peer listener shares with the decisions.
+struct Listener {
+    contacts: Contacts,
+    report: Mutex<Report>,
+}
+
+impl FirstStartService for Listener {
+    fn request(&self, sender: &SenderIdentity<'_>, to: u64) {
+        self.contacts.note(sender, to);
+    }
+
+    fn report(&self) -> serde_json::Value {
+        serde_json::json!(*self.report.lock())
+    }
+}
+
+/// Returns the identity in the directory, or binds the directory to a cluster. Runs until it succeeds, fails or is dropped.
+pub async fn settle(config: &Config, data_dir: &mut DataDir, port: &PeerPort, clients: &Clients) -> Result<Settled, ServerError> {
+    let Some(directory) = data_dir.unbound()? else {
+        let bound = data_dir.node_id().zip(data_dir.identity().cluster_id);
+        let (id, cluster_id) =
+            bound.ok_or_else(|| ServerError::Refused("identity.toml has no member ID: use an empty --data-dir".into()))?;
+        let peer_urls = Vec::new();
+        return Ok(Settled { id, cluster_id, peer_urls });
+    };
+    let own = own(config, data_dir, &directory);
+    let probing_as = own.fingerprint().unwrap_or(0);
+    let transport = join::probing_transport(config, data_dir, probing_as, port.security.clone())?;
+    let listener = Arc::new(Listener {
+        contacts: Contacts::default(),
+        report: Mutex::new(own.report(false)),
+    });
+    // Dropping the sender closes the listener.
+    let (is_listening, closed) = oneshot::channel::<()>();
+    let serving = tokio::spawn(port.serve(FirstStartServer(listener.clone()), async { drop(closed.await) })?);
+    let mut start = FirstStart {
+        config,
+        data_dir,
+        directory,
+        clients,
+        listener,
+    };
+    let settled = start.run(&transport, probing_as).await;
+    drop(is_listening);
+    // A peer must not find an empty member on an open connection after the directory is bound.
+    let _ = timeout(QUIET_FOR, serving).await;
+    clients.set_waiting(None);
+    settled
+}
+
+fn own<'a>(config: &'a Config, data_dir: &DataDir, directory: &'a Unbound) -> Own<'a> {
+    Own {
+        config,
+        id: data_dir.node_id(),
+        incarnation: data_dir.identity().incarnation,
+        directory,
+    }
+}
+
+struct FirstStart<'a> {
+    config: &'a Config,
+    data_dir: &'a mut DataDir,
+    directory: Unbound,
+    clients: &'a Clients,
+    listener: Arc<Listener>,
+}
+
+impl FirstStart<'_> {
+    fn own(&self) -> Own<'_> {
+        own(self.config, self.data_dir, &self.directory)
+    }
+
+    async fn run(&mut self, transport: &Transport, probing_as: u64) -> Result<Settled, ServerError> {
+        let (begun, expected) = (Instant::now(), self.own().expected_urls());
+        let (mut survey, mut probes) = (Survey::default(), FuturesUnordered::new());
+        let (mut in_flight, mut logged) = (BTreeSet::new(), None);
+        let expects_users = self.config.auth.root_token_file.is_some() || self.config.cluster.join_token_file.is_some();
+        let has_users = self.directory.restored.is_some() && !is_restored_open(self.data_dir.path());
+        let public = (!expects_users && !has_users).then(|| Arc::new(self.config.clone()));
+        loop {
+            let contacts = self.listener.contacts.recent();
+            survey.peers.retain(|url, _| expected.contains(url) || contacts.contains_key(url));
+            for url in expected.iter().chain(contacts.keys()) {
+                let is_new = !survey.peers.contains_key(url);
+                let peer = survey.peers.entry(url.clone()).or_default();
+                peer.addressed = contacts.get(url).copied();
+                let is_voting = matches!(&peer.response, Response::Starting(report) if report.is_voting);
+                let delay = match (is_new, is_voting || logged.is_none()) {
+                    (true, _) => Duration::ZERO,
+                    (false, true) => INTERVAL,
+                    (false, false) => SLOW_INTERVAL,
+                };
+                if in_flight.insert(url.clone()) {
+                    let url = url.clone();
+                    probes.push(async move {
+                        sleep(delay).await;
+                        let response = probe::respond(transport, probing_as, &url).await;
+                        (url, response)
+                    });
+                }
+            }
+            (survey.elapsed, survey.random_id, survey.now_ms) = (begun.elapsed(), recovery::random_cluster_id(), now_ms());
+            let wait = match decide(&self.own(), &survey) {
+                Decision::Create { cluster_id, founding } => return self.create(cluster_id, founding),
+                Decision::Join(Join::Listed { cluster_id, id, peer_urls }) => {
+                    tracing::info!(
+                        id,
+                        cluster = format!("{cluster_id:016x}"),
+                        "joining the cluster that lists this peer URL"
+                    );
+                    return self.joined(Settled { id, cluster_id, peer_urls });
+                }
+                Decision::Join(Join::Register(urls)) => return self.register(&urls, self.data_dir.node_id()).await,
+                Decision::Replace(urls) => {
+                    tracing::warn!("the data directory is empty, and its cluster knows this member with other data; joining with a new ID");
+                    return self.register(&urls, None).await;
+                }
+                Decision::Refuse(message) => return Err(ServerError::Refused(message)),
+                Decision::Wait(wait) => wait,
+            };
+            if wait.votes.is_some() && wait.votes != self.directory.votes {
+                self.directory.votes = wait.votes;
+                self.data_dir.write_unbound(&self.directory)?;
+            }
+            *self.listener.report.lock() = self.own().report(wait.votes.is_some());
+            if survey.elapsed > QUIET_FOR && wait.reason != logged {
+                if let Some(reason) = &wait.reason {
+                    tracing::warn!(peers = describe(&survey), "this member has no cluster yet: {reason}");
+                }
+                logged.clone_from(&wait.reason);
+            }
+            self.clients.set_waiting(wait.reason.map(|reason| Waiting {
+                reason,
+                public: public.clone(),
+            }));
+            tokio::select! {
+                Some((url, response)) = probes.next() => {
+                    in_flight.remove(&url);
+                    if let Some(peer) = survey.peers.get_mut(&url) {
+                        if std::mem::discriminant(&response) != std::mem::discriminant(&peer.response) {
+                            peer.since = begun.elapsed();
+                        }
+                        peer.response = response;
+                    }
+                }
+                () = sleep(INTERVAL) => {}
+            }
+        }
+    }
+
+    fn create(&mut self, cluster_id: u64, founding: Option<Founding>) -> Result<Settled, ServerError> {
+        let id = self.data_dir.node_id().unwrap_or_default();
+        // The members of a cluster of an older release publish their levels later.
+        let level = founding.map_or(0, |founding| founding.level);
+        recovery::create(self.config, self.data_dir, cluster_id, level)?;
+        let path = self.data_dir.path();
+        if self.directory.restored.is_none() {
+            told(self.config, &self.config.name().unwrap_or_else(|| default_name(id))).write(path)?;
+        }
+        let join = Some(Vec::new());
+        let origin = match self.directory.restored {
+            Some(_) => Origin::read(path),
+            None => Origin { join, ..Origin::default() },
+        };
+        Origin { founding, ..origin }.write(path)?;
+        self.data_dir.bind(cluster_id, id)?;
+        tracing::info!(
+            cluster = format!("{cluster_id:016x}"),
+            "this member is an initial member of a new cluster"
+        );
+        let peer_urls = Vec::new();
+        Ok(Settled { id, cluster_id, peer_urls })
+    }
+
+    async fn register(&mut self, urls: &[String], id: Option<u64>) -> Result<Settled, ServerError> {
+        // The member no longer takes part in the creation of a cluster.
+        self.listener.report.lock().fingerprint = None;
+        self.clients.set_waiting(None);
+        let (id, cluster_id) = join::register(self.config, urls, id, self.data_dir.identity().incarnation).await?;
+        let peer_urls = self.own().expected_urls();
+        self.joined(Settled { id, cluster_id, peer_urls })
+    }
+
+    fn joined(&mut self, settled: Settled) -> Result<Settled, ServerError> {
+        let join = Some(self.config.cluster.join.clone());
+        Origin { join, ..Origin::default() }.write(self.data_dir.path())?;
+        self.data_dir.bind(settled.cluster_id, settled.id)?;
+        Ok(settled)
+    }
+}
+
+/// Lists the responses for the log.
+fn describe(survey: &Survey) -> String {
+    let peers = survey.peers.iter().map(|(url, peer)| match &peer.response {
+        Response::Pending | Response::Silent => format!("{url}: no response"),
+        Response::Foreign(detail) => format!("{url}: {detail}"),
+        Response::Starting(report) if report.is_restored => format!("{url}: restored"),
+        Response::Starting(_) => format!("{url}: empty"),
+        Response::Member(remote) => format!("{url}: cluster {:016x}", remote.cluster_id),
+    });
+    peers.collect::<Vec<_>>().join("; ")
+}

@@ -1,0 +1,148 @@
+//! Finds out which cluster responds at a URL.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::addresses::is_same_url;
+use crate::client::{Client, ClientError, Member};
+use crate::datadir::unbound::Votes;
+use crate::runtime::{CheckReport, CheckState};
+use crate::state::command::MemberRecord;
+use crate::transport::{FetchError, NO_CLUSTER, Transport};
+
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The result of a probe.
+#[derive(Debug, Clone, Default)]
+pub enum Response {
+    /// The first probe is in flight.
+    #[default]
+    Pending,
+    /// No server responds, or only a proxy without a backend.
+    Silent,
+    /// A server responds that cannot be identified. The text describes the response.
+    Foreign(String),
+    /// A member that belongs to no cluster yet.
+    Starting(Report),
+    Member(Remote),
+}
+
+/// The response of a member that belongs to no cluster yet.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    pub id: Option<u64>,
+    /// The cluster that it would create. `None` for a joining member.
+    pub fingerprint: Option<u64>,
+    pub is_restored: bool,
+    /// Its feature level.
+    pub level: u32,
+    /// The peer URLs in its configuration.
+    pub expects: Vec<String>,
+    /// It takes part in the agreement on a new cluster.
+    pub is_voting: bool,
+    pub votes: Votes,
+}
+
+/// The member of a cluster that responded at a peer URL.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub struct Remote {
+    #[serde(skip)]
+    pub cluster_id: u64,
+    #[serde(default)]
+    pub applied_index: u64,
+    pub members: Vec<MemberRecord>,
+    #[serde(default)]
+    pub removed: Vec<u64>,
+    /// Removed members whose votes are no longer needed.
+    #[serde(default)]
+    pub departed: Vec<u64>,
+    #[serde(rename = "check", default = "serving")]
+    pub report: CheckReport,
+    /// It has a leader. Missing before 0.3.0.
+    pub is_led: Option<bool>,
+    /// Its log has no unapplied entries from before its start. Missing before 0.3.0.
+    pub is_current: Option<bool>,
+}
+
+impl Remote {
+    /// Whether the member table is as new as this member can know.
+    pub fn is_current(&self) -> bool {
+        (self.is_current).unwrap_or(self.report.is_unused || self.report.state == CheckState::Serving)
+    }
+}
+
+/// Returns whether the responses, by peer URL, show that a cluster accepts writes. Older releases report no leader, so a majority counts.
+pub fn can_write<'a>(cluster_id: u64, responses: impl Iterator<Item = (&'a str, &'a Remote)>) -> bool {
+    let serving = responses.filter(|(_, remote)| remote.cluster_id == cluster_id && remote.report.state == CheckState::Serving);
+    let serving: Vec<(&str, &Remote)> = serving.collect();
+    let responds = |member: &&MemberRecord| serving.iter().any(|(url, _)| is_same_url(url, &member.peer_url));
+    let has_majority = |remote: &Remote| 2 * remote.members.iter().filter(responds).count() > remote.members.len();
+    serving
+        .iter()
+        .any(|(_, remote)| remote.is_led.unwrap_or_else(|| has_majority(remote)))
+}
+
+/// Probes a peer URL. Returns `None` if no member of any cluster responds.
+pub async fn peer(transport: &Transport, own_cluster: u64, url: &str) -> Option<Remote> {
+    member(transport, own_cluster, url).await.ok()
+}
+
+/// Probes a peer URL, and identifies any server.
+pub async fn respond(transport: &Transport, own_cluster: u64, url: &str) -> Response {
+    let error = match member(transport, own_cluster, url).await {
+        Ok(remote) => return Response::Member(remote),
+        Err(FetchError::Refused { code, .. }) if code == NO_CLUSTER => match transport.fetch_first_start(url, TIMEOUT).await {
+            Ok(report) => return Report::deserialize(report).map_or_else(|error| Response::Foreign(error.to_string()), Response::Starting),
+            // The member has just selected its cluster.
+            Err(_) => return Response::Pending,
+        },
+        Err(error) => error,
+    };
+    match error {
+        FetchError::Unreachable(_) | FetchError::Refused { status: 500.., .. } => Response::Silent,
+        FetchError::BadUrl(_) | FetchError::Untrusted(_) | FetchError::Refused { .. } => Response::Foreign(error.to_string()),
+    }
+}
+
+async fn member(transport: &Transport, own_cluster: u64, url: &str) -> Result<Remote, FetchError> {
+    let invalid = |detail: String| FetchError::Refused {
+        status: 200,
+        code: "invalid_answer".to_owned(),
+        detail,
+    };
+    let (cluster_id, table) = match transport.fetch_members(url, TIMEOUT).await {
+        Err(FetchError::Refused { code, detail, .. }) if code == "cluster_mismatch" => {
+            let other = other_cluster(&detail, own_cluster).ok_or_else(|| invalid(detail))?;
+            // A cluster has responded, so a failure must not look like silence.
+            let table = transport.fetch_members_of(other, url, TIMEOUT).await;
+            (other, table.map_err(|error| invalid(error.to_string()))?)
+        }
+        result => (own_cluster, result?),
+    };
+    let remote = Remote::deserialize(table).map_err(|error| invalid(error.to_string()))?;
+    Ok(Remote { cluster_id, ..remote })
+}
+
+/// Returns the report of release 0.1.0, which sends none and never blocks requests.
+fn serving() -> CheckReport {
+    CheckReport {
+        state: CheckState::Serving,
+        ..CheckReport::default()
+    }
+}
+
+/// All releases put both cluster IDs into the detail of `cluster_mismatch`.
+fn other_cluster(detail: &str, own_cluster: u64) -> Option<u64> {
+    let words = detail.split(|c: char| !c.is_ascii_hexdigit()).filter(|word| word.len() == 16);
+    let mut ids = words.filter_map(|word| u64::from_str_radix(word, 16).ok());
+    ids.rfind(|id| *id != own_cluster)
+}
+
+/// Returns the ID and the members of the cluster at a client URL, or `None` if that member has no state yet. Requires no quorum.
+pub async fn endpoint(client: &Client, url: &str) -> Result<Option<(u64, Vec<Member>)>, ClientError> {
+    let client = client.with_endpoints([url])?.with_serializable_reads(true).with_timeout(TIMEOUT);
+    let cluster = client.members().await?;
+    let id = u64::from_str_radix(&cluster.cluster_id, 16).ok().filter(|id| *id != 0);
+    Ok(id.map(|id| (id, cluster.members)))
+}

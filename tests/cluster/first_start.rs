@@ -1,0 +1,361 @@
+//! The first start of an empty or restored directory, in each start order: at most one cluster acknowledges writes.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::identity::{back_up, is_blocked, join, logs, metcd, restore, standalone, start_with, waits, wipe};
+use crate::membership::voters_are;
+use crate::program::{METCD, Running, program};
+
+const REPLACE: &str = "cluster.replace_lost_members=true";
+
+async fn cluster_id(cluster: &Cluster, id: u64) -> String {
+    cluster.status(id).await["cluster_id"].as_str().unwrap().to_owned()
+}
+
+async fn has_value(cluster: &Cluster, id: u64, value: &str) {
+    eventually(&format!("k={value} on member {id}"), SOON, async || {
+        (cluster.get(id, "k?timeout=1s").await == (200, value.to_owned())).then_some(())
+    })
+    .await;
+}
+
+/// Waits until every member has published its data directory and its client URL.
+async fn all_registered(cluster: &mut Cluster) {
+    for id in cluster.ids() {
+        eventually("all client URLs", SOON, async || {
+            let list = cluster.get_json(id, "/members?consistency=serializable").await?;
+            list["members"]
+                .as_array()?
+                .iter()
+                .all(|member| member["client_url"] != "")
+                .then_some(())
+        })
+        .await;
+    }
+}
+
+/// Member 1 starts alone, and members 2 and 3 join it.
+async fn grown(setup: Setup) -> Cluster {
+    let mut cluster = Cluster::prepare(setup).await;
+    standalone(&mut cluster, 1, "v").await;
+    for id in [2, 3] {
+        join(&mut cluster, id, 1);
+    }
+    for id in [2, 3] {
+        voters_are(&cluster, id, &[1, 2, 3]).await;
+    }
+    all_registered(&mut cluster).await;
+    cluster
+}
+
+async fn add_member(cluster: &mut Cluster, id: u64) -> Value {
+    let body = json!({"id": id, "peer_url": cluster.node(id).peer_url});
+    let (status, added) = cluster.call(Method::POST, 1, "/members", Some(body)).await;
+    assert_eq!(status, 201, "{added}");
+    added
+}
+
+#[tokio::test]
+async fn added_member_joins_without_the_flag_in_both_start_orders() {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    standalone(&mut cluster, 1, "v").await;
+    add_member(&mut cluster, 2).await;
+    start_with(&mut cluster, 2, &[]);
+    has_value(&cluster, 2, "v").await;
+
+    start_with(&mut cluster, 3, &[]);
+    cluster.ready(3).await;
+    let pid = cluster.node(3).pid();
+    add_member(&mut cluster, 3).await;
+    has_value(&cluster, 3, "v").await;
+    voters_are(&cluster, 1, &[1, 2, 3]).await;
+    assert!(cluster.node(3).is_running() && cluster.node(3).pid() == pid);
+}
+
+#[tokio::test]
+async fn response_to_an_addition_has_a_command_that_works_with_peer_tls_and_users() {
+    for is_secure in [false, true] {
+        let mut cluster = Cluster::prepare(Setup::of(1)).await;
+        let (dir, url) = (cluster.dir().to_owned(), cluster.url(1));
+        let token = format!("mct_1_{}", "5a".repeat(32));
+        if is_secure {
+            std::fs::write(dir.join("root token"), &token).unwrap();
+            std::fs::write(dir.join("peer's secret"), metcd(&["cert", "secret"]).lines().next().unwrap()).unwrap();
+            for (key, file) in [("auth.root_token_file", "root token"), ("tls.peer.secret_file", "peer's secret")] {
+                cluster.node(1).add_args(&["--set", &format!("{key}={}", dir.join(file).display())]);
+            }
+        }
+        cluster.node(1).start();
+        cluster.ready(1).await;
+        let new = cluster.joiner(Some(2));
+        let body = json!({"peer_url": new.peer_url, "client_url": new.url(), "name": "it's $HOME"});
+        let request = cluster.http.post(format!("{url}/members")).json(&body);
+        let request = if is_secure { request.bearer_auth(&token) } else { request };
+        let added: Value = request.send().await.unwrap().json().await.unwrap();
+        let command = added["command"].as_str().unwrap().replacen("metcd", &format!("exec {METCD}"), 1);
+        let _new = Running(
+            program("sh")
+                .args(["-c", &command])
+                .current_dir(&dir)
+                .stderr(std::fs::File::create(&cluster.node(2).log).unwrap())
+                .spawn()
+                .unwrap(),
+        );
+        eventually("the new member to be ready", SOON, async || {
+            (cluster.get(2, "readyz").await.0 == 200).then_some(())
+        })
+        .await;
+        assert_eq!(cluster.get(2, "missing").await.0, if is_secure { 401 } else { 404 }, "{command}");
+    }
+}
+
+#[tokio::test]
+async fn first_member_of_a_grown_cluster_is_replaced_in_both_start_orders() {
+    let mut cluster = grown(Setup::of(3).set(REPLACE)).await;
+    wipe(&mut cluster, 1);
+    cluster.node(1).start();
+    voters_are(&cluster, 2, &[2, 3, 4]).await;
+    has_value(&cluster, 1, "v").await;
+
+    for id in [2, 3] {
+        voters_are(&cluster, id, &[2, 3, 4]).await;
+    }
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    wipe(&mut cluster, 1);
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    for id in [2, 3] {
+        cluster.node(id).start();
+    }
+    has_value(&cluster, 1, "v").await;
+    voters_are(&cluster, 2, &[2, 3, 5]).await;
+}
+
+#[tokio::test]
+async fn new_cluster_with_keys_stops_until_the_operator_decides() {
+    let mut cluster = grown(Setup::of(3)).await;
+    let old = cluster_id(&cluster, 1).await;
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    wipe(&mut cluster, 1);
+    standalone(&mut cluster, 1, "new").await;
+    assert_ne!(cluster_id(&cluster, 1).await, old);
+    for id in [2, 3] {
+        cluster.node(id).start();
+    }
+    is_blocked(&mut cluster, 1, "lists the address of member 1").await;
+    has_value(&cluster, 2, "v").await;
+    let claim = cluster.node(1).data_dir.join("listed-by.toml");
+    eventually("the durable claim", SOON, async || claim.exists().then_some(())).await;
+
+    // Neither a restart nor the absence of the older cluster ends the conflict.
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    cluster.node(1).start();
+    assert_eq!(
+        eventually("a response", SOON, async || cluster.put(1, "k", "split").await.ok()).await,
+        503
+    );
+    is_blocked(&mut cluster, 1, "delete listed-by.toml").await;
+    std::fs::remove_file(claim).unwrap();
+    has_value(&cluster, 1, "new").await;
+}
+
+#[tokio::test]
+async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
+    let mut cluster = Cluster::start(Setup::of(3)).await;
+    all_registered(&mut cluster).await;
+    let old = cluster_id(&cluster, 3).await;
+    for id in [1, 2] {
+        wipe(&mut cluster, id);
+    }
+    cluster.node(1).start();
+    assert_eq!(cluster.node(1).ended(SOON).await.code(), Some(1));
+    logs(&mut cluster, 1, "knows member 1 with another data directory").await;
+
+    cluster.node(3).kill();
+    for id in [1, 2] {
+        cluster.node(id).start();
+    }
+    cluster.all_ready().await;
+    assert_ne!(cluster_id(&cluster, 1).await, old);
+    cluster.node(3).start();
+    for id in [1, 2] {
+        is_blocked(&mut cluster, id, &format!("the older cluster {old}")).await;
+    }
+    assert!(!cluster.node(3).log_text().contains("rejecting requests"));
+
+    // The operator gives up the old data.
+    wipe(&mut cluster, 3);
+    cluster.node(3).start();
+    cluster.all_ready().await;
+}
+
+#[tokio::test]
+async fn only_an_older_and_authenticated_cluster_stops_another_cluster() {
+    let mut cluster = Cluster::prepare(Setup::of(3).set("log.level=info,metcd::server=debug")).await;
+    let secret = cluster.dir().join("secret");
+    std::fs::write(&secret, metcd(&["cert", "secret"]).lines().next().unwrap()).unwrap();
+    cluster
+        .node(3)
+        .add_args(&["--set", &format!("tls.peer.secret_file={}", secret.display())]);
+    for id in [2, 1, 3] {
+        standalone(&mut cluster, id, "v").await;
+    }
+    // Cluster 1 is newer than cluster 2, and lacks the secret of cluster 3.
+    for id in [2, 3] {
+        add_member(&mut cluster, id).await;
+    }
+    logs(&mut cluster, 2, "cluster_mismatch").await;
+    logs(&mut cluster, 1, "peer is unreachable").await;
+    for id in [2, 3] {
+        assert!(cluster.put(id, "k", "w").await.unwrap().is_success());
+        assert!(!cluster.node(id).log_text().contains("rejecting requests"));
+    }
+}
+
+#[tokio::test]
+async fn empty_initial_member_that_starts_first_waits_and_is_replaced() {
+    let mut cluster = Cluster::start(Setup::of(3).set(REPLACE).engines("raft-engine", "sled")).await;
+    assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
+    all_registered(&mut cluster).await;
+    cluster.nodes.iter_mut().for_each(|node| node.kill());
+    wipe(&mut cluster, 2);
+    cluster.node(2).start();
+    waits(&mut cluster, 2, "Missing members: 1, 3").await;
+    assert!(metcd(&["status", "-o", "json", "--endpoints", &cluster.url(2)]).contains("Missing members"));
+    assert!(cluster.get(2, "metrics").await.1.contains("metcd_ready 0\n"));
+    for id in [1, 3] {
+        cluster.node(id).start();
+    }
+    voters_are(&cluster, 1, &[1, 3, 4]).await;
+    has_value(&cluster, 2, "v").await;
+}
+
+#[tokio::test]
+async fn two_of_three_initial_members_have_every_feature_and_the_third_follows() {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    for id in [2, 3] {
+        cluster.node(id).start();
+    }
+    cluster.all_ready().await;
+    let status = cluster.status(2).await;
+    assert_eq!(status["feature_level"], status["own_feature_level"]);
+    metcd(&["user", "add", "alice", "--endpoints", &cluster.url(2), "--timeout", "60s"]);
+    assert!(cluster.put(2, "k", "v").await.unwrap().is_success());
+    // The quorum depends on the late member.
+    cluster.node(3).kill();
+    cluster.node(1).start();
+    has_value(&cluster, 1, "v").await;
+    cluster.same_content(&[1, 2]).await;
+}
+
+#[tokio::test]
+async fn unidentified_server_at_a_listed_address_prevents_the_creation() {
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    let secret = cluster.dir().join("secret");
+    std::fs::write(&secret, metcd(&["cert", "secret"]).lines().next().unwrap()).unwrap();
+    cluster
+        .node(1)
+        .add_args(&["--set", &format!("tls.peer.secret_file={}", secret.display())]);
+    standalone(&mut cluster, 1, "v").await;
+    for id in [2, 3] {
+        cluster.node(id).start();
+    }
+    for id in [2, 3] {
+        waits(
+            &mut cluster,
+            id,
+            "the address of member 1 has a server that can belong to another cluster",
+        )
+        .await;
+    }
+    cluster.node(1).kill();
+    cluster.all_ready().await;
+}
+
+#[tokio::test]
+async fn member_with_future_peers_creates_a_cluster_only_if_all_are_empty() {
+    let mut cluster = Cluster::prepare(Setup::of(2)).await;
+    let future = format!("cluster.future_peers={}", cluster.node(2).peer_url);
+    cluster.node(1).add_args(&["--set", &future]);
+    start_with(&mut cluster, 1, &[]);
+    waits(&mut cluster, 1, "cluster.future_peers").await;
+    join(&mut cluster, 2, 1);
+    voters_are(&cluster, 2, &[1, 2]).await;
+
+    for id in [1, 2] {
+        wipe(&mut cluster, id);
+    }
+    cluster.node(2).drop_args("--join");
+    standalone(&mut cluster, 2, "v").await;
+    cluster.node(1).start();
+    has_value(&cluster, 1, "v").await;
+}
+
+#[tokio::test]
+async fn each_restore_of_one_backup_is_another_cluster_and_its_witness_has_no_values() {
+    const VALUE: &str = "only on data members";
+    let mut cluster = Cluster::prepare(Setup::of(3)).await;
+    standalone(&mut cluster, 1, VALUE).await;
+    let mut ids = vec![cluster_id(&cluster, 1).await];
+    let file = back_up(&mut cluster, "backup");
+    cluster.node(3).add_args(&["--set", "node.witness=true"]);
+    for is_witness_restored in [true, false] {
+        restore(&mut cluster, 1, &file, &[1, 2, 3]);
+        start_with(&mut cluster, 1, &[1, 2, 3]);
+        if is_witness_restored {
+            restore(&mut cluster, 3, &file, &[1, 2, 3]);
+            let snapshot = std::fs::read_dir(cluster.node(3).data_dir.join("snapshots"))
+                .unwrap()
+                .next()
+                .unwrap();
+            assert!(!String::from_utf8_lossy(&std::fs::read(snapshot.unwrap().path()).unwrap()).contains(VALUE));
+            cluster.node(3).start();
+        } else {
+            // Two empty members must not outvote the restored member.
+            for id in [2, 3] {
+                cluster.node(id).start();
+                waits(&mut cluster, id, "has a restored member").await;
+            }
+            wipe(&mut cluster, 2);
+        }
+        restore(&mut cluster, 2, &file, &[1, 2, 3]);
+        cluster.node(2).start();
+        cluster.all_ready().await;
+        ids.push(cluster_id(&cluster, 1).await);
+        cluster.node(1).kill();
+        has_value(&cluster, 2, VALUE).await;
+        (1..=3).for_each(|id| wipe(&mut cluster, id));
+    }
+    assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
+}
+
+#[tokio::test]
+async fn restored_member_yields_to_its_old_cluster_only_if_that_can_write() {
+    let mut cluster = Cluster::start(Setup::of(3)).await;
+    assert!(cluster.put(1, "k", "v").await.unwrap().is_success());
+    all_registered(&mut cluster).await;
+    let file = back_up(&mut cluster, "backup");
+    cluster.node(2).kill();
+    eventually("the quorum loss", SOON, async || {
+        cluster.status(3).await["leader"].is_null().then_some(())
+    })
+    .await;
+    restore(&mut cluster, 1, &file, &[]);
+    start_with(&mut cluster, 1, &[]);
+    logs(&mut cluster, 1, "cluster_mismatch").await;
+    has_value(&cluster, 1, "v").await;
+    cluster.node(2).start();
+    is_blocked(&mut cluster, 1, "lists the address of member 1").await;
+
+    for id in [2, 3] {
+        wipe(&mut cluster, id);
+    }
+    for id in [2, 3] {
+        join(&mut cluster, id, 1);
+    }
+    for id in 1..=3 {
+        has_value(&cluster, id, "v").await;
+    }
+}

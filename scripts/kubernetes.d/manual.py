@@ -445,7 +445,7 @@ class Manual(Operator):
         self.prepare_restore()
         if self.has("users"):
             # The format needs an administrator with a password, and omits tokens.
-            self.call("PATCH", "/v1/auth/users/root", {"password": "the password of root"})
+            self.call("PATCH", "/v1/auth/users/root?timeout=60s", {"password": "the password of root"})
         path, earliest = self.site.work / "backup.db", self.ledger.revision
         lines = self.call("POST", "/v3/maintenance/snapshot", {}).splitlines()
         path.write_bytes(b"".join(base64.b64decode(json.loads(line)["result"].get("blob", "")) for line in lines))

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 import oracles
-from control import run
+from api import run
 from machines import Machine, Site
 from oracles import Fault, Ledger, Writer, abort_of, encoded, error_of
 from plan import Plan
@@ -238,7 +238,7 @@ class Operator:
 
         def attempt() -> list[str] | None:
             for machine in self.endpoints():
-                if (response := machine.request(method, path, body)).status in accepted:
+                if (response := machine.request(method, path, body, self.options.deadline)).status in accepted:
                     return [response.text]
                 if method != "GET":
                     self.note(f"{method} {path} fails on {machine}: {response.status} {response.text}")
@@ -249,14 +249,15 @@ class Operator:
     # Waiting
 
     def wait(self, event: str, look: Callable[[], T | None], interval: float = 0.1) -> T:
-        deadline = time.monotonic() + self.options.deadline
+        begun = time.monotonic()
         while True:
             self.look_at_processes()
             if found := look():
                 return found
-            if time.monotonic() > deadline:
+            if (elapsed := time.monotonic() - begun) > self.options.deadline:
                 raise Fault(oracles.FAILED_PROCEDURE, f"waited {self.options.deadline:.0f} s for {event}")
-            time.sleep(interval)
+            # Frequent requests would make a slow machine slower.
+            time.sleep(max(interval, min(elapsed / 10, 1)))
 
     def is_ready(self, machine: Machine) -> bool:
         """Also checks that a ready member votes."""
@@ -272,8 +273,14 @@ class Operator:
 
     def wait_for_writes(self, *machines: Machine, count: int = 1) -> None:
         goals = {machine: self.writers[machine].acknowledged + count for machine in machines if not machine.is_witness}
-        for machine, goal in goals.items():
-            self.wait(f"a write on {machine}", lambda: self.writers[machine].acknowledged >= goal, 0.05)  # noqa: B023
+
+        def are_written() -> bool:
+            pending = [self.writers[machine] for machine, goal in goals.items() if self.writers[machine].acknowledged < goal]
+            for writer in pending:
+                writer.is_awaited.set()
+            return not pending
+
+        self.wait(f"writes on {list(goals)}", are_written)
 
     def watch(self, machine: Machine, has_running_peers: bool = True) -> Outcome:
         """Watches a member that may exit, join or stay unready. A single member that its cluster can reach must stop acknowledging writes."""

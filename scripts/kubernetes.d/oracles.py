@@ -24,7 +24,7 @@ NO_REMEDY = "a member exits without a remedy"
 ABORT = "a process aborts"
 FAILED_PROCEDURE = "a procedure of the manual fails"
 
-WRITE_PAUSE = 0.2
+WRITE_PAUSE = 0.5
 # A remedy is a clause that starts with an imperative.
 VERBS = "add|check|choose|correct|delete|disable|erase|join|keep|move|omit|rejoin|remove|repeat|replace|restart|restore|run|set|specify|start|stop|use"
 REMEDY = re.compile(rf"(?:[:.;,]|\bor|\band|\bthen) (?:{VERBS})\b", re.IGNORECASE)
@@ -139,6 +139,8 @@ class Writer:
     def __init__(self, machine: Machine, ledger: Ledger, report: Callable[[Fault], None], patience: float) -> None:
         self.machine, self.ledger, self.report, self.patience = machine, ledger, report, patience
         self.acknowledged, self.acknowledged_at = 0, 0.0
+        # Ends the pause before the next write.
+        self.is_awaited = threading.Event()
         # An empty member without peers in its configuration is a single member until its cluster has reached it.
         self.is_unaware = False
         # The time and the number of the writes that such a member has acknowledged.
@@ -169,7 +171,8 @@ class Writer:
             elif (failures := failures + 1) >= 3 and time.monotonic() - working_at > self.patience:
                 self.report(Fault(READY_WITHOUT_WRITES, f"{self.machine} returns {response.status} {response.text}"))
                 break
-            time.sleep(WRITE_PAUSE)
+            self.is_awaited.wait(WRITE_PAUSE)
+            self.is_awaited.clear()
         connection.http.close()
 
     def record(self, fault: Fault | None) -> None:

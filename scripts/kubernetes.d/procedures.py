@@ -9,6 +9,7 @@ import argparse
 import multiprocessing
 import os
 import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -18,7 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from control import run
+from api import run
 from manual import Manual
 from operator_steps import Options
 from oracles import Fault
@@ -108,6 +109,8 @@ def main() -> int:
     can_use_rocksdb = all(map(has_rocksdb, filter(None, [program, previous])))
     if not can_use_rocksdb and any(plan_of(seed).engine == "rocksdb" for seed in seeds):
         print("!!! NOT TESTED: procedures with RocksDB. A program lacks it, so these seeds use raft-engine and memory", file=sys.stderr)
+    # The first process of a namespace ignores a signal without a handler. Its exit ends all members.
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(1))
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     options = Options(program, previous, can_use_rocksdb, arguments.deadline)
     with multiprocessing.Pool(arguments.jobs, maxtasksperchild=1) as pool:

@@ -308,6 +308,8 @@ data:
         local identity
         identity=$(tr -d '\0 ' 2>/dev/null <"$data/identity.toml")
         cluster_id='' member_id=''
+        # The server treats such a directory as empty.
+        [[ ! -e $data/discarded ]] || return
         [[ ! $identity =~ node_id=([0-9]+) ]] || member_id=${BASH_REMATCH[1]}
         [[ $identity =~ cluster_id=\"([0-9a-f]{16})\" ]] && cluster_id=${BASH_REMATCH[1]}
     }
@@ -456,12 +458,8 @@ data:
         flags=() awaited=$others
         [[ -n $awaited ]] || return 0
         log "the cluster is created after the pods with the ordinals $awaited have started without data. If one of them is only a volume, scale up or delete it"
-        local headers silent=
-        for other in ${awaited//,/ }; do
-            headers=$(curl -fsS -m 2 --noproxy '*' -D - -o /dev/null "http://$SET_NAME-$other.$DOMAIN:3381/livez" 2>/dev/null) || silent+=" $SET_NAME-$other"
-            [[ ${headers,,} != *metcd-member:* ]] || { flags=(--join "$CLIENT_URL") && return 0; }
-        done
-        [[ -z $silent ]] || postpone "waiting for$silent"
+        for other in ${awaited//,/ }; do urls+=${urls:+,}${CLIENT_URL%%:*}://$SET_NAME-$other.$DOMAIN:3380; done
+        flags=(--set "cluster.future_peers=$urls")
     }
 
     # A socket on [::] also accepts IPv4, but a kernel without IPv6 cannot create it.
@@ -559,7 +557,7 @@ spec:
       labels:
         app: metcd
       annotations:
-        checksum/config: 3024798c687294f03f446e2a65d8f263d28f15a202bb56db2a13e6f1f143850d
+        checksum/config: 58f375940d7d2f5442d66e05794dd05a47720b69b930386a50f7dd505af8a73c
     spec:
       serviceAccountName: metcd
       terminationGracePeriodSeconds: 90

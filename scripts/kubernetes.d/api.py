@@ -169,6 +169,8 @@ class Api:
         """Returns the objects of an installation or upgrade, without applying them."""
         words = [word for value in values for word in ("--set", value)] + ["--is-upgrade"] * bool(self.release)
         words += ["--dry-run=server", "--disable-openapi-validation", "--take-ownership", "--kube-version=1.34.0"]
+        # Helm 3 does not discover the API groups in this mode.
+        words += ["--api-versions=security.openshift.io/v1"] * self.is_openshift
         cache = f"KUBECACHEDIR={self.kubeconfig}.cache"
         text = run("env", cache, "helm", "template", NAME, chart, f"--namespace={NAMESPACE}", f"--kubeconfig={self.kubeconfig}", *words)
         return [item for item in yaml.load_all(text, getattr(yaml, "CSafeLoader", yaml.SafeLoader)) if item]

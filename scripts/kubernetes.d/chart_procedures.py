@@ -139,8 +139,18 @@ class Operator(Cluster):
         self.recorded()
         self.uninstall(lost=1)
         assert self.recorded()
-        self.assert_no_new_cluster(self.install(1), "ordinals 1,2")
+        self.assert_no_new_cluster(self.install(1), "cluster.future_peers have started")
         self.scale(replicas)
+
+    def reinstall_with_fewer_volumes(self) -> None:
+        """The first pod waits for a claim without a pod, and creates the cluster after its deletion. All writes are lost."""
+        self.writer.stop()
+        self.uninstall(lost=self.replicas - 1)
+        last = f"data-{NAME}-{self.replicas - 1}"
+        self.assert_no_new_cluster(self.install(1), "cluster.future_peers have started")
+        self.control.delete_volume(last)
+        self.writer.acknowledged, self.verified = [], 0
+        self.resume()
 
     def reinstall_without_first_volume_and_claims(self) -> None:
         """Nothing reveals the old cluster until its other volumes return. They must not serve it next to the new cluster."""
@@ -149,11 +159,13 @@ class Operator(Cluster):
         self.uninstall(lost=1)
         del api.objects["configmaps", f"{NAME}-state"]
         claims = {key: api.objects.pop(key) for key in list(api.objects) if key[0] == "persistentvolumeclaims"}
-        self.install(1)
+        [first] = self.install(1)
         self.wait("a new cluster", self.is_healed)
+        # The server would discard a cluster without keys.
+        self.execute(first, "metcd --local --timeout 60s put new 1")
         api.objects |= claims
         self.scale(replicas)
-        first, *others = self.started()
+        others = self.started()[1:]
         self.wait_for_log(others, f"this volume belongs to cluster {old}")
         self.recorded()
         assert not any(pod.is_ready for pod in others)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import copy
 import json
+import re
 import shutil
 import sys
 import tempfile
@@ -115,6 +116,11 @@ def invalid_values(release: Release) -> None:
     release.install()
     for values, word in INVALID.items():
         release.rejects(word, values)
+    section, rejected = "", [*INVALID.values(), *(word for _, word, _ in FIXED)]
+    text = (CHART.parents[1] / "config/metcd.toml").read_text()
+    for header, comment, key in re.findall(r"(?m)^\[(.+)\]|((?:^#.*\n)+)^(\w+) =", text):
+        section = header or section
+        assert "Cannot be changed" not in comment or f"{section}.{key}" in rejected, f"an upgrade can change {section}.{key}"
 
 
 def upgrades(release: Release, chart: Path) -> None:
@@ -165,6 +171,7 @@ def changes_of_other_installations(release: Release) -> None:
     release.rejects("nameOverride", plain, "nameOverride=other")
     release.rejects("auth.users: role root of user alice", plain, "nameOverride=locks", ALICE)
     release.render(plain, "nameOverride=locks", "manualChanges={users}")
+    release.rejects("replicas=0", plain, "nameOverride=locks,replicas=0", ALICE, "auth.users[0].roles={root,monitor}")
     release.api.apply([])
     claim = {"storageClassName": "slow", "resources": {"requests": {"storage": "10Gi"}}}
     release.api.store({"kind": "PersistentVolumeClaim", "metadata": {"name": f"data-{NAME}-1"}, "spec": claim})
@@ -187,6 +194,8 @@ def pod_fields(release: Release) -> None:
         assert not spec["securityContext"].keys() & {"runAsUser", "runAsGroup", "fsGroup"} and spec["securityContext"]["runAsNonRoot"]
     assert pod_specs(release.render("detectOpenShift=false"))[0]["securityContext"]["runAsUser"] == 3379
     release.api.is_openshift = False
+    template = release.render("serviceAccountAnnotations.role=a")["statefulsets", NAME]["spec"]["template"]
+    assert template != release.api.release["statefulsets", NAME]["spec"]["template"], "the pods do not restart"
     [spec] = pod_specs(release.render("podSecurityContext.fsGroup=null"))
     assert "fsGroup" not in spec["securityContext"] and all(volume["secret"]["defaultMode"] & 4 for volume in spec["volumes"] if "secret" in volume)
     [spec] = pod_specs(release.render("extraVolumes[0].name=tmp,extraVolumeMounts[0].name=tmp,extraVolumeMounts[0].mountPath=/tmp"))

@@ -74,7 +74,7 @@ async fn pods_heal_after_random_acts() {
 
 #[tokio::test]
 async fn reinstallation_without_the_first_volume_gives_one_cluster() {
-    acts("--first reinstall-without-first-volume --count 0").await;
+    acts("--first reinstall-without-first-volume,reinstall-without-first-volume-and-claims --count 0").await;
 }
 
 #[tokio::test]

@@ -37,6 +37,8 @@ read_identity() {
     local identity
     identity=$(tr -d '\0 ' 2>/dev/null <"$data/identity.toml")
     cluster_id='' member_id=''
+    # The server treats such a directory as empty.
+    [[ ! -e $data/discarded ]] || return
     [[ ! $identity =~ node_id=([0-9]+) ]] || member_id=${BASH_REMATCH[1]}
     [[ $identity =~ cluster_id=\"([0-9a-f]{16})\" ]] && cluster_id=${BASH_REMATCH[1]}
 }

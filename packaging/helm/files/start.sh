@@ -119,12 +119,8 @@ choose_role() {
     flags=() awaited=$others
     [[ -n $awaited ]] || return 0
     log "the cluster is created after the pods with the ordinals $awaited have started without data. If one of them is only a volume, scale up or delete it"
-    local headers silent=
-    for other in ${awaited//,/ }; do
-        headers=$(curl -fsS -m 2 --noproxy '*' -D - -o /dev/null "http://$SET_NAME-$other.$DOMAIN:3381/livez" 2>/dev/null) || silent+=" $SET_NAME-$other"
-        [[ ${headers,,} != *metcd-member:* ]] || { flags=(--join "$CLIENT_URL") && return 0; }
-    done
-    [[ -z $silent ]] || postpone "waiting for$silent"
+    for other in ${awaited//,/ }; do urls+=${urls:+,}${CLIENT_URL%%:*}://$SET_NAME-$other.$DOMAIN:3380; done
+    flags=(--set "cluster.future_peers=$urls")
 }
 
 # A socket on [::] also accepts IPv4, but a kernel without IPv6 cannot create it.

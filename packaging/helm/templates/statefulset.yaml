@@ -37,7 +37,8 @@ spec:
       labels:
         app: {{ $name }}
       annotations:
-        checksum/config: {{ include (print .Template.BasePath "/config.yaml") . | sha256sum }}
+        {{- /* Webhooks for workload identity read the annotations of the ServiceAccount only when a pod is created. */}}
+        checksum/config: {{ print (include (print .Template.BasePath "/config.yaml") .) (toJson .Values.serviceAccountAnnotations) | sha256sum }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}

@@ -98,9 +98,13 @@ It reads only fields that the chart of release 0.2.0 wrote too, unless a check s
 {{- end }}
 
 {{- /* Release 0.2.0 did not write this annotation. */}}
-{{- if not (has "users" $manual) }}
+{{- $granted := dig "metadata" "annotations" "metcd/grants" "" $set }}
+{{- if and $granted (not (has "users" $manual)) }}
 {{- $grants := include "metcd.grants" . | fromJsonArray }}
-{{- range dig "metadata" "annotations" "metcd/grants" "[]" $set | fromJsonArray }}
+{{- if and (not (int .Values.replicas)) (ne $granted (toJson $grants)) }}
+{{- $problems = append $problems "auth.roles and auth.users cannot change with replicas=0" }}
+{{- end }}
+{{- range fromJsonArray $granted }}
 {{- if not (has . $grants) }}{{ $problems = append $problems (printf "%s is missing, but the chart revokes nothing" .) }}{{ end }}
 {{- end }}
 {{- end }}

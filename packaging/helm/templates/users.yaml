@@ -1,6 +1,6 @@
 {{- $auth := .Values.auth -}}
-{{- if or $auth.roles $auth.users }}
-{{- if not $auth.enabled }}{{ fail "auth.roles and auth.users require auth.enabled" }}{{ end }}
+{{- if and (or $auth.roles $auth.users) (not $auth.enabled) }}{{ fail "auth.roles and auth.users require auth.enabled" }}{{ end }}
+{{- if and (or $auth.roles $auth.users) (int .Values.replicas) }}
 {{- $settings := include "metcd.settings" . | fromJson -}}
 {{- $files := dict "METCD_CACERT" (get $settings "cluster.join_ca") "METCD_CLIENT_CERT" (get $settings "cluster.join_cert") "METCD_CLIENT_KEY" (get $settings "cluster.join_key") -}}
 {{- /* The Job mounts only the volumes and keys that contain these files. */ -}}

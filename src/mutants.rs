@@ -130,6 +130,12 @@ mod switch {
         NoAuthBarrierAtAppend,
         /// An elected witness does not transfer leadership.
         WitnessKeepsLeading,
+        /// Regression: a member counts as a copy of the data although it lags.
+        PromoteLagging,
+        /// Regression: during a membership change, a witness skips entries that the new voter lacks.
+        WitnessSkipsInChange,
+        /// Regression: a witness leads although no data member can catch up from its log.
+        WitnessBlocks,
     }
 
     thread_local! {

@@ -318,6 +318,7 @@ mod tests {
             match_index: 5,
             active: false,
             snapshot: false,
+            lags: false,
             reaches_leader: false,
             witness: false,
         };

@@ -15,6 +15,7 @@ mod announce;
 mod batching;
 pub(crate) mod fuzzing;
 mod io;
+mod lag;
 mod leader_crash;
 mod leaving;
 pub mod log;
@@ -26,6 +27,7 @@ mod status;
 mod unsynced;
 pub mod validate;
 mod witness;
+mod witness_leader;
 
 pub use io::{ConfChangeError, Effects, Input, LogImage, Options, Persist, StartError};
 pub use log_size::LogSize;
@@ -117,7 +119,9 @@ pub struct Consensus {
     announcements: announce::Announcements,
     leaving: leaving::Leaving,
     suspicion: Option<leader_crash::Suspicion>,
+    growth: lag::Growth,
     standby: witness::Standby,
+    candidacy: witness_leader::Candidacy,
     /// (sender, reason) of the rejections that were logged as warnings.
     refused: BTreeSet<(u64, Implausible)>,
     /// See [`has_lost_log`](Self::has_lost_log).
@@ -198,7 +202,9 @@ impl Consensus {
             announcements: announce::Announcements::default(),
             leaving: leaving::Leaving::default(),
             suspicion: None,
+            growth: lag::Growth::default(),
             standby: witness::Standby::default(),
+            candidacy: witness_leader::Candidacy::default(),
             refused: BTreeSet::new(),
             has_lost_log: false,
             log_size: image.size,
@@ -231,7 +237,7 @@ impl Consensus {
                 self.node.on_entries_fetched(fetch_request.context);
             }
             Input::SnapshotOffered(snapshot) => self.node.mut_store().offer_snapshot(snapshot),
-            // The witness has acknowledged the snapshot and started standby before this report.
+            // The report must not end the standby of a witness.
             Input::SnapshotSent { to, .. } if self.is_peer_on_standby(to) => {}
             Input::SnapshotSent { to, ok } => {
                 let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
@@ -308,6 +314,7 @@ impl Consensus {
         let before = self.matched_before_change();
         let conf_state = self.node.apply_conf_change(change)?;
         self.note_departures(before);
+        self.await_roles(&conf_state.learners);
         self.note_own_membership();
         // An older snapshot lacks the members that this change added, and Raft rejects a snapshot that does not contain the receiver.
         if !mutant!(OldOffer) {
@@ -392,7 +399,9 @@ impl Consensus {
         }
         self.announce_to_all();
         self.replicate_to_departing();
+        self.note_growth();
         self.tick_witnesses();
+        self.tick_candidacy();
         let settled = self.applied_index.min(self.returned_index);
         let max_bytes = if self.options.witness {
             MAX_WITNESS_CACHED_BYTES
@@ -439,6 +448,14 @@ impl Consensus {
         }
         self.note_departing(&message);
         self.note_witness(&message);
+        self.note_candidate(&message);
+        if self.declines_pre_vote(&message) {
+            return;
+        }
+        if message.get_msg_type() == MessageType::MsgReadIndex && !self.is_leader() {
+            // raft-rs would forward the request under the ID of its sender, which the next receiver rejects. The sender retries (rule 18).
+            return;
+        }
         if message.get_msg_type() == MessageType::MsgTimeoutNow && self.is_installing() {
             return;
         }

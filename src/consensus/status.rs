@@ -7,7 +7,7 @@ use super::Consensus;
 use super::witness::is_on_standby;
 use crate::wal::LogStart;
 
-/// A member this close to the commit index counts as caught up.
+/// A member that has applied all but this many committed entries can be ready.
 pub const CAUGHT_UP_ENTRIES: u64 = 1000;
 
 /// Raft role of this member.
@@ -35,6 +35,9 @@ pub struct PeerProgress {
     pub active: bool,
     /// A snapshot is being sent to the member.
     pub snapshot: bool,
+    /// The member lacks an entry that is older than an election timeout. The replica adds a limit in bytes. Used only on the leader.
+    #[serde(skip)]
+    pub lags: bool,
     /// The member can initiate requests to the leader, which a response does not prove. Used only on the leader.
     #[serde(skip)]
     pub reaches_leader: bool,
@@ -138,6 +141,7 @@ impl Consensus {
         if raft.state != StateRole::Leader {
             return Vec::new();
         }
+        let due = self.last_index_before(self.options.election_ticks);
         let mut peers: Vec<PeerProgress> = raft
             .prs()
             .iter()
@@ -151,6 +155,7 @@ impl Consensus {
                         self.is_recent(self.answered.get(&id))
                     },
                 snapshot: progress.state == ProgressState::Snapshot && !is_on_standby(progress),
+                lags: progress.matched < due,
                 witness: self.is_witness(id),
                 reaches_leader: id == raft.id || self.is_recent(self.heard.get(&id)),
             })

@@ -1,18 +1,19 @@
-//! Replication to a witness, and the leadership of a witness.
+//! Replication to a witness. See `witness_leader` for its elections.
 //!
 //! A witness is an ordinary Raft voter whose state has no keys. This module only delays messages and selects between entries and snapshots,
 //! so the safety of Raft does not depend on it.
 //!
 //! - A witness marks its responses. The leader therefore recognizes a joining witness before it sends the first snapshot.
-//! - While the data members form a quorum and keep up, the witness is on *standby* and gets only heartbeats.
-//! - Otherwise the leader sends a snapshot without keys, followed by all new entries. The snapshot skips only entries that were committed
-//!   without the witness.
-//! - A witness with the longest log wins the election. It accepts no proposals, sends its entries to the data members, and transfers
-//!   leadership to the first member that has all of them. It never sends a snapshot.
+//! - While the data members form a quorum and keep up, the witness is on *standby* and gets only heartbeats and snapshots without keys.
+//! - Otherwise the leader sends such a snapshot, followed by all new entries. The snapshot skips only entries that were committed without the
+//!   witness, so a quorum of data members has them.
+//! - A new voter was not part of that quorum. It is promoted only when it has the skipped entries (`replica::copies`), and the witness skips
+//!   no further entries until the change is complete.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use raft::eraftpb::{Message, MessageType};
+use protobuf::Message as _;
+use raft::eraftpb::{ConfChangeType, ConfChangeV2, EntryType, Message, MessageType};
 use raft::{Progress, ProgressState};
 
 use super::Consensus;
@@ -28,12 +29,14 @@ const REFRESH_TIMEOUTS: u64 = 60;
 /// The leader's replication plan for one witness.
 #[derive(Debug)]
 struct Plan {
-    /// Index that the witness must reach before standby.
+    /// Index that the witness must reach before standby, or with a snapshot during standby.
     goal: u64,
     /// A snapshot can replace the committed entries that the witness lacks.
     may_skip: bool,
     /// Tick of the last change of the goal.
     since_tick: u64,
+    /// Earliest tick of the next snapshot during standby.
+    retry_tick: u64,
 }
 
 /// The leader's state for all witnesses. It is valid for one term.
@@ -41,9 +44,9 @@ struct Plan {
 pub(super) struct Standby {
     term: u64,
     plans: BTreeMap<u64, Plan>,
-    /// Last index of the log at each recent tick, oldest first.
-    last_indexes: VecDeque<u64>,
-    /// Last tick at which the data members did not form a current quorum.
+    /// Highest index of a snapshot for a witness.
+    skipped_to: u64,
+    /// Last tick at which the data members did not form a current quorum, or a membership change was prepared.
     needed_at: u64,
 }
 
@@ -73,6 +76,15 @@ impl Consensus {
         }
     }
 
+    /// Withholds snapshots from new learners until their first response shows their role. raft-rs presumes that they are active.
+    pub(super) fn await_roles(&mut self, learners: &[u64]) {
+        for id in learners.iter().filter(|id| !self.answered.contains_key(id)) {
+            if let Some(progress) = self.node.raft.mut_prs().get_mut(*id) {
+                progress.recent_active = false;
+            }
+        }
+    }
+
     /// Called after Raft has processed a message. A witness that forwards a proposal needs the resulting entry.
     pub(super) fn follow_witness(&mut self, id: u64, kind: MessageType) {
         if !self.node.store().is_witness(id) || !self.prepare_standby() {
@@ -88,9 +100,28 @@ impl Consensus {
     pub(super) fn refresh_witnesses(&mut self) {
         if self.prepare_standby() {
             for id in self.witnesses() {
+                self.refresh(id);
+                self.advance_plan(id);
+            }
+        }
+    }
+
+    /// Ends standby for at least an election timeout, in preparation for a membership change.
+    pub fn wake_witnesses(&mut self) {
+        if self.prepare_standby() {
+            self.standby.needed_at = self.tick;
+            for id in self.witnesses() {
                 self.wake(id);
                 self.advance_plan(id);
             }
+        }
+    }
+
+    /// Returns the highest index that this leader has let a witness skip in its term.
+    pub fn skipped_by_witnesses(&self) -> u64 {
+        match self.standby.term == self.node.raft.term {
+            true => self.standby.skipped_to,
+            false => 0,
         }
     }
 
@@ -99,12 +130,6 @@ impl Consensus {
         let witnesses = self.witnesses();
         if witnesses.is_empty() || !self.prepare_standby() {
             return;
-        }
-        let last_index = self.node.raft.raft_log.last_index();
-        let last_indexes = &mut self.standby.last_indexes;
-        last_indexes.push_back(last_index);
-        if last_indexes.len() > (self.options.election_ticks / 4).max(2) {
-            last_indexes.pop_front();
         }
         let is_needed = self.is_witness_needed();
         if is_needed {
@@ -117,8 +142,10 @@ impl Consensus {
                 .plans
                 .get(&id)
                 .is_some_and(|plan| self.tick >= plan.since_tick + refresh_ticks);
-            if (is_needed || is_old) && self.is_peer_on_standby(id) {
+            if is_needed && self.is_peer_on_standby(id) {
                 self.wake(id);
+            } else if is_old && self.is_peer_on_standby(id) {
+                self.refresh(id);
             }
             self.advance_plan(id);
         }
@@ -153,7 +180,7 @@ impl Consensus {
     fn is_witness_needed(&self) -> bool {
         let raft = &self.node.raft;
         let conf = raft.prs().conf().to_conf_state();
-        let due = self.standby.last_indexes.front().copied().unwrap_or(0);
+        let due = self.last_index_before((self.options.election_ticks / 4).max(2) - 1);
         let is_current = |id: &&u64| {
             let is_active = **id == raft.id || self.is_recent(self.answered.get(id));
             is_active && !self.is_witness(**id) && raft.prs().get(**id).is_some_and(|progress| progress.matched >= due)
@@ -162,11 +189,44 @@ impl Consensus {
         !has_quorum || !conf.voters_outgoing.is_empty() || raft.has_pending_conf()
     }
 
+    /// Returns the data members that an unapplied or joint configuration change promotes.
+    fn entering_voters(&self) -> Vec<u64> {
+        let conf = self.node.raft.prs().conf().to_conf_state();
+        let mut ids = conf.voters;
+        ids.retain(|id| !conf.voters_outgoing.is_empty() && !conf.voters_outgoing.contains(id));
+        for entry in self.unapplied_entries() {
+            if entry.get_entry_type() == EntryType::EntryConfChangeV2
+                && let Ok(change) = ConfChangeV2::parse_from_bytes(&entry.data)
+            {
+                let promotions = change.changes.iter().filter(|single| single.change_type == ConfChangeType::AddNode);
+                ids.extend(promotions.map(|single| single.node_id));
+            }
+        }
+        ids.retain(|id| !self.is_witness(*id) && !mutant!(WitnessSkipsInChange) && !mutant!(PromoteLagging));
+        ids
+    }
+
+    /// Whether a snapshot at `index` must wait, because it would skip entries that a running new voter lacks. If the log of the leader
+    /// reaches back far enough, the witness gets those entries instead.
+    fn would_strand_voter(&self, index: u64) -> bool {
+        let lacks = |id: u64| self.node.raft.prs().get(id).is_some_and(|progress| progress.matched < index);
+        self.entering_voters().into_iter().any(|id| lacks(id) && !self.is_silent(id))
+    }
+
     fn new_plan(&self) -> Plan {
         Plan {
             goal: self.node.raft.raft_log.last_index(),
             may_skip: true,
             since_tick: self.tick,
+            retry_tick: 0,
+        }
+    }
+
+    /// Brings the witness to the commit index. A witness on standby stays on standby and gets no entries.
+    fn refresh(&mut self, id: u64) {
+        if let Some(plan) = self.standby.plans.get_mut(&id) {
+            plan.goal = plan.goal.max(self.node.raft.raft_log.committed);
+            (plan.since_tick, plan.retry_tick) = (self.tick, 0);
         }
     }
 
@@ -192,15 +252,21 @@ impl Consensus {
         let is_voter = self.node.raft.prs().conf().voters().contains(id);
         let is_active = self.is_recent(self.answered.get(&id));
         let first = self.new_plan();
+        let is_behind = |progress: &Progress| progress.state == ProgressState::Probe && progress.next_idx <= self.applied_index;
+        let can_skip = is_active && self.node.raft.prs().get(id).is_some_and(is_behind) && self.entering_voters().is_empty();
         let Some(progress) = self.node.raft.mut_prs().get_mut(id) else {
             return;
         };
         let plan = self.standby.plans.entry(id).or_insert(first);
         match progress.state {
+            _ if is_on_standby(progress) && is_active && progress.matched < plan.goal && self.tick >= plan.retry_tick => {
+                plan.retry_tick = self.tick + 2 * self.options.election_ticks as u64;
+                self.node.store().request_witness_snapshot(id);
+            }
             ProgressState::Snapshot => {}
             _ if is_calm && is_voter && progress.matched >= plan.goal => progress.become_snapshot(STANDBY),
             ProgressState::Replicate => plan.may_skip = false,
-            ProgressState::Probe if plan.may_skip && is_active && progress.next_idx <= self.applied_index => {
+            ProgressState::Probe if plan.may_skip && can_skip => {
                 plan.may_skip = false;
                 self.node.store().request_witness_snapshot(id);
             }
@@ -216,13 +282,16 @@ impl Consensus {
         let has_receiver = [&conf.voters, &conf.learners, &conf.voters_outgoing]
             .iter()
             .any(|ids| ids.contains(&to));
-        if !self.is_leader() || !self.is_bound() || !has_receiver {
+        if !self.prepare_standby() || !self.is_bound() || !has_receiver || self.would_strand_voter(position.index) {
             return None;
         }
-        let progress = self.node.raft.mut_prs().get_mut(to);
-        progress
-            .filter(|progress| progress.state != ProgressState::Snapshot)?
-            .become_snapshot(position.index);
+        let progress = self.node.raft.mut_prs().get_mut(to)?;
+        if progress.state != ProgressState::Snapshot {
+            progress.become_snapshot(position.index);
+        } else if !is_on_standby(progress) {
+            return None;
+        }
+        self.standby.skipped_to = self.standby.skipped_to.max(position.index);
         let mut message = Message {
             from: self.options.id,
             to,
@@ -241,26 +310,6 @@ impl Consensus {
 // ---- on the witness
 
 impl Consensus {
-    /// Whether this member is a witness and the leader. Its log must not grow, so that a data member can catch up.
-    pub fn is_leading_witness(&self) -> bool {
-        self.options.witness && self.is_leader()
-    }
-
-    /// Transfers leadership to the data member with the complete log that has responded last.
-    pub(super) fn transfer_from_witness(&mut self) {
-        let raft = &self.node.raft;
-        if !self.is_leading_witness() || raft.lead_transferee.is_some() || mutant!(WitnessKeepsLeading) {
-            return;
-        }
-        let is_successor = |&(&id, progress): &(&u64, &Progress)| {
-            !self.is_witness(id) && raft.prs().conf().voters().contains(id) && progress.matched == raft.raft_log.last_index()
-        };
-        let successors = raft.prs().iter().filter(is_successor);
-        if let Some((_, to)) = successors.map(|(&id, _)| (self.answered.get(&id).copied(), id)).max() {
-            self.node.transfer_leader(to);
-        }
-    }
-
     /// Marks the outgoing responses of a witness.
     pub(super) fn mark_responses(&mut self) {
         if self.options.witness {

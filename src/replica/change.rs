@@ -1,6 +1,6 @@
 //! Proposing and tracking a single membership change.
 
-use std::task::Poll;
+use std::task::{Poll, ready};
 
 use raft::eraftpb::ConfChangeV2;
 
@@ -11,11 +11,19 @@ use crate::state::command::MembershipChange;
 use crate::state::outcome::ConflictCode;
 use crate::state::{facts, level};
 
-/// A membership change that is proposed when no other change is pending, and completes when its index is applied locally. The caller must
-/// check the member table for the effect, because Raft can drop the change and the state can reject it.
+/// Election timeouts for which a change waits until the members have the data.
+const DATA_TIMEOUTS: u64 = 3;
+
+/// A membership change that is proposed when no other change is pending and enough copies of the data remain (`copies`). It completes when
+/// its index is applied locally. The caller must check the member table for the effect, because Raft can drop the change and the state can
+/// reject it.
 #[derive(Debug)]
 pub(super) struct PendingConfChange {
-    conf_change: ConfChangeV2,
+    change: MembershipChange,
+    /// The change does not wait until the members have the data.
+    pub(super) force: bool,
+    /// Last index of the log and time at the first check.
+    first_check: Option<(u64, u64)>,
     index: Option<u64>,
 }
 
@@ -27,17 +35,27 @@ impl<F> Replica<F> {
             change.feature_level = needed;
         }
         Ok(PendingConfChange {
-            conf_change: conf_change(&change),
+            change,
+            force: false,
+            first_check: None,
             index: None,
         })
     }
 
     pub(super) fn advance_change(&mut self, change: &mut PendingConfChange, deadline_ms: u64) -> Poll<Result<(), LeaderError>> {
         let is_over = self.now_ms >= deadline_ms;
+        if change.index.is_none() {
+            ready!(self.wait_for_copies(change, deadline_ms))?;
+        }
         let index = match change.index {
             Some(index) => index,
-            None => match self.core.propose_conf_change(&change.conf_change) {
-                Ok((index, _term)) => *change.index.insert(index),
+            None => match self.core.propose_conf_change(&conf_change(&change.change)) {
+                Ok((index, _term)) => {
+                    let MembershipChange { add, promote, remove, .. } = &change.change;
+                    let add: Vec<u64> = add.iter().map(|member| member.id).collect();
+                    tracing::info!(?add, ?promote, ?remove, "changing the membership");
+                    *change.index.insert(index)
+                }
                 Err(ConfChangeError::NotLeader) => return Poll::Ready(Err(LeaderError::NoLeader)),
                 Err(ConfChangeError::Busy) if !is_over => return Poll::Pending,
                 Err(ConfChangeError::Busy) => {
@@ -52,6 +70,20 @@ impl<F> Replica<F> {
             true => Poll::Ready(Ok(())),
             false if is_over => Poll::Ready(Err(LeaderError::Timeout)),
             false => Poll::Pending,
+        }
+    }
+
+    fn wait_for_copies(&mut self, pending: &mut PendingConfChange, deadline_ms: u64) -> Poll<Result<(), LeaderError>> {
+        let view = self.core.view();
+        // In these states, the consensus layer rejects the proposal.
+        if !self.leads() || view.transferring || view.conf_pending || view.joint || !view.applied_current_term {
+            return Poll::Ready(Ok(()));
+        }
+        let (last_index, since_ms) = *pending.first_check.get_or_insert((view.last_index, self.now_ms));
+        let until_ms = deadline_ms.min(since_ms + DATA_TIMEOUTS * self.election_timeout_ms());
+        match self.check_change(&pending.change, last_index, pending.force) {
+            Err(objection) if objection.is_temporary() && self.now_ms < until_ms => Poll::Pending,
+            checked => Poll::Ready(Ok(checked?)),
         }
     }
 

@@ -3,6 +3,8 @@
 
 /// Log growth that triggers a checkpoint. The size of the last snapshot is used if it is larger.
 const MIN_BYTES_BETWEEN: u64 = 128 << 20;
+/// The same for a witness. Its snapshot is tiny, and its disk is often small.
+const WITNESS_BYTES_BETWEEN: u64 = 32 << 20;
 /// Minimum interval between optional checkpoints, for example on a nearly full disk. Ten times the duration of the last checkpoint is used
 /// if it is longer.
 const MIN_INTERVAL_MS: u64 = 10_000;
@@ -35,6 +37,7 @@ pub(super) struct Since {
 #[derive(Debug)]
 pub(super) struct CheckpointSchedule {
     snapshot_entries: u64,
+    min_bytes_between: u64,
     /// See [`stagger`](Self::stagger).
     threshold_percent: u64,
     begun_ms: Option<u64>,
@@ -54,6 +57,7 @@ impl CheckpointSchedule {
     pub(super) fn new(snapshot_entries: u64, snapshot_bytes: u64) -> CheckpointSchedule {
         CheckpointSchedule {
             snapshot_entries,
+            min_bytes_between: MIN_BYTES_BETWEEN,
             threshold_percent: 100,
             begun_ms: None,
             ended_ms: None,
@@ -65,9 +69,15 @@ impl CheckpointSchedule {
         }
     }
 
+    /// Adapts the schedule to a witness.
+    pub(super) fn shorten_for_witness(&mut self) {
+        self.min_bytes_between = WITNESS_BYTES_BETWEEN;
+    }
+
     /// Resets the schedule after a snapshot installation. See [`CheckpointSchedule::new`] for `snapshot_bytes`.
     pub(super) fn installed(&mut self, snapshot_bytes: u64) {
         *self = CheckpointSchedule {
+            min_bytes_between: self.min_bytes_between,
             begun_ms: self.begun_ms,
             quiet_since: self.quiet_since,
             ..CheckpointSchedule::new(self.snapshot_entries, snapshot_bytes)
@@ -107,7 +117,7 @@ impl CheckpointSchedule {
             return false;
         }
         let is_much = self.has_reached(since.entries, self.snapshot_entries)
-            || self.has_reached(since.log_bytes, MIN_BYTES_BETWEEN.max(self.last_bytes));
+            || self.has_reached(since.log_bytes, self.min_bytes_between.max(self.last_bytes));
         // Only a checkpoint frees the disk space of the log and of data deleted from an in-memory store.
         let deleted = self.last_state_bytes.saturating_sub(since.state_bytes);
         let gain = deleted.saturating_add(since.log_bytes);
@@ -181,6 +191,15 @@ mod tests {
         assert!(schedule.is_due(since(100, 0, 0), false, now));
         assert!(schedule.is_due(since(1, 128 * MIB, 0), false, now));
         assert!(!schedule.is_due(since(0, 0, 0), true, now));
+    }
+
+    #[test]
+    fn witness_compacts_a_shorter_log() {
+        let mut schedule = CheckpointSchedule::new(100, 0);
+        schedule.shorten_for_witness();
+        schedule.installed(0);
+        assert!(!schedule.is_due(since(1, 31 * MIB, 0), false, 0));
+        assert!(schedule.is_due(since(1, 32 * MIB, 0), false, 0));
     }
 
     #[test]

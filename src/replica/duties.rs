@@ -6,7 +6,7 @@ use std::task::Poll;
 
 use super::change::PendingConfChange;
 use super::reconcile::{Reconciler, Step, sound_successor, successor_when_unreachable};
-use super::{Fatal, Job, Replica};
+use super::{Fatal, Job, LeaderError, Replica};
 use crate::consensus::proposals::{Gate, Proposal};
 use crate::consensus::{Input, Role, View};
 use crate::datadir;
@@ -34,6 +34,8 @@ pub(super) struct Duties {
     heartbeat: usize,
     /// The pending automatic membership change and its deadline.
     changing: Option<(PendingConfChange, u64)>,
+    /// Last logged error of an automatic membership change.
+    change_error: Option<LeaderError>,
     /// Time of the last check of the local member record. The first check runs as soon as a leader is known.
     published_ms: Option<u64>,
     /// Hash report that is proposed until it is applied.
@@ -73,7 +75,6 @@ impl<F> Replica<F> {
     pub(super) fn run_duties(&mut self) {
         let view = self.core.view();
         let leads = view.role == Role::Leader && view.applied_current_term && !self.core.is_leading_witness();
-        self.check_witness_leadership(&view);
         self.run_lease_clock(leads, &view);
         let is_slow = self.now_ms >= self.duties.checked_ms + SLOW_INTERVAL_MS;
         if is_slow {
@@ -126,15 +127,11 @@ impl<F> Replica<F> {
 
 impl<F> Replica<F> {
     fn reconcile_members(&mut self, view: &View) {
-        if let Some((mut change, deadline_ms)) = self.duties.changing.take() {
-            match self.advance_change(&mut change, deadline_ms) {
-                Poll::Pending => {
-                    self.duties.changing = Some((change, deadline_ms));
-                    return;
-                }
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(error)) => tracing::warn!(%error, "membership change failed, retrying"),
-            }
+        if let Some((change, deadline_ms)) = self.duties.changing.take() {
+            self.follow_change(change, deadline_ms);
+        }
+        if self.duties.changing.is_some() {
+            return;
         }
         let (progress, members) = (self.progress(), self.reader.members());
         match self.duties.reconciler.next_step(self.options.id, view, &progress, &members) {
@@ -146,15 +143,25 @@ impl<F> Replica<F> {
     }
 
     fn change_members(&mut self, change: MembershipChange) {
-        tracing::info!(promote = ?change.promote, remove = ?change.remove, "changing the membership");
-        let deadline_ms = self.now_ms + CHANGE_WITHIN_MS;
         match self.begin_change(change) {
-            Ok(mut change) => {
-                if self.advance_change(&mut change, deadline_ms).is_pending() {
-                    self.duties.changing = Some((change, deadline_ms));
-                }
-            }
-            Err(error) => tracing::warn!(%error, "membership change failed, retrying"),
+            Ok(change) => self.follow_change(change, self.now_ms + CHANGE_WITHIN_MS),
+            Err(error) => self.report_change_error(error),
+        }
+    }
+
+    fn follow_change(&mut self, mut change: PendingConfChange, deadline_ms: u64) {
+        match self.advance_change(&mut change, deadline_ms) {
+            Poll::Pending => self.duties.changing = Some((change, deadline_ms)),
+            Poll::Ready(Ok(())) => self.duties.change_error = None,
+            Poll::Ready(Err(error)) => self.report_change_error(error),
+        }
+    }
+
+    /// Logs an error once, because it can recur until an operator acts.
+    fn report_change_error(&mut self, error: LeaderError) {
+        if self.duties.change_error.as_ref() != Some(&error) {
+            tracing::warn!(%error, "membership change failed, retrying");
+            self.duties.change_error = Some(error);
         }
     }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::task::{Poll, ready};
 
 use super::change::{PendingConfChange, conflict};
+use super::copies::Objection;
 use super::reconcile::{Unfit, check_fitness, sound_successor};
 use super::transfer::{ANSWERS_WITHIN_MS, Transfer};
 use super::{LeaderError, LeaderReply, LeaderRequest, NewMember, Replica};
@@ -34,6 +35,7 @@ pub(super) struct Tasks {
     /// Lock that serializes replacements, with the ticket of its holder. It is held from validation until the new member is added. If the
     /// new member already existed, it is also held from the check of the voters until the removal completes.
     changing_voters: Option<u64>,
+    obstacle: Option<lost::Obstacle>,
 }
 
 impl Tasks {
@@ -191,6 +193,7 @@ impl<F> Replica<F> {
         loop {
             if addition.change.is_none() {
                 let (id, existed) = self.id_for(&addition.member)?;
+                self.check_role_of(addition, id)?;
                 if existed {
                     return Poll::Ready(Ok(LeaderReply::Member { id, existed }));
                 }
@@ -218,6 +221,18 @@ impl<F> Replica<F> {
                     )));
                 }
             }
+        }
+    }
+
+    /// Rejects a witness that would never be promoted. The record can exist already, because an operator has registered the member.
+    fn check_role_of(&self, addition: &Addition, id: u64) -> Result<(), Objection> {
+        if !addition.member.witness || self.core.view().voters.contains(&id) {
+            return Ok(());
+        }
+        match self.reader.member(id) {
+            Some(record) if record.wanted_role == MemberRole::Voter as i32 => self.check_new_witness(id, record.replaces),
+            None if addition.member.voter => self.check_new_witness(id, addition.replaces),
+            Some(_) | None => Ok(()),
         }
     }
 
@@ -330,12 +345,11 @@ impl<F> Replica<F> {
         if !self.leads() {
             return Poll::Ready(Err(LeaderError::NoLeader));
         }
-        let Err(unfit) = check_fitness(&self.core.view(), &self.progress(), id) else {
+        let Err(unfit) = check_fitness(&self.progress(), id) else {
             return Poll::Ready(Ok(()));
         };
         let timeout_ms = match unfit {
-            Unfit::Behind => 0,
-            Unfit::Silent => ANSWERS_WITHIN_MS,
+            Unfit::Behind | Unfit::Silent => ANSWERS_WITHIN_MS,
             Unfit::CutOff => HEARD_WITHIN_MS,
         };
         if self.now_ms < deadline_ms.min(since_ms + timeout_ms) {
@@ -350,9 +364,7 @@ impl<F> Replica<F> {
                  is open",
                 address(id)
             ),
-            Unfit::Behind => {
-                format!("member {id} is not caught up with the log yet. Retry later (`GET /members` shows its match_index)")
-            }
+            Unfit::Behind => Objection::Behind(id).to_string(),
             Unfit::CutOff => format!(
                 "member {id} cannot reach the leader, member {own_id}, at {}. Open that port, or start member {own_id} with a \
                  reachable address in --listen-peer (or --advertise-peer-url behind port forwarding)",
@@ -382,7 +394,7 @@ impl<F> Replica<F> {
         let id = removal.id;
         if removal.how.is_none() {
             let rest = ready!(self.check_remaining_quorum(removal, deadline_ms))?;
-            removal.how = Some(self.begin_step(id, &rest)?);
+            removal.how = Some(self.begin_step(id, &rest, removal.force)?);
         }
         match &mut removal.how {
             None => Poll::Pending,
@@ -403,13 +415,15 @@ impl<F> Replica<F> {
         }
     }
 
-    fn begin_step(&self, id: u64, rest: &[u64]) -> Result<RemovalStep, LeaderError> {
+    fn begin_step(&self, id: u64, rest: &[u64], force: bool) -> Result<RemovalStep, LeaderError> {
         if id != self.options.id {
             let change = MembershipChange {
                 remove: vec![id],
                 ..Default::default()
             };
-            return Ok(RemovalStep::Removed(self.begin_change(change)?));
+            let mut change = self.begin_change(change)?;
+            change.force = force;
+            return Ok(RemovalStep::Removed(change));
         }
         let successor = sound_successor(id, &self.core.view(), &self.core.progress(), |peer| rest.contains(&peer));
         let Some(successor) = successor else {
@@ -588,6 +602,10 @@ impl<F> Replica<F> {
         if self.reader.is_removed(remove) && self.core.view().voters.contains(&id) {
             return Poll::Ready(Ok(LeaderReply::Member { id, existed: false }));
         }
+        // The role of a member that an operator has registered is known only after its first response.
+        if self.is_witness(id) && self.reader.member(remove).is_some() {
+            self.check_new_witness(id, remove)?;
+        }
         if self.now_ms + UNDERWAY_MARGIN_MS >= deadline_ms {
             return Poll::Ready(Ok(LeaderReply::Underway { id }));
         }
@@ -632,7 +650,7 @@ impl<F> Replica<F> {
         }
         // A member that was added as a permanent learner needs an explicit promotion. The reconciler promotes other learners.
         let is_content = |member: &MemberRecord| member.id == id && member.wanted_role == MemberRole::Learner as i32;
-        if self.reader.members().iter().any(is_content) && check_fitness(&view, &self.progress(), id).is_ok() {
+        if self.reader.members().iter().any(is_content) && check_fitness(&self.progress(), id).is_ok() {
             return self.begin_promotion(id).map(|promotion| Some(Pair::Promotion(promotion)));
         }
         Ok(None)

@@ -15,6 +15,7 @@ mod auth_barrier;
 mod calls;
 mod change;
 mod checkpoint_schedule;
+mod copies;
 mod duties;
 mod job;
 mod lease_clock;
@@ -221,6 +222,7 @@ impl<F> Replica<F> {
         } else {
             reader.logical_bytes()
         };
+        let snapshots = snapshots::Snapshots::new(durable_index, log_size, options.snapshot_entries, state_bytes, reader.is_witness());
         Replica {
             leadership: core.leadership(),
             core,
@@ -229,7 +231,7 @@ impl<F> Replica<F> {
             observed: Observed::default(),
             last_response_ms: BTreeMap::new(),
             is_commit_unannounced: false,
-            snapshots: snapshots::Snapshots::new(durable_index, log_size, options.snapshot_entries, state_bytes),
+            snapshots,
             leases: leases::Leases::new(reader.applied_index()),
             duties: duties::Duties::default(),
             calls: BTreeMap::new(),
@@ -425,8 +427,10 @@ impl<F> Replica<F> {
 
     /// Returns the replication progress of all members. Empty except on the leader.
     pub fn progress(&self) -> Vec<PeerProgress> {
-        let mut peers = self.core.progress();
+        let (mut peers, commit_index) = (self.core.progress(), self.core.view().commit_index);
         for peer in peers.iter_mut().filter(|peer| peer.id != self.options.id) {
+            peer.lags |= self.lacks_many_bytes(peer.match_index, commit_index);
+            peer.witness |= self.reader.member(peer.id).is_some_and(|member| member.witness);
             peer.reaches_leader = self.observed.reached_by.contains(&peer.id);
         }
         peers

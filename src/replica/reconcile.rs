@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use prost::Message as _;
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 
-use crate::consensus::{CAUGHT_UP_ENTRIES, PeerProgress, View};
+use crate::consensus::{PeerProgress, View};
 use crate::state::command::{MemberRecord, MemberRole, MembershipChange};
 
 /// Number of consecutive checks in which a learner must be caught up before promotion.
@@ -50,11 +50,7 @@ impl Reconciler {
         self.caught_up.retain(|id, _| learners.iter().any(|learner| learner.id == *id));
         for learner in learners {
             let checks = self.caught_up.entry(learner.id).or_insert(0);
-            *checks = if check_fitness(view, peers, learner.id).is_ok() {
-                *checks + 1
-            } else {
-                0
-            };
+            *checks = if check_fitness(peers, learner.id).is_ok() { *checks + 1 } else { 0 };
             if *checks >= CHECKS_BEFORE_PROMOTION {
                 self.caught_up.remove(&learner.id);
                 return Some(advance(own_id, view, peers, learner));
@@ -161,12 +157,10 @@ pub enum Unfit {
     CutOff,
 }
 
-/// Checks that a learner can be promoted: it is connected in both directions, caught up and not receiving a snapshot.
-pub fn check_fitness(view: &View, peers: &[PeerProgress], id: u64) -> Result<(), Unfit> {
+/// Checks that a learner is connected in both directions, does not lag and is not receiving a snapshot. `copies` has the last word.
+pub fn check_fitness(peers: &[PeerProgress], id: u64) -> Result<(), Unfit> {
     let peer = peers.iter().find(|peer| peer.id == id && peer.active).ok_or(Unfit::Silent)?;
-    // In a short log every index is near the end, so also require an acknowledged entry.
-    let is_near = peer.match_index > 0 && peer.match_index + CAUGHT_UP_ENTRIES >= view.last_index;
-    if peer.snapshot || !is_near {
+    if peer.snapshot || peer.match_index == 0 || (peer.lags && !mutant!(PromoteLagging)) {
         return Err(Unfit::Behind);
     }
     if peer.reaches_leader { Ok(()) } else { Err(Unfit::CutOff) }
@@ -204,6 +198,7 @@ mod tests {
     fn diverged_leader_transfers_to_the_most_current_sound_voter() {
         let peer = |id, match_index, active| PeerProgress {
             id,
+            lags: false,
             match_index,
             active,
             snapshot: false,
@@ -226,6 +221,7 @@ mod tests {
     fn leader_unreachable_by_a_majority_transfers_to_that_majority() {
         let peer = |id, match_index| PeerProgress {
             id,
+            lags: false,
             match_index,
             active: true,
             snapshot: false,
@@ -261,6 +257,7 @@ mod tests {
         [PeerProgress {
             id: 4,
             match_index,
+            lags: match_index < 1990,
             active: true,
             snapshot: false,
             reaches_leader: true,
@@ -277,9 +274,9 @@ mod tests {
             assert_eq!(look(2000), None);
         }
         // One failed check resets the count.
-        assert_eq!(look(2000 - CAUGHT_UP_ENTRIES - 1), None);
+        assert_eq!(look(1989), None);
         for _ in 1..CHECKS_BEFORE_PROMOTION {
-            assert_eq!(look(2000 - CAUGHT_UP_ENTRIES), None);
+            assert_eq!(look(1990), None);
         }
         let Some(Step::Change(change)) = look(2000) else {
             panic!("the caught-up learner was not promoted");
@@ -301,7 +298,7 @@ mod tests {
         for _ in 0..3 * CHECKS_BEFORE_PROMOTION {
             assert_eq!(reconciler.next_step(1, &view, &peers, &members), None);
         }
-        assert_eq!(check_fitness(&view, &peers, 4), Err(Unfit::CutOff));
+        assert_eq!(check_fitness(&peers, 4), Err(Unfit::CutOff));
         peers[0].reaches_leader = true;
         let done = (0..CHECKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &peers, &members));
         assert!(matches!(done, Some(Step::Change(_))), "{done:?}");
@@ -335,6 +332,7 @@ mod tests {
         let mut peers = learner_at(2000).to_vec();
         peers.extend([2, 3].map(|id| PeerProgress {
             id,
+            lags: false,
             match_index: 1990 + id,
             active: true,
             snapshot: false,
@@ -348,18 +346,18 @@ mod tests {
 
     #[test]
     fn empty_learner_is_not_caught_up_with_a_short_log() {
-        let view = leading(&[1]);
         let peer = |match_index, active, snapshot| PeerProgress {
             id: 2,
+            lags: false,
             match_index,
             active,
             snapshot,
             reaches_leader: true,
             witness: false,
         };
-        assert_eq!(check_fitness(&view, &[peer(0, true, false)], 2), Err(Unfit::Behind));
-        assert_eq!(check_fitness(&view, &[peer(5, false, false)], 2), Err(Unfit::Silent));
-        assert_eq!(check_fitness(&view, &[peer(5, true, true)], 2), Err(Unfit::Behind));
-        assert_eq!(check_fitness(&view, &[peer(5, true, false)], 2), Ok(()));
+        assert_eq!(check_fitness(&[peer(0, true, false)], 2), Err(Unfit::Behind));
+        assert_eq!(check_fitness(&[peer(5, false, false)], 2), Err(Unfit::Silent));
+        assert_eq!(check_fitness(&[peer(5, true, true)], 2), Err(Unfit::Behind));
+        assert_eq!(check_fitness(&[peer(5, true, false)], 2), Ok(()));
     }
 }

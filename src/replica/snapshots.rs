@@ -13,6 +13,8 @@ use crate::wal::LogStart;
 
 /// Maximum log size retained before a checkpoint for lagging followers, regardless of `raft.keep_entries`.
 const MAX_KEPT_BYTES: u64 = 64 << 20;
+/// Size of the committed entries that a member can lack without lagging. A witness retains that much even on a nearly full disk.
+const MAX_LAG_BYTES: u64 = 16 << 20;
 
 /// A snapshot that is available to followers.
 struct Offer {
@@ -46,7 +48,11 @@ pub(super) struct Snapshots<F> {
 }
 
 impl<F> Snapshots<F> {
-    pub(super) fn new(durable_index: u64, log_size: LogSize, snapshot_entries: u64, state_bytes: u64) -> Snapshots<F> {
+    pub(super) fn new(durable_index: u64, log_size: LogSize, snapshot_entries: u64, state_bytes: u64, is_witness: bool) -> Snapshots<F> {
+        let mut schedule = CheckpointSchedule::new(snapshot_entries, state_bytes);
+        if is_witness {
+            schedule.shorten_for_witness();
+        }
         Snapshots {
             offer: None,
             is_view_requested: false,
@@ -56,7 +62,7 @@ impl<F> Snapshots<F> {
             unsynced_view: None,
             durable_index,
             log_size,
-            schedule: CheckpointSchedule::new(snapshot_entries, state_bytes),
+            schedule,
         }
     }
 }
@@ -93,9 +99,12 @@ impl<F> Replica<F> {
     }
 
     pub(super) fn handle_sent_snapshot(&mut self, to: u64, ok: bool) {
-        if !self.witnesses.end_transfer(to)
-            && let Some(offer) = &mut self.snapshots.offer
-        {
+        // A witness gets a snapshot every minute, which is not logged.
+        let has_keys = !self.witnesses.end_transfer(to);
+        if has_keys && ok {
+            tracing::info!(peer = to, "sent a snapshot");
+        }
+        if has_keys && let Some(offer) = &mut self.snapshots.offer {
             offer.streams = offer.streams.saturating_sub(1);
             offer.since_tick = self.ticks;
         }
@@ -223,6 +232,9 @@ impl<F> Replica<F> {
         let Some(installing) = self.snapshots.installing.take() else {
             return;
         };
+        if !self.core.is_witness(self.options.id) {
+            tracing::info!(index = start.index, term = start.term, "installed a snapshot from the leader");
+        }
         // The offered view belongs to the replaced state and is no longer readable.
         self.withdraw_offer();
         if self.snapshots.unsynced_view.take().is_some() {
@@ -249,6 +261,12 @@ impl<F> Replica<F> {
 // ---- checkpoints and the log
 
 impl<F> Replica<F> {
+    /// Whether a member whose log ends at `match_index` lacks more than [`MAX_LAG_BYTES`] of the committed entries in the local log.
+    pub(super) fn lacks_many_bytes(&self, match_index: u64, commit_index: u64) -> bool {
+        let size = &self.snapshots.log_size;
+        size.bytes_after(match_index) > size.bytes_after(commit_index) + MAX_LAG_BYTES
+    }
+
     /// Estimates the snapshot size. Returns 0 for a store that only needs a sync.
     fn checkpoint_bytes(&self) -> u64 {
         match self.options.store_survives_crashes {
@@ -307,12 +325,15 @@ impl<F> Replica<F> {
     /// Compacts the log up to the last checkpoint, but not beyond an offered snapshot.
     ///
     /// On a nearly full disk, no entries are retained and lagging followers get a snapshot. Writes may be waiting for that space, and
-    /// without writes no later compaction would be triggered.
+    /// without writes no later compaction would be triggered. A witness cannot send a snapshot, so it always retains entries.
     pub(super) fn compact_log(&mut self) {
         let snapshots = &mut self.snapshots;
         let index = snapshots.durable_index;
         let offered = snapshots.offer.as_ref().map(|offer| offer.index);
         let (keep_entries, by_bytes) = match self.observed.is_disk_full {
+            true if self.core.is_witness(self.options.id) => {
+                (self.options.keep_entries, snapshots.log_size.keep_after(index, MAX_LAG_BYTES))
+            }
             true => (0, index),
             false => (self.options.keep_entries, snapshots.log_size.keep_after(index, MAX_KEPT_BYTES)),
         };
@@ -508,6 +529,16 @@ mod tests {
                 replica.step(Event::Persisted(unit.number));
             }
         }
+    }
+
+    #[test]
+    fn lag_is_measured_in_bytes() {
+        let mut replica = synced_follower();
+        append(&mut replica, 2, vec![0; MAX_LAG_BYTES as usize]);
+        drain(&mut replica);
+        assert!(replica.lacks_many_bytes(2, 3));
+        assert!(!replica.lacks_many_bytes(3, 3));
+        assert!(!replica.lacks_many_bytes(1, 2), "the large entry is not committed");
     }
 
     #[test]

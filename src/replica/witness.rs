@@ -1,11 +1,8 @@
-//! Snapshots for witnesses, and the report of a witness that cannot transfer leadership. See `consensus::witness` for the protocol.
+//! Snapshots for witnesses. See `consensus::witness` for the protocol.
 
 use super::{Fatal, Job, Replica};
 use crate::consensus::{Input, View};
 use crate::state::command::MemberRecord;
-
-/// Election timeouts after which a witness that is still the leader logs an error.
-const STUCK_TIMEOUTS: u64 = 5;
 
 /// State of the work for witnesses.
 #[derive(Debug, Default)]
@@ -14,8 +11,6 @@ pub(super) struct Witnesses {
     receivers: Vec<u64>,
     /// The member table at the last refresh.
     members: Vec<MemberRecord>,
-    /// Number of consecutive checks in which this witness was the leader.
-    leading_ticks: u64,
 }
 
 impl Witnesses {
@@ -52,19 +47,6 @@ impl<F> Replica<F> {
         if members != self.witnesses.members {
             self.witnesses.members = members;
             self.core.step(Input::RefreshWitnesses);
-        }
-    }
-
-    /// Logs an error if this witness remains the leader. Called on every tick.
-    pub(super) fn check_witness_leadership(&mut self, view: &View) {
-        let ticks = &mut self.witnesses.leading_ticks;
-        *ticks = if self.core.is_leading_witness() { *ticks + 1 } else { 0 };
-        if *ticks == STUCK_TIMEOUTS * self.options.election_ticks {
-            tracing::error!(
-                first_index = view.log_start.index + 1,
-                "no reachable member has caught up from the log of this witness, the cluster is unavailable. Start the member that \
-                 was running last"
-            );
         }
     }
 }

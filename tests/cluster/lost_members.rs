@@ -111,6 +111,25 @@ async fn lost_members_are_replaced_one_at_a_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn abandoned_replacement_does_not_block_the_next_replacement() {
+    let mut cluster = start(healing(3)).await;
+    cluster.node(3).kill();
+    let url = cluster.joiner(None).peer_url.clone();
+    eventually("a replacement that never starts", SOON, async || {
+        (register(&cluster, "node3", &url, "77").await.1["replaces"] == 3).then_some(())
+    })
+    .await;
+    cluster.node(3).start();
+    cluster.ready(3).await;
+    wipe(&mut cluster, 2);
+    cluster.node(2).start();
+    voters_are(&cluster, 1, &[1, 3, 5]).await;
+    logs(&mut cluster, 2, "installed a snapshot").await;
+    let sender = cluster.node(1).log_text() + &cluster.node(3).log_text();
+    assert!(sender.contains("sent a snapshot"), "{sender}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_majority_is_not_replaced() {
     let mut cluster = start(healing(3).set("limits.max_timeout=500ms").set("limits.request_timeout=500ms")).await;
     for id in [2, 3] {

@@ -57,7 +57,10 @@ pub struct Cluster {
     /// All sent messages, including dropped messages.
     pub sent: Vec<Message>,
     cut: BTreeSet<(u64, u64)>,
+    /// Messages of this type are lost.
+    pub drops: Option<MessageType>,
     initial_conf: ConfState,
+    witness: Option<u64>,
     next_boot: u64,
     now_ms: u64,
 }
@@ -144,7 +147,9 @@ impl Cluster {
             wire: VecDeque::new(),
             sent: Vec::new(),
             cut: BTreeSet::new(),
+            drops: None,
             initial_conf: ConfState::from((voters.to_vec(), Vec::new())),
+            witness: None,
             next_boot: 0,
             now_ms: 0,
         };
@@ -164,6 +169,16 @@ impl Cluster {
         cluster
     }
 
+    /// Creates a cluster of the leader 1, the data member 2 and the witness 3.
+    pub fn with_witness() -> Cluster {
+        let mut cluster = Cluster::of(&[1, 2, 3]);
+        cluster.witness = Some(3);
+        cluster.restart(3);
+        cluster.campaign(1);
+        cluster.tick(1);
+        cluster
+    }
+
     pub fn campaign(&mut self, id: u64) {
         self.member(id).core.step(Input::Campaign);
         self.settle();
@@ -171,7 +186,11 @@ impl Cluster {
 
     fn start(&mut self, id: u64, disk: Disk) {
         self.next_boot += 1;
-        let core = start(options(id, self.next_boot), &disk, bootstrapped(self.initial_conf.clone())).expect("starts");
+        let options = Options {
+            witness: self.witness == Some(id),
+            ..options(id, self.next_boot)
+        };
+        let core = start(options, &disk, bootstrapped(self.initial_conf.clone())).expect("starts");
         let member = Member {
             id,
             boot: self.next_boot,
@@ -306,7 +325,7 @@ impl Cluster {
         }
         while let Some(message) = self.wire.pop_front() {
             has_worked = true;
-            let is_cut = self.cut.contains(&(message.from, message.to));
+            let is_cut = self.cut.contains(&(message.from, message.to)) || self.drops == Some(message.get_msg_type());
             if let Some(member) = self.members.get_mut(&message.to).filter(|_| !is_cut) {
                 member.core.step(Input::Message(message));
             }

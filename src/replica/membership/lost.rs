@@ -6,7 +6,8 @@
 //! *Invariants*
 //! - A member that responds to the leader is never selected.
 //! - A witness replaces only a witness, and a data member replaces only a data member.
-//! - A replacement starts only if a majority of the voters has responded since the request, and no other replacement is pending.
+//! - A replacement starts only if a majority of the voters has responded since the request, and no other automatic replacement
+//!   is pending. A pending replacement is cancelled if its old member has returned, or if its new member is lost.
 
 use std::task::{Poll, ready};
 
@@ -19,6 +20,17 @@ use crate::state::outcome::ConflictCode;
 /// Time after the request for which the old member must not respond.
 const SILENT_FOR_MS: u64 = 2_000;
 
+/// Time without a response after which the new member of a pending replacement counts as lost. It includes the start of that member.
+const ABANDONED_AFTER_MS: u64 = 15_000;
+
+/// The new member of a pending replacement that has delayed another replacement.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Obstacle {
+    id: u64,
+    term: u64,
+    since_ms: u64,
+}
+
 /// The request of a new data directory to succeed its predecessor.
 #[derive(Debug)]
 pub(super) struct Succession {
@@ -30,7 +42,7 @@ pub(super) struct Succession {
 #[derive(Debug)]
 enum Stage {
     Checking,
-    /// Removes a learner that was lost before its promotion.
+    /// Removes the new member of an earlier replacement.
     Discarding(PendingConfChange),
     Adding(Addition),
 }
@@ -62,6 +74,12 @@ enum Plan {
     Add,
     Discard(u64),
     Replace(u64),
+    /// Member `lost` can be replaced after the automatic replacement of `old` by `new`.
+    Await {
+        lost: u64,
+        new: u64,
+        old: u64,
+    },
 }
 
 fn plan(new: &NewMember, members: &[MemberRecord], voters: &[u64]) -> Result<Plan, LeaderError> {
@@ -98,13 +116,21 @@ fn plan(new: &NewMember, members: &[MemberRecord], voters: &[u64]) -> Result<Pla
         ([], None) => return Ok(Plan::Add),
         ([old], None) => old.id,
     };
-    match members.iter().find(|member| member.replaces != 0) {
-        None => Ok(Plan::Replace(old)),
-        Some(MemberRecord { id, replaces, .. }) => Err(conflict(
-            ConflictCode::ChangeInProgress,
-            format!("member {id} is still replacing member {replaces}, and lost members are replaced one at a time"),
-        )),
+    // A replacement that an operator has registered can wait for its machine indefinitely. It is neither awaited nor cancelled.
+    let (manual, automatic): (Vec<_>, Vec<_>) = members
+        .iter()
+        .filter(|member| member.replaces != 0)
+        .partition(|member| member.bound_by_url);
+    if let Some(new) = manual.iter().find(|member| member.replaces == old) {
+        let id = new.id;
+        let detail = format!("member {id} is already replacing member {old}: start it, or cancel with `metcd member remove {id}`");
+        return Err(conflict(ConflictCode::ChangeInProgress, detail));
     }
+    Ok(automatic.first().map_or(Plan::Replace(old), |pending| Plan::Await {
+        lost: old,
+        new: pending.id,
+        old: pending.replaces,
+    }))
 }
 
 /// Peer URLs must be unique, so a successor at the same address differs by a trailing slash. `server::addresses` removes it later.
@@ -157,10 +183,18 @@ impl<F> Replica<F> {
                 Plan::Discard(id) => {
                     ready!(self.confirm_loss(id, succession.since_ms, deadline_ms))?;
                     tracing::info!(member = id, "removing a learner that was lost before its promotion");
-                    Stage::Discarding(self.begin_change(MembershipChange {
-                        remove: vec![id],
-                        ..Default::default()
-                    })?)
+                    self.discard(id)?
+                }
+                Plan::Await { lost, new, old } => {
+                    self.check_cancellation(new, old)?;
+                    ready!(self.confirm_loss(lost, succession.since_ms, deadline_ms))?;
+                    tracing::warn!(
+                        member = new,
+                        replaces = old,
+                        lost,
+                        "cancelling a replacement that blocks the replacement of a lost member"
+                    );
+                    self.discard(new)?
                 }
                 Plan::Replace(id) => {
                     ready!(self.confirm_loss(id, succession.since_ms, deadline_ms))?;
@@ -169,6 +203,31 @@ impl<F> Replica<F> {
                 }
             };
         }
+    }
+
+    fn discard(&self, id: u64) -> Result<Stage, LeaderError> {
+        let change = MembershipChange {
+            remove: vec![id],
+            ..Default::default()
+        };
+        self.begin_change(change).map(Stage::Discarding)
+    }
+
+    /// Fails unless the replacement of `old` by `new` is needless or abandoned.
+    fn check_cancellation(&mut self, new: u64, old: u64) -> Result<(), LeaderError> {
+        let view = self.core.view();
+        let (id, term, since_ms) = (new, view.term, self.now_ms);
+        self.tasks.obstacle.take_if(|known| (known.id, known.term) != (id, term));
+        let since_ms = self.tasks.obstacle.get_or_insert(Obstacle { id, term, since_ms }).since_ms;
+        let heard_ms = self.last_response_ms.get(&new).map_or(since_ms, |&at_ms| at_ms.max(since_ms));
+        let is_needless = view.learners.contains(&new) && self.core.progress().iter().any(|peer| peer.id == old && peer.active);
+        if is_needless || self.now_ms >= heard_ms + ABANDONED_AFTER_MS {
+            return Ok(());
+        }
+        Err(conflict(
+            ConflictCode::ChangeInProgress,
+            format!("member {new} is still replacing member {old}, and lost members are replaced one at a time"),
+        ))
     }
 
     /// Waits until member `id` has been silent for [`SILENT_FOR_MS`] while a majority of the voters has responded.
@@ -248,7 +307,8 @@ mod tests {
     fn pending_replacement_is_resumed_discarded_or_awaited() {
         assert_eq!(planned("b", "b", Some(record(9, "b", 2))), Ok(Plan::Added(9)));
         assert_eq!(planned("b", "b", Some(record(4, "b", 2))), Ok(Plan::Discard(4)));
-        assert_eq!(planned("b", "b", Some(record(4, "c", 3))), Err(ConflictCode::ChangeInProgress));
+        let awaited = Plan::Await { lost: 2, new: 4, old: 3 };
+        assert_eq!(planned("b", "b", Some(record(4, "c", 3))), Ok(awaited));
     }
 
     #[test]
@@ -258,5 +318,9 @@ mod tests {
         unbound.incarnation = 0;
         assert_eq!(planned("d", "d", Some(permanent)), Err(ConflictCode::MemberExists));
         assert_eq!(planned("d", "d", Some(unbound)), Ok(Plan::Add));
+        let mut manual = record(4, "d", 3);
+        manual.bound_by_url = true;
+        assert_eq!(planned("b", "b", Some(manual.clone())), Ok(Plan::Replace(2)));
+        assert_eq!(planned("c", "c", Some(manual)), Err(ConflictCode::ChangeInProgress));
     }
 }

@@ -1,0 +1,44 @@
+//! The lag of a member in time. A number of entries says little, because an entry has any size and an idle log does not grow.
+
+use std::collections::VecDeque;
+
+use super::Consensus;
+
+/// The growth of the leader's log during the last election timeout.
+#[derive(Debug, Default)]
+pub(super) struct Growth {
+    term: u64,
+    /// Last index of the log at each tick, oldest first.
+    last_indexes: VecDeque<u64>,
+}
+
+impl Consensus {
+    /// Records the end of the leader's log. Called on every tick.
+    pub(super) fn note_growth(&mut self) {
+        if !self.is_leader() {
+            return;
+        }
+        let (growth, raft) = (&mut self.growth, &self.node.raft);
+        if std::mem::replace(&mut growth.term, raft.term) != raft.term {
+            growth.last_indexes.clear();
+        }
+        if growth.last_indexes.len() > self.options.election_ticks {
+            growth.last_indexes.pop_front();
+        }
+        growth.last_indexes.push_back(raft.raft_log.last_index());
+    }
+
+    /// Returns the last index of the leader's log `ticks` ticks ago, or at its election if that is later.
+    pub(super) fn last_index_before(&self, ticks: usize) -> u64 {
+        let indexes = &self.growth.last_indexes;
+        let index = indexes.get(indexes.len().saturating_sub(ticks + 1));
+        let index = index.filter(|_| self.growth.term == self.node.raft.term);
+        index.copied().unwrap_or_else(|| self.node.raft.raft_log.last_index())
+    }
+
+    /// Whether a peer has not responded to this leader for an election timeout. A new leader cannot know that yet.
+    pub fn is_silent(&self, id: u64) -> bool {
+        let has_led = self.growth.term == self.node.raft.term && self.growth.last_indexes.len() > self.options.election_ticks;
+        has_led && id != self.options.id && !self.is_recent(self.answered.get(&id))
+    }
+}

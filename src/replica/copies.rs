@@ -1,0 +1,228 @@
+//! The copies of the data that a membership change must keep. Every change passes [`Replica::check_change`] just before it is proposed.
+//!
+//! Raft counts votes. The vote of a witness is no copy, and its log lacks the entries that it has skipped. Therefore:
+//!
+//! - A witness never replaces a data member, and witnesses never become a majority of the voters.
+//! - A learner is promoted only when it has the data.
+//! - Beside a witness, a running voter is removed only when its replacement or enough other data members have the data.
+//! - Before these changes, each running witness leaves standby. It then stores all entries that a data member can still lack.
+//!
+//! A member *has the data* if it does not lag, and has all entries from before the request and all entries that a witness has skipped.
+
+use super::change::conflict;
+use super::{LeaderError, Replica};
+use crate::state::command::MembershipChange;
+use crate::state::outcome::ConflictCode;
+
+/// The reason why a change is not proposed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Objection {
+    #[error(
+        "member {new} is a witness and cannot replace member {old}, which stores data. Start the new member with `metcd serve` and \
+         an empty data directory. If the witness has already joined, first remove it with `metcd member remove {new}`"
+    )]
+    WitnessForData { new: u64, old: u64 },
+    #[error(
+        "{witnesses} of {voters} voters would be witnesses, which store no data. Add a data member with `metcd serve`, or remove a \
+         witness first"
+    )]
+    WitnessMajority { witnesses: usize, voters: usize },
+    #[error("member {0} is not caught up with the log yet. Retry later (`GET /members` shows its match_index)")]
+    Behind(u64),
+    #[error(
+        "member {lacking} is not caught up with the log, and a witness stores no data, so member {removed} is still needed. Retry when \
+         member {lacking} has caught up, or override a removal with `?force=true` or --force"
+    )]
+    StillNeeded { removed: u64, lacking: u64 },
+}
+
+impl Objection {
+    /// Whether replication can end the objection.
+    pub(super) fn is_temporary(self) -> bool {
+        matches!(self, Objection::Behind(_) | Objection::StillNeeded { .. })
+    }
+}
+
+impl From<Objection> for LeaderError {
+    fn from(objection: Objection) -> LeaderError {
+        conflict(ConflictCode::UnsafeChange, objection.to_string())
+    }
+}
+
+/// The leader's knowledge of the members.
+#[derive(Debug, Default)]
+struct Roster {
+    voters: Vec<u64>,
+    witnesses: Vec<u64>,
+    /// (new member, old member) of each replacement.
+    replacements: Vec<(u64, u64)>,
+    silent: Vec<u64>,
+    /// Data members that have the data, and witnesses that have reached the entries from before the request.
+    current: Vec<u64>,
+}
+
+impl Roster {
+    fn voters_after(&self, change: &MembershipChange) -> Vec<u64> {
+        let kept = self
+            .voters
+            .iter()
+            .filter(|id| !change.remove.contains(id) && !change.promote.contains(id));
+        kept.chain(&change.promote).copied().collect()
+    }
+
+    fn check_roles(&self, change: &MembershipChange) -> Result<(), Objection> {
+        let after = self.voters_after(change);
+        for &(new, old) in &self.replacements {
+            let advances = change.promote.contains(&new) || (change.remove.contains(&old) && after.contains(&new));
+            if advances && self.witnesses.contains(&new) && !self.witnesses.contains(&old) {
+                return Err(Objection::WitnessForData { new, old });
+            }
+        }
+        let count = |voters: &[u64]| voters.iter().filter(|id| self.witnesses.contains(id)).count();
+        // A cluster that already has too many witnesses must remain repairable.
+        let excess = |voters: &[u64]| (2 * count(voters)).saturating_sub(voters.len());
+        if excess(&after) > excess(&self.voters) {
+            return Err(Objection::WitnessMajority {
+                witnesses: count(&after),
+                voters: after.len(),
+            });
+        }
+        Ok(())
+    }
+
+    fn check_data(&self, change: &MembershipChange) -> Result<(), Objection> {
+        let lacks = |id: &&u64| !self.current.contains(id);
+        if let Some(&id) = change.promote.iter().find(lacks) {
+            return Err(Objection::Behind(id));
+        }
+        let after = self.voters_after(change);
+        let (witnesses, data): (Vec<u64>, Vec<u64>) = after.iter().partition(|id| self.witnesses.contains(id));
+        // Without a witness, each quorum consists of copies.
+        if witnesses.is_empty() {
+            return Ok(());
+        }
+        // The removal of a silent voter is committed without it, and is often the repair.
+        let is_running = |id: &&u64| self.voters.contains(id) && !self.silent.contains(id);
+        let removed = change.remove.iter().find(is_running);
+        if let Some(&removed) = removed {
+            let is_copy = |id: &u64| data.contains(id) && self.current.contains(id);
+            let is_replaced = self.replacements.iter().any(|(new, old)| *old == removed && is_copy(new));
+            let has_majority = data.iter().filter(|id| is_copy(id)).count() > after.len() / 2;
+            if let Some(&lacking) = data.iter().find(lacks).filter(|_| !is_replaced && !has_majority) {
+                return Err(Objection::StillNeeded { removed, lacking });
+            }
+        }
+        let moves_data = removed.is_some() || change.promote.iter().any(|id| data.contains(id));
+        match witnesses.iter().filter(is_running).find(lacks) {
+            Some(&id) if moves_data && !mutant!(WitnessSkipsInChange) => Err(Objection::Behind(id)),
+            Some(_) | None => Ok(()),
+        }
+    }
+}
+
+impl<F> Replica<F> {
+    /// Returns the roster without the replication state.
+    fn roster(&self) -> Roster {
+        let members = self.reader.members();
+        let replacing = members.iter().filter(|member| member.replaces != 0);
+        Roster {
+            voters: self.core.view().voters,
+            witnesses: members.iter().map(|member| member.id).filter(|id| self.is_witness(*id)).collect(),
+            replacements: replacing.map(|member| (member.id, member.replaces)).collect(),
+            ..Roster::default()
+        }
+    }
+
+    /// Checks a change on the leader. `requested_at` is the last index of the log at the request. `force` skips the check of the data.
+    pub(super) fn check_change(&mut self, change: &MembershipChange, requested_at: u64, force: bool) -> Result<(), Objection> {
+        let mut roster = self.roster();
+        roster.check_roles(change)?;
+        if force || mutant!(PromoteLagging) {
+            return Ok(());
+        }
+        if !mutant!(WitnessSkipsInChange) {
+            self.core.wake_witnesses();
+        }
+        for peer in self.progress() {
+            let has_data = peer.active && !peer.snapshot && !peer.lags && peer.match_index >= self.core.skipped_by_witnesses();
+            if peer.id == self.options.id || (peer.match_index >= requested_at && (peer.witness || has_data)) {
+                roster.current.push(peer.id);
+            }
+            roster.silent.extend(self.core.is_silent(peer.id).then_some(peer.id));
+        }
+        roster.check_data(change)
+    }
+
+    /// Checks early that witness `id` can become a voter. It replaces member `replaces`, unless that is 0.
+    pub(super) fn check_new_witness(&self, id: u64, replaces: u64) -> Result<(), Objection> {
+        let mut roster = self.roster();
+        let replaces = self.reader.member(replaces).map(|old| old.id);
+        roster.witnesses.push(id);
+        roster.replacements.extend(replaces.map(|old| (id, old)));
+        roster.check_roles(&MembershipChange {
+            promote: vec![id],
+            remove: replaces.into_iter().collect(),
+            ..MembershipChange::default()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Objection::{Behind, StillNeeded, WitnessForData, WitnessMajority};
+    use super::*;
+
+    /// Members 8 and 9 are witnesses. A change with a promotion and a removal is a replacement.
+    fn check(voters: &[u64], promote: &[u64], remove: &[u64], lagging: &[u64], silent: &[u64]) -> Result<(), Objection> {
+        let roster = Roster {
+            voters: voters.to_vec(),
+            witnesses: vec![8, 9],
+            replacements: promote.iter().copied().zip(remove.iter().copied()).collect(),
+            silent: silent.to_vec(),
+            current: (1..=9).filter(|id| !lagging.contains(id) && !silent.contains(id)).collect(),
+        };
+        let change = MembershipChange {
+            promote: promote.to_vec(),
+            remove: remove.to_vec(),
+            ..MembershipChange::default()
+        };
+        roster.check_roles(&change).and_then(|()| roster.check_data(&change))
+    }
+
+    #[test]
+    fn witnesses_replace_no_data_member_and_form_no_majority() {
+        let roles = |voters, promote, remove| check(voters, promote, remove, &[], &[]);
+        let majority = Err(WitnessMajority { witnesses: 2, voters: 3 });
+        assert_eq!(roles(&[1, 2, 8], &[9], &[2]), Err(WitnessForData { new: 9, old: 2 }));
+        assert_eq!(roles(&[1, 2, 3], &[9], &[2]), Err(WitnessForData { new: 9, old: 2 }));
+        assert_eq!(roles(&[1, 8], &[9], &[]), majority);
+        assert_eq!(roles(&[1, 2, 8, 9], &[], &[2]), majority);
+        assert_eq!(roles(&[1, 2, 8], &[9], &[8]), Ok(()));
+        assert_eq!(roles(&[1, 2, 8], &[3], &[8]), Ok(()));
+        assert_eq!(roles(&[1, 2, 8], &[], &[2]), Ok(()));
+        assert_eq!(roles(&[1], &[8], &[]), Ok(()));
+        assert_eq!(roles(&[1, 8, 9], &[4], &[1]), Ok(()), "an existing majority does not grow");
+        assert_eq!(roles(&[1, 8, 9], &[], &[9]), Ok(()));
+    }
+
+    #[test]
+    fn promotion_waits_for_the_learner_and_for_a_running_witness() {
+        assert_eq!(check(&[1], &[2], &[], &[2], &[]), Err(Behind(2)));
+        assert_eq!(check(&[1, 2, 8], &[4], &[2], &[4], &[]), Err(Behind(4)));
+        assert_eq!(check(&[1, 2, 8], &[4], &[2], &[8], &[]), Err(Behind(8)));
+        assert_eq!(check(&[1, 2, 8], &[4], &[2], &[], &[8]), Ok(()));
+        assert_eq!(check(&[1, 2, 8], &[4], &[2], &[], &[2]), Ok(()));
+        assert_eq!(check(&[1, 2, 8], &[4], &[2], &[], &[1]), Ok(()), "one copy replaces another");
+    }
+
+    #[test]
+    fn running_voter_is_kept_while_a_data_member_beside_a_witness_lags() {
+        let needed = |removed| Err(StillNeeded { removed, lacking: 2 });
+        assert_eq!(check(&[1, 2, 3, 8], &[], &[3], &[2], &[]), needed(3));
+        assert_eq!(check(&[1, 2, 8, 9], &[], &[8], &[2], &[]), needed(8));
+        assert_eq!(check(&[1, 2, 8], &[9], &[8], &[], &[2]), needed(8));
+        assert_eq!(check(&[1, 2, 3, 8], &[], &[2], &[2], &[]), Ok(()));
+        assert_eq!(check(&[1, 2, 3, 4, 8], &[], &[3], &[], &[2, 3]), Ok(()));
+        assert_eq!(check(&[1, 2, 3, 4], &[], &[3], &[2], &[]), Ok(()));
+    }
+}

@@ -1,15 +1,47 @@
-//! Rejects writes that grow the store (507) while disk space is low. Writes resume automatically.
+//! Rejects writes that grow the store (507) while disk space is low. Writes resume automatically. Also checks the disk of a witness.
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::ServerError;
 use crate::config::Config;
 use crate::datadir::reserve;
 use crate::disk::{self, Space};
 use crate::runtime::NodeShared;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Disk space of a witness: up to 96 MiB of log, the copies that raft-engine makes to free old files, and the reserve file.
+const WITNESS_BYTES: u64 = 240 << 20;
+
+/// Rejects a new witness whose log would not fit. A witness cannot reject writes, and its log grows only when its vote is needed. An
+/// existing witness starts with a warning, because the cluster can need its vote.
+pub(super) fn check_witness_disk(config: &Config, is_new: bool) -> Result<(), ServerError> {
+    if !config.node.witness {
+        return Ok(());
+    }
+    let path = &config.node.data_dir;
+    let space = disk::space(path)?;
+    let usable = match is_new {
+        true => space.free + if reserve::exists(path) { reserve::BYTES } else { 0 },
+        false => space.total,
+    };
+    if usable >= WITNESS_BYTES {
+        return Ok(());
+    }
+    let problem = format!(
+        "a witness needs {} MiB of disk space for its log while a data member is down, but {} has {} MiB: use a larger disk",
+        WITNESS_BYTES >> 20,
+        path.display(),
+        usable >> 20
+    );
+    if is_new {
+        return Err(ServerError::Config(problem));
+    }
+    tracing::warn!("{problem}");
+    Ok(())
+}
 
 /// Monitors the free space of the file system that contains `path`.
 pub async fn watch(config: Arc<Config>, shared: Arc<NodeShared>) {

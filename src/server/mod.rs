@@ -140,6 +140,7 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     let mut data_dir = DataDir::open(&config)?;
     check_witness(&config, &data_dir)?;
     recovery::check_formats(&config, &data_dir)?;
+    free_space::check_witness_disk(&config, data_dir.is_new())?;
     let clients = Clients::listen(&config, data_dir.node_id()).await?;
     let (config, signals) = (Arc::new(config), Arc::new(cluster_check::Signals::default()));
     let mut stop = pin!(stop);

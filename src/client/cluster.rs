@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::encode::Target;
 use super::request::ClientRequest;
 use super::{ByteStream, Client, ClientError, json};
-use crate::v1::{AddMember, Compact, Leader, Member, Members, NewMember, ReplaceMember, Transfer};
+use crate::v1::{AddMember, Compact, Leader, Member, MemberList, Members, NewMember, ReplaceMember, Transfer};
 
 impl Client {
     /// Lists the members as seen by the leader or, with serializable reads, by the responding member.
@@ -14,6 +14,11 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn members(&self) -> Result<Members, ClientError> {
+        self.fetch(&self.reading(Target::new("/members"))).await
+    }
+
+    /// Like [`members`](Self::members), and marks the witnesses.
+    pub(crate) async fn member_list(&self) -> Result<MemberList, ClientError> {
         self.fetch(&self.reading(Target::new("/members"))).await
     }
 

@@ -44,6 +44,23 @@ pub struct Members {
     pub members: Vec<Member>,
 }
 
+/// The response of `GET /members`, with the fields that the released [`Member`] lacks.
+#[derive(Debug, Clone, Deserialize, Serialize)]
+pub(crate) struct MemberList {
+    pub(crate) cluster_id: String,
+    pub(crate) leader: Option<u64>,
+    pub(crate) members: Vec<ListedMember>,
+}
+
+/// An entry of [`MemberList`].
+#[derive(Debug, Clone, Deserialize, Serialize)]
+pub(crate) struct ListedMember {
+    #[serde(flatten)]
+    pub(crate) member: Member,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) witness: bool,
+}
+
 /// A member to be added.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct NewMember {

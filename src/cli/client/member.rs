@@ -5,8 +5,8 @@ use clap::{Args, Subcommand};
 use super::output::{self, Format, Table};
 use super::{Session, print};
 use crate::cli::CliError;
-use crate::client::{ClientError, Leader, Member, Members, NewMember, peer_spelled_out, spelled_out};
-use crate::v1::UpdateMember;
+use crate::client::{ClientError, Leader, Member, NewMember, peer_spelled_out, spelled_out};
+use crate::v1::{ListedMember, MemberList, UpdateMember};
 
 /// `metcd member …`
 #[derive(Debug, Subcommand)]
@@ -157,7 +157,7 @@ fn new_member(id: Option<u64>, address: &str, described: &Described, learner: bo
 pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<(), CliError> {
     let client = &session.client;
     match command {
-        MemberCommand::List => list(session, &client.members().await?),
+        MemberCommand::List => list(session, &client.member_list().await?),
         MemberCommand::Add(args) => {
             let member = new_member(args.id, args.address.url(), &args.described, args.learner);
             let (member, is_new) = client.add_member(&member).await.map_err(change_failed)?;
@@ -216,25 +216,30 @@ fn show(session: &Session, what: &str, member: &Member) -> Result<(), CliError> 
     match session.format {
         Format::Json => output::json(member),
         Format::Plain => print(&format!("member {} {what}\n", member.id)),
-        Format::Table => table(None, std::slice::from_ref(member)),
+        Format::Table => table(None, [(member, false)]),
     }
 }
 
-pub(super) fn list(session: &Session, members: &Members) -> Result<(), CliError> {
+fn list(session: &Session, members: &MemberList) -> Result<(), CliError> {
     match session.format {
         Format::Json => output::json(members),
-        Format::Plain | Format::Table => table(members.leader, &members.members),
+        Format::Plain | Format::Table => {
+            let rows = members.members.iter().map(|ListedMember { member, witness }| (member, *witness));
+            table(members.leader, rows)
+        }
     }
 }
 
-fn table(leader: Option<u64>, members: &[Member]) -> Result<(), CliError> {
+/// Prints members. The flag marks a witness.
+fn table<'a>(leader: Option<u64>, members: impl IntoIterator<Item = (&'a Member, bool)>) -> Result<(), CliError> {
     let mut table = Table::new(&["ID", "NAME", "ROLE", "HEALTHY", "CLIENT", "PEER"]);
-    for member in members {
+    for (member, is_witness) in members {
         let role = match &member.wanted_role {
             Some(wanted) => format!("{}, becoming {wanted}", member.role),
             None if Some(member.id) == leader => format!("{}, leader", member.role),
             None => member.role.clone(),
         };
+        let role = if is_witness { format!("{role}, witness") } else { role };
         let healthy = match member.healthy {
             Some(true) => "yes",
             Some(false) => "NO",

@@ -56,11 +56,21 @@ struct MemberRow {
     status: Result<Value, ClientError>,
     /// The entry in the member list, if the status request failed.
     known: Option<Member>,
+    is_witness: bool,
 }
 
 impl MemberRow {
     fn reported_id(&self) -> Option<u64> {
         self.status.as_ref().ok()?["id"].as_u64()
+    }
+
+    /// Marks the note of a witness.
+    fn with_role(&self, note: String) -> String {
+        match (self.is_witness, note.is_empty()) {
+            (false, _) => note,
+            (true, true) => "witness".to_owned(),
+            (true, false) => format!("witness, {note}"),
+        }
     }
 }
 
@@ -81,6 +91,7 @@ pub(super) async fn status(session: &Session) -> Result<(), CliError> {
         )));
     }
     warn_of_conflicts(&seen);
+    warn_of_witness_outage(&seen);
     if session.format != Format::Json {
         return table(&seen);
     }
@@ -131,6 +142,21 @@ fn warn_of_conflicts(seen: &[MemberRow]) {
     }
 }
 
+/// Explains an outage in which a data member and a witness respond. They look like a quorum, but the witness can lack the missing writes.
+fn warn_of_witness_outage(seen: &[MemberRow]) {
+    let (witnesses, data): (Vec<&MemberRow>, Vec<&MemberRow>) = seen.iter().partition(|seen| seen.is_witness);
+    let is_witness = |id: u64| witnesses.iter().any(|witness| witness.reported_id() == Some(id));
+    let statuses: Vec<&Value> = data.iter().filter_map(|seen| seen.status.as_ref().ok()).collect();
+    let is_led = statuses
+        .iter()
+        .any(|status| status["leader"].as_u64().is_some_and(|id| !is_witness(id)));
+    if !is_led && !statuses.is_empty() && witnesses.iter().any(|witness| witness.status.is_ok()) {
+        output::warn(
+            "warning: no data member is the leader, so writes fail. If this persists, start the data member that was running last",
+        );
+    }
+}
+
 fn reason(status: &Result<Value, ClientError>) -> String {
     match status {
         Err(ClientError::Unreachable(reason)) => reason.clone(),
@@ -147,16 +173,18 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
     // Query concurrently, so that an unresponsive member does not delay other requests.
     let (seen, rest) = tokio::join!(query_status(&session.client, given.clone(), timeout), async {
         let client = session.client.clone().with_serializable_reads(true).with_timeout(timeout);
-        let members = client.members().await.map(|known| known.members).unwrap_or_default();
+        let listed = client.member_list().await.map(|known| known.members).unwrap_or_default();
+        let witnesses: Vec<u64> = listed.iter().filter(|one| one.witness).map(|one| one.member.id).collect();
+        let members: Vec<Member> = listed.into_iter().map(|one| one.member).collect();
         let others: Vec<&Member> = members.iter().filter(|member| is_elsewhere(member, &given)).collect();
         let urls = others.iter().map(|member| member.client_url.clone()).collect();
         let left = deadline.saturating_duration_since(Instant::now()).max(LEAST_TIMEOUT);
         let looks = query_status(&session.client, urls, left).await?;
         let ids: Vec<u64> = others.iter().map(|member| member.id).collect();
-        Ok::<_, CliError>((members, ids.into_iter().zip(looks)))
+        Ok::<_, CliError>((members, witnesses, ids.into_iter().zip(looks)))
     });
     let mut seen = seen?;
-    let (members, others) = rest?;
+    let (members, witnesses, others) = rest?;
     let responded: Vec<u64> = seen.iter().filter_map(MemberRow::reported_id).collect();
     // Skip members that already responded at another URL.
     seen.extend(others.filter(|(id, _)| !responded.contains(id)).map(|(_, seen)| seen));
@@ -170,7 +198,11 @@ async fn query_all_members(session: &Session) -> Result<Vec<MemberRow>, CliError
         url: format!("member {}", member.id),
         status: Err(ClientError::Unreachable("no client URL is registered yet".to_owned())),
         known: Some(member),
+        is_witness: false,
     }));
+    for seen in &mut seen {
+        seen.is_witness |= seen.known.as_ref().is_some_and(|member| witnesses.contains(&member.id));
+    }
     seen.sort_by_key(|seen| {
         seen.reported_id()
             .or(seen.known.as_ref().map(|member| member.id))
@@ -192,7 +224,13 @@ async fn query_status(client: &Client, urls: Vec<String>, timeout: Duration) -> 
     let looks = urls.into_iter().map(|url| async move {
         let client = client.with_discovered_endpoint(&url)?.with_timeout(timeout);
         let status = client.status().await;
-        Ok(MemberRow { url, status, known: None })
+        let is_witness = status.as_ref().is_ok_and(|status| status["witness"] == true);
+        Ok(MemberRow {
+            url,
+            status,
+            known: None,
+            is_witness,
+        })
     });
     join_all(looks).await.into_iter().collect()
 }
@@ -226,7 +264,12 @@ fn table(seen: &[MemberRow]) -> Result<(), CliError> {
                 None => ["-", "-", "-"].map(str::to_owned),
             };
             let dashes = std::iter::repeat_n("-".to_owned(), 7);
-            table.row(std::iter::once(seen.url.clone()).chain(known).chain(dashes).chain([note]));
+            table.row(
+                std::iter::once(seen.url.clone())
+                    .chain(known)
+                    .chain(dashes)
+                    .chain([seen.with_role(note)]),
+            );
             continue;
         };
         let text = |pointer: &str| match status.pointer(pointer) {
@@ -247,7 +290,7 @@ fn table(seen: &[MemberRow]) -> Result<(), CliError> {
             format!("{} {}", text("/store/backend"), bytes("/store/bytes")),
             format!("{} {}", text("/wal/engine"), bytes("/wal/bytes")),
             age(status.pointer("/uptime_seconds").and_then(Value::as_u64).unwrap_or(0)),
-            note(status),
+            seen.with_role(note(status)),
         ]);
     }
     table.print()
@@ -262,7 +305,6 @@ fn note(status: &Value) -> String {
         (None, None) if text("cluster_conflict").is_some() => "cluster mismatch".to_owned(),
         (None, Some(reason)) => format!("not ready: {reason}"),
         (None, None) if status.get("leader").is_none_or(Value::is_null) => "no leader".to_owned(),
-        (None, None) if status["witness"] == true => "witness".to_owned(),
         (None, None) => {
             let backup = &status["backup"];
             let error = backup["error"].as_str().or(backup["verification_error"].as_str());

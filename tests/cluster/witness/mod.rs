@@ -2,6 +2,7 @@
 
 mod costs;
 mod kills;
+mod roles;
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -49,6 +50,13 @@ async fn wait_for_standby(cluster: &Cluster) {
     .await;
 }
 
+/// Runs a client command against a member, and returns its stdout and stderr.
+fn command(cluster: &Cluster, id: u64, args: &[&str]) -> (String, String) {
+    let output = program(METCD).args(["--endpoints", &cluster.url(id)]).args(args).output().unwrap();
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    (text(&output.stdout), text(&output.stderr))
+}
+
 fn assert_error(response: &(u16, Value), status: u16, text: &str) {
     let detail = response.1["detail"].as_str().unwrap_or_default();
     assert!(response.0 == status && detail.contains(text), "{response:?}");
@@ -93,6 +101,13 @@ async fn member_that_lags_behind_the_log_of_the_witness_waits_for_its_peer() {
     let (status, body) = cluster.get(2, "key?timeout=300ms").await;
     assert!(matches!(status, 503 | 504), "{status} {body}");
     assert_eq!(cluster.get(WITNESS, "readyz").await.0, 503);
+    eventually("no leader", SOON, async || {
+        cluster.status(2).await["leader"].is_null().then_some(())
+    })
+    .await;
+    let (table, warning) = command(&cluster, 2, &["status", "--timeout", "30s"]);
+    assert!(table.contains("witness, not ready"), "{table}");
+    assert!(warning.contains("no data member is the leader"), "{warning}");
 
     cluster.node(1).start();
     cluster.all_ready().await;

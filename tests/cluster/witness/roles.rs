@@ -1,0 +1,82 @@
+//! Membership changes, commands and the disk check respect the role of a witness.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::{AS_WITNESS, WITNESS, assert_error, command, start_pair, wait_for_log};
+use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::membership::voters_are;
+use crate::small_disk::SmallDisk;
+
+#[tokio::test]
+async fn commands_mark_the_witness() {
+    let mut cluster = start_pair(Setup::default()).await;
+    let marked = |table: String| -> Vec<bool> { table.lines().skip(1).map(|row| row.contains("witness")).collect() };
+    assert_eq!(marked(command(&cluster, 1, &["member", "list"]).0), [false, false, true]);
+    let list: Value = serde_json::from_str(&command(&cluster, 1, &["member", "list", "--output", "json"]).0).unwrap();
+    assert_eq!(list["members"][2]["witness"], true, "{list}");
+    cluster.node(WITNESS).kill();
+    let table = command(&cluster, 1, &["status", "--timeout", "30s"]).0;
+    assert!(table.contains("witness, unreachable"), "{table}");
+}
+
+#[tokio::test]
+async fn witness_does_not_replace_a_data_member() {
+    let mut cluster = start_pair(Setup::default()).await;
+    cluster.have_lead(1, 1).await;
+    let node = cluster.joiner(Some(4));
+    node.add_args(&AS_WITNESS);
+    let replace = json!({"remove": 2, "add": {"id": 4, "peer_url": node.peer_url}});
+    eventually("the registration of the replacement", SOON, async || {
+        let response = cluster
+            .call(Method::POST, 1, "/members/replace?timeout=1s", Some(replace.clone()))
+            .await;
+        (response.0 == 202).then_some(())
+    })
+    .await;
+    cluster.node(4).start();
+    wait_for_log(&mut cluster, 4, "is a witness and cannot replace member 2").await;
+    let list = cluster.get_json(1, "/members").await.unwrap();
+    let roles: Vec<&Value> = list["members"].as_array().unwrap().iter().map(|member| &member["role"]).collect();
+    assert_eq!(roles, ["voter", "voter", "voter", "learner"]);
+}
+
+#[tokio::test]
+async fn witnesses_never_become_a_majority() {
+    let mut cluster = start_pair(Setup::default()).await;
+    cluster.have_lead(1, 1).await;
+    let node = cluster.joiner(Some(4));
+    node.add_args(&AS_WITNESS);
+    node.start();
+    voters_are(&cluster, 1, &[1, 2, 3, 4]).await;
+    let removal = cluster.call(Method::DELETE, 1, "/members/2?force=true", None).await;
+    assert_error(&removal, 409, "2 of 3 voters would be witnesses");
+    for id in [WITNESS, 2] {
+        eventually("a removal", SOON, async || {
+            let status = cluster.call(Method::DELETE, 1, &format!("/members/{id}"), None).await.0;
+            (status / 100 == 2 || status == 404).then_some(())
+        })
+        .await;
+    }
+    let second = json!({"peer_url": "http://127.0.0.1:1", "incarnation": "77", "witness": true});
+    assert_error(
+        &cluster.call(Method::POST, 1, "/members", Some(second)).await,
+        409,
+        "would be witnesses",
+    );
+}
+
+#[tokio::test]
+async fn new_witness_rejects_a_disk_that_its_log_would_fill() {
+    let mut cluster = Cluster::prepare(Setup::default()).await;
+    let node = cluster.node(WITNESS);
+    let Some(_disk) = SmallDisk::mount_at(node.data_dir.clone(), 128) else {
+        return;
+    };
+    node.add_args(&AS_WITNESS);
+    for _ in 0..2 {
+        node.start();
+        assert_eq!(node.ended(SOON).await.code(), Some(2));
+    }
+    assert!(node.log_text().contains("a witness needs 240 MiB of disk space"));
+}

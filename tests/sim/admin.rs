@@ -75,7 +75,8 @@ impl World {
     /// Whether a new member is a witness. Two witnesses can form a quorum, so they coexist only if they retain all entries.
     fn needs_witness(&self, replaces: Option<u64>) -> bool {
         let replaces_witness = replaces.is_some_and(|id| self.machines[id as usize - 1].is_witness);
-        (self.plan.has_witness && !self.has_witness()) || (replaces_witness && self.plan.witness_keeps_all)
+        let replaces_data = replaces.is_some() && !replaces_witness;
+        (self.plan.has_witness && !self.has_witness() && !replaces_data) || (replaces_witness && self.plan.witness_keeps_all)
     }
 
     /// Whether a witness is running or can return.

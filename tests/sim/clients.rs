@@ -33,6 +33,10 @@ pub struct Client {
     last_revision: u64,
     /// Finished operations.
     pub done: u64,
+    /// The client sends one write and then stops.
+    is_probe: bool,
+    /// A write has returned a result.
+    pub has_written: bool,
 }
 
 struct Pending {
@@ -126,7 +130,7 @@ impl World {
 
     /// Starts the client's next operation.
     pub fn act(&mut self, client: usize) {
-        if self.is_healed || self.clients[client].pending.is_some() {
+        if self.is_healed || self.clients[client].is_probe || self.clients[client].pending.is_some() {
             return;
         }
         let (intent, mut request) = self.choose(client);
@@ -152,12 +156,29 @@ impl World {
         self.ask(client, intent, request, timeout);
     }
 
+    /// Sends one put from a new client to the member in `slot`, and returns the client. No other operation uses the key.
+    pub fn probe(&mut self, slot: usize, timeout: Micros) -> usize {
+        let client = self.clients.len();
+        self.clients.push(Client {
+            is_probe: true,
+            ..Client::default()
+        });
+        let key = format!("p{client}");
+        let (intent, request) = self.choose_put(key, Expect::Anything, None);
+        self.ask_member(client, slot, intent, request, timeout);
+        client
+    }
+
     fn ask(&mut self, client: usize, intent: Intent, request: Request, timeout: Micros) {
+        let slot = self.pick_member();
+        self.ask_member(client, slot, intent, request, timeout);
+    }
+
+    fn ask_member(&mut self, client: usize, slot: usize, intent: Intent, request: Request, timeout: Micros) {
         let request = match request {
             Request::Write(command, _) => Request::Write(command, timeout),
             other => other,
         };
-        let slot = self.pick_member();
         let floor = self.oracle.floor();
         self.trace(|| format!("c{client} sends to n{}: {intent:?}", slot + 1));
         let call = self.call(client, slot, request.clone(), timeout);
@@ -427,6 +448,7 @@ impl World {
             Answer::Outcome(outcome) if has_key => Some(outcome.clone()),
             _ => None,
         };
+        self.clients[client].has_written |= matches!(response, Answer::Outcome(_));
         if let Err(fault) = self.judge(client, &pending, response) {
             self.violation(fault);
         }

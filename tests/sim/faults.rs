@@ -347,7 +347,7 @@ impl World {
     /// Heals all links, clocks and disks, and restarts all processes that can run.
     pub fn heal(&mut self) {
         self.is_healed = true;
-        self.network.heal_permanently();
+        self.network.heal();
         for slot in 0..self.machines.len() {
             self.resume(slot);
             let machine = &mut self.machines[slot];

@@ -32,6 +32,8 @@ pub struct Machine {
     pub snapshots: BTreeMap<u64, Arc<[u8]>>,
     pub process: Option<Box<Process>>,
     pub is_paused: bool,
+    /// The process must not start.
+    pub is_held: bool,
     /// Number of crash points until the process crashes, or 0 if no crash is planned.
     pub crash_points: u64,
     /// Events that reached a paused process.

@@ -5,6 +5,7 @@
 #![allow(clippy::wildcard_enum_match_arm, reason = "an oracle matches only the variants that it checks")]
 
 mod admin;
+mod availability;
 mod calls;
 mod clients;
 #[path = "../common/mod.rs"]
@@ -18,6 +19,7 @@ mod plan;
 mod report;
 mod rng;
 mod run;
+mod schedules;
 mod stats;
 mod successors;
 mod trace;
@@ -77,6 +79,8 @@ fn invariants_hold_under_all_faults() {
         ("delays for authentication changes", stats.auth_delays),
         ("snapshots for witnesses", stats.witness_snapshots),
         ("entries from witnesses", stats.witness_appends),
+        ("schedules with a witness", stats.schedules),
+        ("writes by a bare majority", stats.availability_checks),
         ("lost members replaced", stats.replaced - stats.replaced_alive),
         ("running members replaced", stats.replaced_alive),
         ("retries on another member", stats.retries_elsewhere),

@@ -55,6 +55,8 @@ pub struct Network {
     duplicate_per_mille: u64,
     /// Blocked directions, with the time at which each was blocked.
     cut: BTreeMap<(usize, usize), Micros>,
+    /// Slot of a member that receives no entries, as behind a very slow link. Heartbeats still arrive.
+    pub starved: Option<usize>,
 }
 
 impl Network {
@@ -64,11 +66,12 @@ impl Network {
             loss_per_mille: plan.loss_per_mille,
             duplicate_per_mille: plan.duplicate_per_mille,
             cut: BTreeMap::new(),
+            starved: None,
         }
     }
 
-    /// Permanently stops loss, duplication and partitions.
-    pub fn heal_permanently(&mut self) {
+    /// Stops loss, duplication and partitions.
+    pub fn heal(&mut self) {
         self.loss_per_mille = 0;
         self.duplicate_per_mille = 0;
         self.latency = (self.latency.0, self.latency.0 * 5);

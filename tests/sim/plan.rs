@@ -1,6 +1,7 @@
 //! Run parameters derived from the seed: cluster size, latencies and fault kinds.
 
 use crate::rng::Rng;
+use crate::schedules::Schedule;
 
 /// Microseconds of virtual time.
 pub use crate::common::Micros;
@@ -123,6 +124,8 @@ pub struct Plan {
     pub witness_keeps_all: bool,
     /// All members run the newest release from the start. Only this release puts a witness on standby.
     pub starts_upgraded: bool,
+    /// Runs before the safety phase.
+    pub schedule: Option<Schedule>,
     pub clients: usize,
     /// Duration of the safety phase, with faults and client load.
     pub safety_for: Micros,
@@ -199,8 +202,16 @@ impl Plan {
         let class = settings.seed % 16;
         let has_witness = matches!(class, 2 | 5 | 10 | 11);
         let replaces_lost = matches!(class, 10 | 14 | 15);
+        let schedule = match settings.seed % 32 {
+            2 => Some(Schedule::LaggingCopy),
+            5 => Some(Schedule::OutrunMember),
+            _ => None,
+        };
         Plan {
-            initial_members: if has_witness || replaces_lost {
+            schedule,
+            initial_members: if schedule.is_some() {
+                3
+            } else if has_witness || replaces_lost {
                 initial_members.max(3)
             } else {
                 initial_members

@@ -214,6 +214,7 @@ fn tell(stats: &Stats, seeds: u64, wall: f64) {
         "automatic replacements: {}, {} of running members",
         stats.replaced, stats.replaced_alive
     );
+    println!("availability: {} checks, {} schedules", stats.availability_checks, stats.schedules);
     println!("faults: {:?}", stats.faults);
 }
 

@@ -1,8 +1,9 @@
-//! Runs one seed: a safety phase with faults, a liveness phase without faults, and final reads.
+//! Runs one seed: an optional schedule, a safety phase with faults, the availability oracle, a liveness phase without faults, and final reads.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use metcd::consensus::Role;
+use metcd::state::command::MemberRecord;
 
 use crate::plan::{SECOND, Settings};
 use crate::stats::Stats;
@@ -42,9 +43,14 @@ pub fn run(settings: Settings) -> Report {
 }
 
 fn play(world: &mut World) {
-    world.run_until(world.plan.safety_for);
+    if let Some(schedule) = world.plan.schedule {
+        world.play_schedule(schedule);
+    }
+    world.begin_safety_phase();
+    world.run_until(world.now + world.plan.safety_for);
     world.trace(|| "no more faults".into());
     world.heal();
+    world.check_availability();
     let end = world.now + world.plan.liveness_for;
     // All pending work must finish within the time limit.
     let mut open = Some("not checked yet".to_owned());
@@ -125,9 +131,18 @@ fn unfinished(world: &World) -> Option<String> {
         }
     }
     let members = process.reader.members();
+    // A witness stays a learner if it would form a majority with other witnesses, or if it replaces a witness while a data member is lost.
+    let machine = |id: u64| &world.machines[id as usize - 1];
+    let witnesses = view.voters.iter().filter(|id| machine(**id).is_witness).count();
+    let has_lost_data = view.voters.iter().any(|id| machine(*id).is_gone && !machine(*id).is_witness);
+    let is_unwanted = |member: &MemberRecord| match view.voters.contains(&member.replaces) {
+        true => has_lost_data,
+        false => 2 * witnesses >= view.voters.len(),
+    };
     let waiting = members
         .iter()
-        .find(|member| view.learners.contains(&member.id) && member.wanted_role == 0 && !world.machines[member.id as usize - 1].is_gone);
+        .filter(|member| !machine(member.id).is_witness || !is_unwanted(member))
+        .find(|member| view.learners.contains(&member.id) && member.wanted_role == 0 && !machine(member.id).is_gone);
     if let Some(member) = waiting {
         return Some(format!(
             "n{} is not promoted yet: {:?}, voters {:?}",

@@ -43,6 +43,10 @@ pub struct Stats {
     pub witness_snapshots: u64,
     /// Appends in which an elected witness sent commands to a peer.
     pub witness_appends: u64,
+    /// Completed scripted schedules.
+    pub schedules: u64,
+    /// Checks of the availability oracle.
+    pub availability_checks: u64,
     /// Members that a successor replaced automatically.
     pub replaced: u64,
     /// Replaced members that were running when their successor was added.
@@ -79,6 +83,8 @@ impl Stats {
         self.upgraded += other.upgraded;
         self.denied += other.denied;
         self.auth_delays += other.auth_delays;
+        self.schedules += other.schedules;
+        self.availability_checks += other.availability_checks;
         self.replaced += other.replaced;
         self.replaced_alive += other.replaced_alive;
         self.witness_snapshots += other.witness_snapshots;

@@ -20,9 +20,12 @@ impl World {
             return;
         };
         let mut slots: Vec<usize> = process.view.voters.iter().map(|id| *id as usize - 1).collect();
-        // A member without a published name has no successor.
+        // A member that has not published its name and its role needs an operator, which is not simulated.
         let members = process.reader.members();
-        slots.retain(|&slot| members.iter().any(|member| member.id == slot as u64 + 1 && member.incarnation != 0));
+        slots.retain(|&slot| {
+            let record = members.iter().find(|member| member.id == slot as u64 + 1);
+            record.is_some_and(|record| record.incarnation != 0 && record.witness == self.machines[slot].is_witness)
+        });
         slots.retain(|&slot| !self.machines.iter().any(|other| other.is_waiting_for(&self.machines[slot])));
         let lost = slots.iter().copied().find(|&slot| self.machines[slot].is_gone);
         let may_add = (self.machines.len() as u64) < self.plan.initial_members + MAX_NEEDLESS_SUCCESSORS;
@@ -38,7 +41,8 @@ impl World {
         let (name, is_witness) = (self.machines[old].name.clone(), self.machines[old].is_witness);
         let machine = &mut self.machines[slot];
         (machine.name, machine.is_witness, machine.succeeds) = (name, is_witness, Some(old));
-        self.oracle.removals.insert(old as u64 + 1);
+        // The leader removes the successor if it cancels the replacement.
+        self.oracle.removals.extend([old as u64 + 1, slot as u64 + 1]);
         self.trace(|| format!("n{} starts as the successor of n{}", slot + 1, old + 1));
         self.request_succession(slot);
     }
@@ -56,6 +60,8 @@ impl World {
             self.machines[slot].succeeds = None;
             self.stats.replaced += 1;
             self.stats.replaced_alive += u64::from(self.machines[old].was_alive_when_succeeded);
+        } else if reader.is_removed(id) {
+            self.machines[slot].succeeds = None;
         } else if reader.members().iter().any(|member| member.id == id) {
             if self.machines[slot].boot == 0 {
                 self.machines[old].was_alive_when_succeeded = self.machines[old].process.is_some();
@@ -69,8 +75,7 @@ impl World {
                 name: Some(self.machines[slot].name.clone()),
                 voter: true,
                 incarnation: Some(self.machines[slot].incarnation),
-                // A witness that was lost before it published its role needs an operator, which is not simulated.
-                witness: reader.members().iter().any(|member| member.id == old as u64 + 1 && member.witness),
+                witness: self.machines[slot].is_witness,
             }));
         }
     }

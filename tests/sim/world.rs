@@ -116,7 +116,8 @@ impl World {
     pub fn new(settings: Settings) -> World {
         let mut rng = Rng::new(settings.seed);
         let plan = Plan::new(&settings, &mut rng);
-        let network = Network::new(&plan);
+        let mut network = Network::new(&plan);
+        network.heal();
         let mut world = World {
             settings,
             rng,
@@ -161,11 +162,16 @@ impl World {
         for _ in 0..2 {
             self.add_watch();
         }
-        self.schedule(5 * SECOND, Event::Admin);
+    }
+
+    /// Starts the faults and the administrators.
+    pub fn begin_safety_phase(&mut self) {
+        self.network = Network::new(&self.plan);
+        self.schedule(self.now + 5 * SECOND, Event::Admin);
         if self.settings.seed.is_multiple_of(3) {
-            self.schedule(5 * SECOND, Event::Users);
+            self.schedule(self.now + 5 * SECOND, Event::Users);
         }
-        self.schedule(3 * SECOND, Event::Fault);
+        self.schedule(self.now + 3 * SECOND, Event::Fault);
     }
 
     /// Adds a stopped machine with an empty disk.
@@ -348,7 +354,7 @@ impl World {
 
     fn start(&mut self, slot: usize) {
         let machine = &mut self.machines[slot];
-        if machine.process.is_some() || machine.is_gone {
+        if machine.process.is_some() || machine.is_gone || machine.is_held {
             return;
         }
         let seed = self.settings.seed;
@@ -448,6 +454,9 @@ impl World {
     fn deliver(&mut self, packet: Packet) {
         let slot = packet.to_member as usize - 1;
         if let PacketBody::Raft(message) = &packet.body {
+            if self.network.starved == Some(slot) && !message.entries.is_empty() {
+                return;
+            }
             self.mix(&[message.get_msg_type() as u64, message.from, message.to, message.term, message.index]);
             if self.settings.trace {
                 self.trace(|| crate::trace::message(message));

@@ -76,6 +76,11 @@ impl RaftOracle {
         self.conf_entries.last().is_some_and(|&index| index > self.committed_index())
     }
 
+    /// Returns the highest index of a configuration entry in any log, or 0.
+    pub fn last_conf_index(&self) -> u64 {
+        self.conf_entries.last().copied().unwrap_or(0)
+    }
+
     pub fn elections(&self) -> usize {
         self.leaders.len()
     }

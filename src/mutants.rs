@@ -128,7 +128,7 @@ mod switch {
         NoAuthBarrierAtStart,
         /// A running member ignores an authentication change until it applies the change.
         NoAuthBarrierAtAppend,
-        /// An elected witness does not transfer leadership.
+        /// An elected witness neither transfers leadership nor steps down.
         WitnessKeepsLeading,
         /// Regression: a member counts as a copy of the data although it lags.
         PromoteLagging,

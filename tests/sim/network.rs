@@ -55,7 +55,7 @@ pub struct Network {
     duplicate_per_mille: u64,
     /// Blocked directions, with the time at which each was blocked.
     cut: BTreeMap<(usize, usize), Micros>,
-    /// Slot of a member that receives no entries, as behind a very slow link. Heartbeats still arrive.
+    /// Slot of a member that receives no entries and no snapshots, as behind a very slow link. Heartbeats still arrive.
     pub starved: Option<usize>,
 }
 

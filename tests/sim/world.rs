@@ -504,6 +504,7 @@ impl World {
             return;
         }
         let is_broken = self.network.is_cut(from, to)
+            || self.network.starved == Some(to)
             || self.machines.get(to).is_none_or(|machine| machine.process.is_none())
             || self.rng.chance(if self.faults_are_on() { 20 } else { 0 });
         if is_broken {

@@ -18,7 +18,7 @@ COPY . .
 RUN cargo build --profile dist --locked --features "$FEATURES" --bin metcd \
     && strip target/dist/metcd
 
-# `docker build --target etcd` builds a replacement for etcd's image in a Kubernetes control plane. See docs/control-plane.md.
+# `docker build --target etcd` builds a replacement for etcd's image in a Kubernetes control plane. See docs/migration.md.
 FROM debian:bookworm-slim AS etcd
 COPY --from=build /src/target/dist/metcd /usr/local/bin/metcd
 COPY LICENSE /usr/share/doc/metcd/copyright

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::page::{Page, code_spans, read, repository};
+use crate::page::{Page, code_spans, files, read, repository};
 
 /// Returns the anchors that GitHub derives from the headings.
 fn anchors(page: &Page) -> Vec<String> {
@@ -63,9 +63,34 @@ fn named_repository_files_exist() {
 }
 
 #[test]
-fn readme_links_to_every_page() {
-    let readme = read("README.md");
-    for page in Page::all().iter().filter(|page| page.name != "README.md") {
-        assert!(readme.contains(&format!("]({})", page.name)), "{}", page.name);
+fn index_links_to_every_page() {
+    let index = read("docs/README.md");
+    for page in Page::all().iter().filter(|page| !page.name.ends_with("README.md")) {
+        assert!(
+            index.contains(&format!("]({})", page.name.trim_start_matches("docs/"))),
+            "{}",
+            page.name
+        );
+    }
+}
+
+/// Covers the pages that messages, comments and packaged files name.
+#[test]
+fn pages_cited_outside_the_manual_exist() {
+    let kinds = [
+        ("src", "rs"),
+        ("config", "toml"),
+        ("config", "yml"),
+        ("packaging", "yaml"),
+        ("packaging", "sh"),
+        ("packaging", "txt"),
+        ("packaging", "service"),
+    ];
+    for path in kinds.into_iter().flat_map(|(directory, extension)| files(directory, extension)) {
+        for rest in read(&path).split("docs/").skip(1) {
+            let name = rest.split(|c: char| !c.is_ascii_lowercase() && c != '-').next().unwrap();
+            let is_missing = rest[name.len()..].starts_with(".md") && !repository().join(format!("docs/{name}.md")).exists();
+            assert!(!is_missing, "{}: docs/{name}.md", path.display());
+        }
     }
 }

@@ -43,7 +43,7 @@ pub(super) fn translate(input: &Input, env: &[(OsString, OsString)]) -> Result<T
     if Path::new(&path).join("member/snap/db").exists() {
         return Err(format!(
             "{path} contains data of etcd, which metcd does not convert in place. Save a snapshot with `etcdctl snapshot save FILE`, stop \
-             all members, move {path} away, and run `metcd snapshot restore FILE --data-dir {path}` (docs/control-plane.md)"
+             all members, move {path} away, and run `metcd snapshot restore FILE --data-dir {path}` (docs/migration.md)"
         ));
     }
     let directory = identity.filter(|identity| identity.cluster_id.is_some()).map(|identity| Directory {

@@ -1,0 +1,32 @@
+# Three members without TLS and authentication. See "Docker Compose" in docs/deployment.md.
+name: metcd
+
+x-member: &member
+  image: metcd
+  restart: unless-stopped
+  stop_grace_period: 20s
+  mem_limit: 1g
+
+x-cluster: &cluster
+  METCD__LISTEN__PEER: 0.0.0.0:3380
+  METCD__CLUSTER__MEMBERS: 1=http://metcd1:3380,2=http://metcd2:3380,3=http://metcd3:3380
+  METCD__LIMITS__MAX_STORE_BYTES: 256MiB
+
+services:
+  metcd1:
+    <<: *member
+    environment: {<<: *cluster, METCD__NODE__ID: 1, METCD__ADVERTISE__CLIENT_URL: "http://metcd1:3379"}
+    ports: ["127.0.0.1:3379:3379"]
+    volumes: ["data1:/data"]
+  metcd2:
+    <<: *member
+    environment: {<<: *cluster, METCD__NODE__ID: 2, METCD__ADVERTISE__CLIENT_URL: "http://metcd2:3379"}
+    ports: ["127.0.0.1:4379:3379"]
+    volumes: ["data2:/data"]
+  metcd3:
+    <<: *member
+    environment: {<<: *cluster, METCD__NODE__ID: 3, METCD__ADVERTISE__CLIENT_URL: "http://metcd3:3379"}
+    ports: ["127.0.0.1:5379:3379"]
+    volumes: ["data3:/data"]
+
+volumes: {data1: {}, data2: {}, data3: {}}

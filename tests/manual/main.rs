@@ -1,4 +1,16 @@
-//! Checks README.md and docs/ against the program. The section "Manual" of docs/testing.md describes the markers in the pages.
+//! Checks README.md and docs/ against the program.
+//!
+//! The `sh` and `console` blocks of a page run in one shell, with free loopback ports in place of the documented addresses. Every
+//! command must succeed. The output lines of a `console` block must appear, and `…` matches any text. HTML comments control this:
+//!
+//! | Comment | Effect |
+//! |---|---|
+//! | `test: COMMAND` | Runs a hidden step. `prelude.sh` defines helper functions |
+//! | `background` | Runs the last command of the next block in the background |
+//! | `file: PATH` | Saves the next block as a file |
+//! | `needs: PROGRAM` | If the program is missing, reports the rest of the page as not tested |
+//! | `not run: REASON` | Reports the next block as not tested |
+//! | `tested by: PATH` | Leaves the next block to another test |
 
 mod commands;
 mod links;

@@ -15,7 +15,6 @@ use crate::state::mvcc::key::{split_index_key, split_row_key};
 use crate::state::mvcc::row::Version;
 use crate::state::tables::member::Members;
 use crate::state::tables::meta::{ConfRecord, META_KEY, MetaRecord};
-use crate::state::tables::session::Sessions;
 use crate::store::{KvStore, Order, Table, WriteBatch};
 
 impl State {
@@ -42,7 +41,7 @@ impl State {
         let dead_bytes = crate::state::apply::dead_bytes_until(&*self.store, u64::MAX)?;
         let core = &mut self.core;
         core.members = Members::default();
-        core.sessions = Sessions::default();
+        core.sessions.forget();
         core.reports.forget();
         core.members.insert_voters(members);
         let meta = &mut core.meta;

@@ -299,6 +299,14 @@ impl Sessions {
         }
     }
 
+    /// Drops all sessions from memory. The caller empties the table.
+    pub(in crate::state) fn forget(&mut self) {
+        *self = Sessions {
+            boots_changed: true,
+            ..Sessions::default()
+        };
+    }
+
     /// Returns the boot IDs if they changed since the last call.
     pub(in crate::state) fn changed_boots(&mut self) -> Option<Arc<BTreeMap<u64, u64>>> {
         std::mem::take(&mut self.boots_changed).then(|| self.boots())

@@ -61,6 +61,17 @@ fn state_of_a_witness_never_becomes_the_state_of_a_data_member() {
 }
 
 #[test]
+fn witness_of_a_new_cluster_gets_no_boot_ids_of_the_old_cluster() {
+    let (mut old, mut node) = (Node::new(), witness());
+    old.put(b"a", b"1");
+    assert!(!old.reader().boots().is_empty());
+    old.state.force_new_cluster(5, &[member(1), member(2), member(3)], 0).unwrap();
+    let mut view = old.reader().witness_view().unwrap();
+    install(&mut node, view.next_records(usize::MAX).unwrap().unwrap()).unwrap();
+    assert!(node.reader().boots().is_empty(), "the members would stop as older copies");
+}
+
+#[test]
 fn outdated_url_on_a_witness_does_not_reject_a_new_member() {
     let mut node = witness();
     // The peers have rejected this update, for example because its caller lost a permission.

@@ -14,8 +14,10 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use parking_lot::{Mutex, RwLock};
 use tokio::{
+    io::Interest,
     net::TcpStream,
     sync::{Semaphore, watch},
     time::Instant,
@@ -174,7 +176,11 @@ impl Acceptor {
             });
         }
         if let Some(members) = &self.members {
-            members.pace.wait(socket.peer_addr()?.ip()).await;
+            let readiness = || socket.ready(Interest::READABLE).now_or_never();
+            let is_abandoned = || readiness().is_some_and(|ready| ready.is_ok_and(|ready| ready.is_read_closed()));
+            if !members.pace.wait(socket.peer_addr()?.ip(), is_abandoned).await {
+                return Err(ErrorKind::UnexpectedEof.into());
+            }
         }
         let config = self.config.read().clone();
         let mut handshake = pin!(TlsAcceptor::from(config).accept(socket));

@@ -29,14 +29,19 @@ impl Turns {
         }
     }
 
-    /// Waits until a handshake from this address may start.
-    pub(super) async fn wait(&self, from: IpAddr) {
+    /// Waits until a handshake from this address may start. Returns false without a pause if the client has given up meanwhile. Otherwise
+    /// the retries of a slow period would keep the queue longer than the connect timeout of the peers.
+    pub(super) async fn wait(&self, from: IpAddr, is_abandoned: impl FnOnce() -> bool) -> bool {
         let place = self.place_of(from);
         // The semaphore is never closed.
         let _place = place.acquire().await;
         let mut next = self.next.lock().await;
+        if is_abandoned() {
+            return false;
+        }
         sleep_until(*next).await;
         *next = Instant::now() + self.pause;
+        true
     }
 
     fn place_of(&self, from: IpAddr) -> Arc<Semaphore> {
@@ -55,13 +60,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn abandoned_handshake_takes_no_turn() {
+        let (turns, from) = (Turns::every(Duration::from_secs(3600)), [10, 0, 0, 1].into());
+        let handshakes = async { (turns.wait(from, || true).await, turns.wait(from, || false).await) };
+        assert_eq!(tokio::time::timeout(Duration::from_secs(60), handshakes).await, Ok((false, true)));
+    }
+
+    #[tokio::test]
     async fn one_address_does_not_starve_another() {
         let (turns, done) = (Arc::new(Turns::every(Duration::from_millis(1))), Arc::new(AtomicUsize::new(0)));
         let flood: Vec<_> = (0..100)
             .map(|_| {
                 let (turns, done) = (turns.clone(), done.clone());
                 tokio::spawn(async move {
-                    turns.wait([10, 0, 0, 1].into()).await;
+                    turns.wait([10, 0, 0, 1].into(), || false).await;
                     done.fetch_add(1, SeqCst)
                 })
             })
@@ -70,7 +82,7 @@ mod tests {
             tokio::task::yield_now().await;
         }
         let before = done.load(SeqCst);
-        turns.wait([10, 0, 0, 2].into()).await;
+        turns.wait([10, 0, 0, 2].into(), || false).await;
         let meanwhile = done.load(SeqCst) - before;
         assert!(meanwhile <= 2, "{meanwhile} handshakes of the busy address ran first");
         for one in flood {

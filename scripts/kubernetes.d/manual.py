@@ -432,7 +432,9 @@ class Manual(Operator):
     # backup-restore.md, continuous-backup.md
 
     def prepare_restore(self) -> None:
-        if self.mistake not in ("", "command-twice", "procedure-twice", "command-before-the-stop", "with-the-old-backup-url"):
+        needs_majority = self.mistake not in ("", "command-twice", "procedure-twice", "command-before-the-stop", "with-the-old-backup-url")
+        # A new cluster with a witness needs two data members.
+        if needs_majority or self.cluster != self.data_members():
             self.grow()
 
     def restore_snapshot(self) -> None:

@@ -97,6 +97,8 @@ pub struct ServeLimits {
     pub max_streams: u32,
     /// Adds [`Remote`] to all requests instead of only those with credentials. The access log needs it. Costs one allocation.
     pub expose_remote_addr: bool,
+    /// Counts TLS handshakes on a plaintext port as mismatches. Costs one system call per connection.
+    pub detects_tls: bool,
     /// Member ID for the `Metcd-Member` header of this module's responses. While it is 0 (before joining), the header is omitted.
     pub member: Arc<AtomicU64>,
 }
@@ -115,6 +117,7 @@ impl Default for ServeLimits {
             max_header_bytes: 64 * 1024,
             max_streams: 10_000,
             expose_remote_addr: false,
+            detects_tls: false,
             member: Arc::default(),
         }
     }

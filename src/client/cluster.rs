@@ -1,6 +1,7 @@
 //! Membership, leadership and maintenance requests.
 
 use http::Method;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::encode::Target;
@@ -27,6 +28,11 @@ impl Client {
     /// # Errors
     /// See [`ClientError`]. Can fail with 409 `member_exists`, `member_id_used` or `change_in_progress`.
     pub async fn add_member(&self, member: &NewMember) -> Result<(Member, bool), ClientError> {
+        self.add_member_as(member).await
+    }
+
+    /// Like [`add_member`](Self::add_member), with another type for the response.
+    pub(crate) async fn add_member_as<T: DeserializeOwned>(&self, member: &NewMember) -> Result<(T, bool), ClientError> {
         let call = ClientRequest::once(Method::POST, Target::new("/members"), json::to_bytes(member)?);
         let response = self.send(&call).await?;
         Ok((response.json()?, response.status == http::StatusCode::CREATED))

@@ -73,13 +73,12 @@ fn with_command(call: &HttpCall<'_>, context: &Context<'_>, status: StatusCode, 
     let Some(member) = &added.member else {
         return changed(status, added);
     };
-    let (api, mut body) = (&call.app.api, json!(describe(member)));
+    let api = &call.app.api;
     let mut others = api.known_members(context).unwrap_or_default();
     others.retain(|other| other.id != member.id);
-    if let Some(command) = start_command(&call.app.config, member, &others, api.is_auth_enabled()) {
-        body["command"] = command.into();
-    }
-    respond::json(status, &body)
+    let command = start_command(&call.app.config, member, &others, api.is_auth_enabled());
+    let member = describe(member);
+    respond::json(status, &v1::AddedMember { member, command })
 }
 
 /// `POST /members`

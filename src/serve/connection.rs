@@ -34,7 +34,7 @@ use super::{
     slots::Slots,
     stream::{self, Streams},
     timeouts::{DRAIN_TIMEOUT, NO_TIMEOUT, Timeouts},
-    tls::{Accepted, Acceptor, Socket},
+    tls::{Accepted, Acceptor, Socket, TLS_HANDSHAKE},
 };
 use crate::state::auth::Credentials;
 
@@ -108,6 +108,14 @@ async fn secure(socket: TcpStream, remote: SocketAddr, tls: &Acceptor, shared: &
         accepted = timeout(shared.limits.header_timeout, tls.accept(socket)) => accepted,
         () = shutdown => return None,
     };
+    let is_rejected = |error: &std::io::Error| error.kind() == std::io::ErrorKind::InvalidData;
+    if (accepted.as_ref()).is_ok_and(|accepted| {
+        accepted
+            .as_ref()
+            .map_or_else(is_rejected, |socket| matches!(socket, Accepted::Plain(_)))
+    }) {
+        shared.stats.note_tls_mismatch();
+    }
     match accepted {
         Ok(Ok(Accepted::Served(socket))) => return Some(socket),
         Ok(Ok(Accepted::Plain(socket))) => problem::reject_plain(socket, remote, &shared.limits.member, tls).await,
@@ -138,6 +146,10 @@ pub(super) async fn run_connection<S: HttpService>(
     shared: Arc<ListenerShared>,
 ) {
     let Some(tls) = shared.tls.as_ref().filter(|_| !is_plaintext) else {
+        let mut first = [0];
+        if shared.limits.detects_tls && timeout(DRAIN_TIMEOUT, socket.peek(&mut first)).await.is_ok() && first == [TLS_HANDSHAKE] {
+            shared.stats.note_tls_mismatch();
+        }
         return serve_http(Either::Left(socket), client, service, None, &shared).await;
     };
     let (remote, endings, monitor) = (client.addr, Some(tls.endings()), tls.monitor());

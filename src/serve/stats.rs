@@ -13,6 +13,7 @@ pub struct ServeStats {
     accept_errors: AtomicU64,
     head_timeouts: AtomicU64,
     write_timeouts: AtomicU64,
+    tls_mismatches: AtomicU64,
     plain: Gauge,
     /// Certificate expiry as Unix time, or 0 without TLS.
     certificate_end: AtomicI64,
@@ -101,6 +102,15 @@ impl ServeStats {
 
     pub(super) fn note_write_timeout(&self) {
         self.write_timeouts.fetch_add(1, Relaxed);
+    }
+
+    /// Returns the number of connections whose TLS settings did not match. See [`ServeLimits::detects_tls`](super::ServeLimits::detects_tls).
+    pub fn tls_mismatches(&self) -> u64 {
+        self.tls_mismatches.load(Relaxed)
+    }
+
+    pub(super) fn note_tls_mismatch(&self) {
+        self.tls_mismatches.fetch_add(1, Relaxed);
     }
 
     pub(super) fn note_turned_away(&self) {

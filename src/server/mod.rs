@@ -239,13 +239,14 @@ async fn start(
     config: Arc<Config>,
     log: LogHandle,
     data_dir: &mut DataDir,
-    (settled, port): (Settled, PeerPort),
+    (settled, mut port): (Settled, PeerPort),
     clients: &Clients,
     signals: Arc<cluster_check::Signals>,
 ) -> Result<(Running, front::Service, Option<backup::Service>), ServerError> {
     let Settled { id, cluster_id, peer_urls } = settled;
     clients.set_member(id);
     port.limits.member.store(id, Ordering::Relaxed);
+    port.limits.detects_tls = false;
     // Logged after the checks above, so that a rejected start prints only its error.
     tracing::info!(version = env!("CARGO_PKG_VERSION"), data_dir = %config.node.data_dir.display(), "starting");
 

@@ -17,6 +17,7 @@ pub(super) struct PeerPort {
     pub security: Security,
     tls: Option<Arc<Acceptor>>,
     pub limits: ServeLimits,
+    pub stats: Arc<ServeStats>,
 }
 
 impl PeerPort {
@@ -30,9 +31,11 @@ impl PeerPort {
         Ok(PeerPort {
             sockets,
             tls: peer_tls::acceptor(&security, config)?,
+            stats: Arc::new(ServeStats::of_peers(&security)),
             security,
             limits: ServeLimits {
                 open_files: Descriptors::of(config).peers,
+                detects_tls: true,
                 max_connections: config.limits.max_connections.max(MIN_PEER_CONNECTIONS),
                 ..serve_limits(config, Arc::default())
             },
@@ -50,11 +53,7 @@ impl PeerPort {
             .iter()
             .map(std::net::TcpListener::try_clone)
             .collect::<io::Result<_>>()?;
-        let (tls, limits, stats) = (
-            self.tls.clone(),
-            self.limits.clone(),
-            Arc::new(ServeStats::of_peers(&self.security)),
-        );
+        let (tls, limits, stats) = (self.tls.clone(), self.limits.clone(), self.stats.clone());
         Ok(async move {
             // A listener is bound to the runtime that registers it.
             let is_plaintext = false;

@@ -33,6 +33,16 @@ pub struct Member {
     pub match_index: Option<u64>,
 }
 
+/// The response to `POST /members`. The released type [`Member`] cannot get new fields.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct AddedMember {
+    #[serde(flatten)]
+    pub(crate) member: Member,
+    /// The shell command that starts the member. Missing before 0.3.0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) command: Option<String>,
+}
+
 /// The cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 pub struct Members {

@@ -39,6 +39,8 @@ fn members_are_added_as_learners_and_removed() {
         let again = server.ok(&[&["member", "add"], address, &["--id", "4", "--learner"]].concat());
         assert_eq!(again, "member 4 already exists with this peer URL\n");
     }
+    let added = server.json(&["member", "add", &peer, "--id", "4", "--learner"]);
+    assert!(added["command"].as_str().unwrap().starts_with("metcd serve --id 4 "), "{added}");
     let nowhere = server.fails(2, &["member", "add", "--id", "5"]);
     assert!(nowhere.contains("PEER_URL"), "{nowhere}");
     let twice = server.fails(2, &["member", "add", &peer, "--peer-url", &peer]);

@@ -3,7 +3,7 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, SOON, Setup, eventually};
+use crate::harness::{Cluster, SOON, Setup, eventually, nowhere};
 use crate::identity::{back_up, is_blocked, join, logs, metcd, restore, standalone, start_with, waits, wipe};
 use crate::membership::voters_are;
 use crate::program::{METCD, Running, program};
@@ -48,6 +48,15 @@ async fn grown(setup: Setup) -> Cluster {
     }
     all_registered(&mut cluster).await;
     cluster
+}
+
+/// Enables peer TLS with a secret that no other member has.
+fn require_own_secret(cluster: &mut Cluster, id: u64) {
+    let secret = cluster.dir().join(format!("secret{id}"));
+    std::fs::write(&secret, metcd(&["cert", "secret"]).lines().next().unwrap()).unwrap();
+    cluster
+        .node(id)
+        .add_args(&["--set", &format!("tls.peer.secret_file={}", secret.display())]);
 }
 
 async fn add_member(cluster: &mut Cluster, id: u64) -> Value {
@@ -194,11 +203,7 @@ async fn majority_of_empty_members_yields_to_the_member_with_the_data() {
 #[tokio::test]
 async fn only_an_older_and_authenticated_cluster_stops_another_cluster() {
     let mut cluster = Cluster::prepare(Setup::of(3).set("log.level=info,metcd::server=debug")).await;
-    let secret = cluster.dir().join("secret");
-    std::fs::write(&secret, metcd(&["cert", "secret"]).lines().next().unwrap()).unwrap();
-    cluster
-        .node(3)
-        .add_args(&["--set", &format!("tls.peer.secret_file={}", secret.display())]);
+    require_own_secret(&mut cluster, 3);
     for id in [2, 1, 3] {
         standalone(&mut cluster, id, "v").await;
     }
@@ -253,11 +258,7 @@ async fn two_of_three_initial_members_have_every_feature_and_the_third_follows()
 #[tokio::test]
 async fn unidentified_server_at_a_listed_address_prevents_the_creation() {
     let mut cluster = Cluster::prepare(Setup::of(3)).await;
-    let secret = cluster.dir().join("secret");
-    std::fs::write(&secret, metcd(&["cert", "secret"]).lines().next().unwrap()).unwrap();
-    cluster
-        .node(1)
-        .add_args(&["--set", &format!("tls.peer.secret_file={}", secret.display())]);
+    require_own_secret(&mut cluster, 1);
     standalone(&mut cluster, 1, "v").await;
     for id in [2, 3] {
         cluster.node(id).start();
@@ -272,6 +273,27 @@ async fn unidentified_server_at_a_listed_address_prevents_the_creation() {
     }
     cluster.node(1).kill();
     cluster.all_ready().await;
+}
+
+#[tokio::test]
+async fn added_member_with_other_tls_settings_creates_no_cluster() {
+    for with_secret in [&[1][..], &[2], &[1, 2]] {
+        let mut cluster = Cluster::prepare(Setup::of(3)).await;
+        with_secret.iter().for_each(|id| require_own_secret(&mut cluster, *id));
+        standalone(&mut cluster, 1, "v").await;
+        add_member(&mut cluster, 2).await;
+        // Member 3 delays the decision of member 2, so that the test does not depend on the time of the first contact.
+        let future = format!("cluster.future_peers={}", cluster.node(3).peer_url);
+        cluster.node(2).add_args(&["--set", &future]);
+        start_with(&mut cluster, 2, &[]);
+        waits(&mut cluster, 2, "cluster.future_peers").await;
+        let settings = cluster.node(2).values_of("--set");
+        let tls = settings.iter().filter(|setting| setting.starts_with("tls."));
+        tls.for_each(|setting| cluster.node(3).add_args(&["--set", setting]));
+        cluster.node(3).add_args(&["--join", &nowhere()]);
+        start_with(&mut cluster, 3, &[]);
+        waits(&mut cluster, 2, "a server with other TLS settings").await;
+    }
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use super::output::{self, Format, Table};
 use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::{ClientError, Leader, Member, NewMember, peer_spelled_out, spelled_out};
-use crate::v1::{ListedMember, MemberList, UpdateMember};
+use crate::v1::{AddedMember, ListedMember, MemberList, UpdateMember};
 
 /// `metcd member …`
 #[derive(Debug, Subcommand)]
@@ -47,7 +47,8 @@ pub enum LeaderCommand {
 /// `metcd member add`
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  metcd member add http://127.0.0.1:6380\n  metcd member add http://127.0.0.1:6380 --id 4 --name node4 --learner"
+    after_help = "Examples:\n  metcd member add http://127.0.0.1:6380\n  metcd member add http://127.0.0.1:6380 --id 4 --name node4 --learner\n\n\
+                  The command prints how to start the new member. `metcd serve --join CLIENT_URL` also works without this command."
 )]
 pub struct AddArgs {
     #[command(flatten)]
@@ -160,9 +161,16 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<()
         MemberCommand::List => list(session, &client.member_list().await?),
         MemberCommand::Add(args) => {
             let member = new_member(args.id, args.address.url(), &args.described, args.learner);
-            let (member, is_new) = client.add_member(&member).await.map_err(change_failed)?;
+            let (added, is_new) = client.add_member_as::<AddedMember>(&member).await.map_err(change_failed)?;
             let what = if is_new { "added" } else { "already exists with this peer URL" };
-            show(session, what, &member)
+            if let Format::Json = session.format {
+                return output::json(&added);
+            }
+            show(session, what, &added.member)?;
+            if let Some(command) = &added.command {
+                output::hint(&format!("start the new member with: {command}"));
+            }
+            Ok(())
         }
         MemberCommand::Remove(args) => {
             client.remove_member(args.id, args.force).await.map_err(change_failed)?;

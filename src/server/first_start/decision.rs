@@ -43,6 +43,8 @@ pub struct Survey {
     pub peers: BTreeMap<String, Peer>,
     /// Time since the peer port was opened.
     pub elapsed: Duration,
+    /// The value of `elapsed` at the last connection with other TLS settings. Its sender is unknown.
+    pub tls_mismatch_at: Option<Duration>,
     pub random_id: u64,
     pub now_ms: u64,
 }
@@ -422,7 +424,7 @@ fn choose<'c, 'a>(own: &Own<'_>, clusters: &'c [Cluster<'a>]) -> Option<Result<&
 /// Returns a reason to suspect that another cluster exists or is about to be created.
 fn objection(own: &Own<'_>, survey: &Survey) -> Option<String> {
     let expected = own.expected_urls();
-    survey.peers.iter().find_map(|(url, peer)| {
+    let objection = survey.peers.iter().find_map(|(url, peer)| {
         let (place, is_expected) = (own.name_of(url), expected.contains(url));
         let is_future = own.future_peers().any(|future| future == url);
         match (&peer.response, peer.addressed) {
@@ -454,7 +456,11 @@ fn objection(own: &Own<'_>, survey: &Survey) -> Option<String> {
             }
             (Response::Pending | Response::Silent | Response::Foreign(_) | Response::Starting(_) | Response::Member(_), _) => None,
         }
-    })
+    });
+    let has_mismatch = !own.is_restored() && survey.tls_mismatch_at.is_some_and(|at| survey.elapsed < at + WAIT_FOR_ALL);
+    let mismatch = "a server with other TLS settings connects to the peer port, so a cluster can expect a member here. Use the tls.peer \
+                    settings of that cluster and --join, or choose another --listen-peer address";
+    objection.or_else(|| has_mismatch.then(|| mismatch.to_owned()))
 }
 
 /// No cluster concerns this member.

@@ -88,6 +88,7 @@ pub async fn settle(config: &Config, data_dir: &mut DataDir, port: &PeerPort, cl
         data_dir,
         directory,
         clients,
+        port,
         listener,
     };
     let settled = start.run(&transport, probing_as).await;
@@ -112,6 +113,7 @@ struct FirstStart<'a> {
     data_dir: &'a mut DataDir,
     directory: Unbound,
     clients: &'a Clients,
+    port: &'a PeerPort,
     listener: Arc<Listener>,
 }
 
@@ -124,6 +126,7 @@ impl FirstStart<'_> {
         let (begun, expected) = (Instant::now(), self.own().expected_urls());
         let (mut survey, mut probes) = (Survey::default(), FuturesUnordered::new());
         let (mut in_flight, mut logged) = (BTreeSet::new(), None);
+        let mut mismatches = 0;
         let expects_users = self.config.auth.root_token_file.is_some() || self.config.cluster.join_token_file.is_some();
         let has_users = self.directory.restored.is_some() && !is_restored_open(self.data_dir.path());
         let public = (!expects_users && !has_users).then(|| Arc::new(self.config.clone()));
@@ -150,6 +153,9 @@ impl FirstStart<'_> {
                 }
             }
             (survey.elapsed, survey.random_id, survey.now_ms) = (begun.elapsed(), recovery::random_cluster_id(), now_ms());
+            if std::mem::replace(&mut mismatches, self.port.stats.tls_mismatches()) != mismatches {
+                survey.tls_mismatch_at = Some(survey.elapsed);
+            }
             let wait = match decide(&self.own(), &survey) {
                 Decision::Create { cluster_id, founding } => return self.create(cluster_id, founding),
                 Decision::Join(Join::Listed { cluster_id, id, peer_urls }) => {

@@ -191,6 +191,7 @@ fn survey(own: &Own<'_>, kinds: [Kind; 2], stranger: Option<Kind>, elapsed: Dura
     Survey {
         peers,
         elapsed,
+        tls_mismatch_at: None,
         random_id: RANDOM_ID,
         now_ms: 9,
     }
@@ -218,6 +219,16 @@ fn check(own: &Own<'_>, setup: Setup, peers: [Kind; 2], stranger: Option<Kind>, 
     };
     let has_cluster = all().any(|kind| matches!(kind, Kind::Member { .. }));
     let takes_part = || {
+        let contacted = Survey {
+            peers: survey.peers.clone(),
+            tls_mismatch_at: Some(elapsed),
+            ..survey
+        };
+        assert!(
+            own.is_restored() || matches!(decide(own, &contacted), Decision::Wait(Wait { votes: None, .. })),
+            "{}",
+            case()
+        );
         assert!(
             elapsed >= LISTEN_FOR && !matches!(setup, Setup::Join | Setup::JoinPeers),
             "{}",

@@ -11,7 +11,6 @@ use super::serve::ConfigArgs;
 use super::{CliError, print};
 use crate::config::{self, Config, Sources};
 use crate::server::files;
-use crate::tls::{describe_pem, describe_server_pem};
 
 /// `metcd config …`
 #[derive(Debug, Subcommand)]
@@ -52,7 +51,7 @@ fn check(file: PathBuf) -> Result<(), CliError> {
     if !problems.is_empty() {
         return Err(report(&name, &problems));
     }
-    let certificates = certificate_warnings(&loaded.config);
+    let certificates = files::certificate_warnings(&loaded.config);
     loaded.warnings.extend(authentication_warning(&loaded.config));
     let warnings = loaded
         .warnings
@@ -60,40 +59,6 @@ fn check(file: PathBuf) -> Result<(), CliError> {
         .chain(&certificates)
         .map(|warning| format!("{name}: warning: {warning}\n"));
     print(&warnings.chain([format!("{name}: ok\n")]).collect::<String>())
-}
-
-/// Returns problems that do not prevent startup, but make TLS connections fail now or soon.
-fn certificate_warnings(config: &Config) -> Vec<String> {
-    let url: http::Uri = config.advertise.client_url.parse().unwrap_or_default();
-    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
-    let mut warnings = Vec::new();
-    for (key, file, is_server) in [
-        ("tls.client.cert", &config.tls_client.cert, true),
-        ("tls.client.ca", &config.tls_client.ca, false),
-        ("tls.peer.cert", &config.tls_peer.cert, false),
-        ("tls.peer.ca", &config.tls_peer.ca, false),
-        ("cluster.join_ca", &config.cluster.join_ca, false),
-    ] {
-        let Some(file) = file else { continue };
-        // `files::problems` reports unreadable files.
-        let pem = std::fs::read(file).unwrap_or_default();
-        let chain = if is_server {
-            describe_server_pem(&pem, host)
-        } else {
-            describe_pem(&pem)
-        };
-        for certificate in chain {
-            let describe = |flaw| {
-                format!(
-                    "{key}: replace the certificate {} in {}: {flaw}",
-                    certificate.subject,
-                    file.display()
-                )
-            };
-            warnings.extend(certificate.flaws.iter().map(describe));
-        }
-    }
-    warnings
 }
 
 /// Only a running member knows whether authentication is enabled, so this warning is conditional.

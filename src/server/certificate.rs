@@ -14,7 +14,7 @@ use crate::tls::time::seconds_until;
 use crate::tls::{CertFiles, Contents, Policy, Usable};
 
 /// Interval between expiry warnings.
-const DAY: Duration = Duration::from_secs(86_400);
+pub(super) const DAY: Duration = Duration::from_secs(86_400);
 /// Days before expiry at which the warnings start.
 const WARN_DAYS: i64 = 30;
 

@@ -1,7 +1,14 @@
-//! Validates the files that a configuration refers to, without starting a member.
+//! Validates the files that a configuration refers to.
 
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::certificate::DAY;
+use super::reload::Schedule;
 use super::{ServerError, backup_destination, certificate, first_admin, join, peer_tls};
 use crate::config::Config;
+use crate::tls::{Description, describe_ca_pem, describe_pem, describe_server_pem, expired_lists};
 
 /// Returns an error for each unusable file.
 pub fn problems(config: &Config) -> Vec<ServerError> {
@@ -18,4 +25,55 @@ pub fn problems(config: &Config) -> Vec<ServerError> {
         },
     ];
     checks.into_iter().filter_map(Result::err).collect()
+}
+
+/// Returns problems that do not prevent startup, but make TLS connections fail now or soon.
+pub fn certificate_warnings(config: &Config) -> Vec<String> {
+    let url: http::Uri = config.advertise.client_url.parse().unwrap_or_default();
+    let host = url.host().unwrap_or_default().trim_matches(['[', ']']);
+    let mut warnings = flaws("tls.client.cert", &config.tls_client.cert, |pem| describe_server_pem(pem, host));
+    warnings.extend(flaws("tls.peer.cert", &config.tls_peer.cert, describe_pem));
+    warnings.extend(flaws("cluster.join_ca", &config.cluster.join_ca, describe_ca_pem));
+    warnings.extend(trust_warnings(config));
+    warnings
+}
+
+/// Returns the problems of the CA files and the revocation lists.
+fn trust_warnings(config: &Config) -> Vec<String> {
+    let (client, peer) = (&config.tls_client, &config.tls_peer);
+    let mut warnings = Vec::new();
+    for (section, ca, crl) in [("tls.client", &client.ca, &client.crl), ("tls.peer", &peer.ca, &peer.crl)] {
+        warnings.extend(flaws(&format!("{section}.ca"), ca, describe_ca_pem));
+        let Some(file) = crl else { continue };
+        let expired = expired_lists(&std::fs::read(file).unwrap_or_default());
+        warnings.extend(expired.iter().map(|issuer| {
+            let file = file.display();
+            format!("{section}.crl: the list of {issuer} in {file} has expired and can lack newer revocations: replace it")
+        }));
+    }
+    warnings
+}
+
+fn flaws(key: &str, file: &Option<PathBuf>, describe: impl Fn(&[u8]) -> Vec<Description>) -> Vec<String> {
+    let Some(file) = file else { return Vec::new() };
+    // `problems` reports unreadable files.
+    let certificates = describe(&std::fs::read(file).unwrap_or_default());
+    let each = certificates
+        .iter()
+        .flat_map(|one| one.flaws.iter().map(|flaw| (&one.subject, flaw)));
+    each.map(|(subject, flaw)| format!("{key}: replace the certificate {subject} in {}: {flaw}", file.display()))
+        .collect()
+}
+
+/// Logs each problem of the CA files and the revocation lists when it appears, and again every day.
+pub(super) async fn watch_trust(config: Arc<Config>) {
+    let (mut schedule, mut logged, mut since) = (Schedule::new(), Vec::new(), Instant::now());
+    loop {
+        let warnings = trust_warnings(&config);
+        if warnings != logged || since.elapsed() >= DAY {
+            warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            (logged, since) = (warnings, Instant::now());
+        }
+        schedule.due().await;
+    }
 }

@@ -9,7 +9,9 @@ use tokio_rustls::rustls::server::ParsedCertificate;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
 
+use super::anchors::{can_sign, parse};
 use super::pem::leading_certificates;
 use super::time::now;
 
@@ -38,6 +40,19 @@ pub struct Description {
 /// Describes the certificates in a PEM file, in file order.
 pub fn describe_pem(pem: &[u8]) -> Vec<Description> {
     describe(&leading_certificates(pem))
+}
+
+/// Describes the certificates of a CA file, whose order and names do not matter.
+pub fn describe_ca_pem(pem: &[u8]) -> Vec<Description> {
+    let all = leading_certificates(pem);
+    let describe = |certificate: X509Certificate<'_>| {
+        let mut description = describe_one(&certificate);
+        description.flaws = flaws_of_dates(&description);
+        let flaw = "it is not a CA (basicConstraints, keyUsage), so it is trusted only as itself and not as an issuer";
+        description.flaws.extend((!can_sign(&certificate)).then(|| flaw.to_owned()));
+        description
+    };
+    all.iter().filter_map(|certificate| parse(certificate).ok()).map(describe).collect()
 }
 
 /// Like [`describe_pem`], but also checks that the first certificate is valid for a server at `host`.
@@ -112,7 +127,7 @@ fn readable(name: &GeneralName<'_>) -> Option<String> {
     v4.or(v6).ok().map(|address| address.to_string())
 }
 
-fn flaws(description: &Description, certificate: &X509Certificate<'_>) -> Vec<String> {
+fn flaws_of_dates(description: &Description) -> Vec<String> {
     let mut flaws = Vec::new();
     let days_left = (description.ends - now()).whole_days();
     if description.ends <= now() {
@@ -126,6 +141,18 @@ fn flaws(description: &Description, certificate: &X509Certificate<'_>) -> Vec<St
             description.begins.date()
         ));
     }
+    flaws
+}
+
+fn flaws(description: &Description, certificate: &X509Certificate<'_>) -> Vec<String> {
+    let mut flaws = flaws_of_dates(description);
+    if certificate.version() != X509Version::V3 && !can_sign(certificate) {
+        flaws.push("it has X.509 version 1, which is not supported: issue it again with an extension, such as subjectAltName".to_owned());
+    }
+    // The signature of a root is never verified.
+    if certificate.subject() != certificate.issuer() && !has_supported_signature(certificate) {
+        flaws.push("its signature algorithm, such as SHA-1 or MD5, is not supported: issue it again with SHA-256".to_owned());
+    }
     if description.is_ca {
         return flaws;
     }
@@ -137,6 +164,18 @@ fn flaws(description: &Description, certificate: &X509Certificate<'_>) -> Vec<St
         flaws.push("it is not valid for servers (extendedKeyUsage lacks serverAuth)".to_owned());
     }
     flaws
+}
+
+fn has_supported_signature(certificate: &X509Certificate<'_>) -> bool {
+    // An identifier starts with the tag and the length of its OID.
+    let oid = certificate.signature_algorithm.algorithm.as_bytes();
+    let mut algorithms = super::provider().signature_verification_algorithms.all.iter();
+    algorithms.any(|algorithm| {
+        algorithm
+            .signature_alg_id()
+            .get(2..)
+            .is_some_and(|encoded| encoded.starts_with(oid))
+    })
 }
 
 #[cfg(test)]

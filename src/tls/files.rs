@@ -9,9 +9,13 @@ use tokio_rustls::rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{self, CertificateError, ServerConfig, SupportedCipherSuite};
 use x509_parser::parse_x509_certificate;
+use x509_parser::x509::X509Version;
 
-use super::verify::Revoked;
-use super::{CaVerifier, KeyError, pem, provider};
+use super::revocation::Revoked;
+use super::{CaVerifier, KeyError, RevocationError, pem, provider};
+
+const VERSION_1: &str = "has a certificate of X.509 version 1, which is not supported: issue it again with an extension, for example with \
+                         `openssl x509 -req -extfile FILE` and a subjectAltName in FILE";
 
 /// The TLS files of a listener.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -73,9 +77,12 @@ pub enum CertError {
     /// A file lacks the expected PEM section.
     #[error("{} holds no certificate in PEM form", .0.display())]
     Empty(PathBuf),
-    /// The revocation list cannot be parsed.
-    #[error("{} is not a certificate revocation list in PEM or DER form", .0.display())]
-    RevocationList(PathBuf),
+    /// A certificate file has another encoding, or an unsupported version.
+    #[error("{} {problem}", .0.display(), problem = .1)]
+    Format(PathBuf, &'static str),
+    /// The revocation list cannot be used.
+    #[error("{} {problem}", .0.display(), problem = .1)]
+    RevocationList(PathBuf, RevocationError),
     /// A peer certificate lacks a key usage.
     #[error("{} cannot identify a member: a peer certificate needs the extended key usages serverAuth and clientAuth", .0.display())]
     Usage(PathBuf),
@@ -168,9 +175,13 @@ impl CertFiles {
 
     /// Returns the certificate with its key, and its expiry time as a Unix timestamp.
     pub(super) fn own(&self, contents: &Contents) -> Result<(CertifiedKey, i64), CertError> {
-        let chain = pem::certificates(&contents.cert).map_err(|_| no_certificate(&self.cert))?;
-        let leaf = chain.first().ok_or_else(|| no_certificate(&self.cert))?;
+        let missing = || no_certificate(&self.cert, &contents.cert);
+        let chain = pem::certificates(&contents.cert).map_err(|_| missing())?;
+        let leaf = chain.first().ok_or_else(missing)?;
         let ends = match parse_x509_certificate(leaf) {
+            Ok((_, certificate)) if certificate.version() != X509Version::V3 => {
+                return Err(CertError::Format(self.cert.clone(), VERSION_1));
+            }
             Ok((_, certificate)) => certificate.validity().not_after.timestamp(),
             Err(_) => return Err(self.unusable(CertificateError::BadEncoding.into())),
         };
@@ -187,13 +198,14 @@ impl CertFiles {
         let (Some(path), Some(ca)) = (&self.ca, &contents.ca) else {
             return Ok(None);
         };
+        let authorities = pem::certificates(ca).ok().filter(|found| !found.is_empty());
+        let authorities = authorities.ok_or_else(|| no_certificate(path, ca))?;
         let revoked = match (&self.crl, &contents.crl) {
-            (Some(path), Some(crl)) => Revoked::parse(crl).ok_or_else(|| CertError::RevocationList(path.clone()))?,
+            (Some(path), Some(crl)) => Revoked::parse(crl, &authorities).map_err(|error| CertError::RevocationList(path.clone(), error))?,
             _ => Revoked::default(),
         };
-        let authorities = pem::certificates(ca).map_err(|_| no_certificate(path))?;
         let verifier = CaVerifier::new(authorities, revoked, self.policy.allowed_names.clone(), self.policy.require_cert);
-        verifier.map(Some).ok_or_else(|| no_certificate(path))
+        verifier.map(Some).ok_or_else(|| no_certificate(path, ca))
     }
 
     fn unusable(&self, error: rustls::Error) -> CertError {
@@ -205,8 +217,11 @@ impl CertFiles {
     }
 }
 
-fn no_certificate(path: &Path) -> CertError {
-    CertError::Empty(path.to_owned())
+fn no_certificate(path: &Path, content: &[u8]) -> CertError {
+    match pem::other_encoding(content) {
+        Some(problem) => CertError::Format(path.to_owned(), problem),
+        None => CertError::Empty(path.to_owned()),
+    }
 }
 
 #[cfg(test)]

@@ -1,19 +1,22 @@
 //! Certificates, keys and outgoing TLS connections. [`crate::serve`] handles incoming connections.
 //!
 //! *Invariants*
-//! - The ring crypto provider is always passed explicitly. The process-wide default is never used.
+//! - The crypto provider is always passed explicitly. Only the client of the object store uses the process-wide default.
 //! - The server certificate is verified before any data is sent ([`probe`] sends no data). Verification errors include a remedy.
 
 #[macro_use]
 mod signatures;
 
+mod anchors;
 mod connect;
+mod curves;
 mod describe;
 mod files;
 mod issue;
 mod peer;
 mod pem;
 mod probe;
+mod revocation;
 mod secret;
 pub(crate) mod time;
 mod trust;
@@ -24,22 +27,23 @@ use std::sync::{Arc, LazyLock};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 
 pub use connect::{Connection, Connector, Counted, Gauge, Security, Socket, secure};
-pub use describe::{Description, describe, describe_pem, describe_server_pem};
+pub use describe::{Description, describe, describe_ca_pem, describe_pem, describe_server_pem};
 pub use files::{CertError, CertFiles, Contents, Policy, Usable, cipher_suites};
 pub use issue::{Authority, IssueError, Issued, SERVER_DAYS};
 pub use peer::{PeerFiles, PeerKeyError, PeerKeys};
 pub use pem::{KeyError, private_key};
 pub use probe::presented_by;
+pub use revocation::{RevocationError, expired_lists};
 pub use secret::{PeerSecret, SecretError};
 pub use trust::{Trust, TrustError, no_server_config, verdict_of};
 pub use verify::{CaVerifier, ClientCertificate};
 
-/// Returns the ring crypto provider.
+/// Returns the ring crypto provider, with the additions of [`curves`].
 #[expect(
     deprecated,
     reason = "ring has no post-quantum key exchange, but aws-lc-rs takes minutes to compile"
 )]
 pub fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(curves::extend(ring::default_provider())));
     PROVIDER.clone()
 }

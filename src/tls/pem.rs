@@ -17,6 +17,28 @@ pub enum KeyError {
     /// The file contains no valid key.
     #[error("holds no private key in PEM form")]
     Missing,
+    /// The file has another encoding. The text names it, and the command that converts it.
+    #[error("{0}")]
+    Encoding(&'static str),
+}
+
+/// Describes a file that has certificates or a key in another encoding than PEM. The text follows the name of the file.
+pub(super) fn other_encoding(file: &[u8]) -> Option<&'static str> {
+    const PKCS7_OID: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x07";
+    let is_der = file.first() == Some(&0x30) && std::str::from_utf8(file).is_err();
+    // The sequence of PKCS #12 starts with the version 3, and that of PKCS #7 with its content type.
+    let starts_with = |bytes: &[u8]| is_der && file.windows(bytes.len()).take(8).any(|window| window == bytes);
+    if starts_with(b"\x02\x01\x03\x30") {
+        Some("is in the format PKCS #12: convert it to PEM with `openssl pkcs12 -nodes -in FILE -out NEW_FILE`")
+    } else if starts_with(PKCS7_OID) || normalize(file).contains("-----BEGIN PKCS7-----") {
+        Some("is in the format PKCS #7: convert it to PEM with `openssl pkcs7 -print_certs -in FILE`, and `-inform der` for a binary file")
+    } else if x509_parser::parse_x509_certificate(file).is_ok() {
+        Some("is a certificate in the format DER: convert it to PEM with `openssl x509 -inform der -in FILE -out NEW_FILE`")
+    } else if is_der {
+        Some("is in the format DER: convert a key to PEM with `openssl pkey -inform der -in FILE -out NEW_FILE`")
+    } else {
+        None
+    }
 }
 
 /// Removes every byte-order mark, because a chain is often concatenated from several files. Also removes the indentation of pasted text.
@@ -50,6 +72,6 @@ pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, KeyError> {
     let text = normalize(pem);
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| match ENCRYPTED.iter().any(|marker| text.contains(marker)) {
         true => KeyError::Encrypted,
-        false => KeyError::Missing,
+        false => other_encoding(pem).map_or(KeyError::Missing, KeyError::Encoding),
     })
 }

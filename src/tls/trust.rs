@@ -14,9 +14,8 @@ use tokio_rustls::rustls::{
     self, AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, InvalidMessage, OtherError, RootCertStore,
     SignatureScheme,
 };
-use x509_parser::parse_x509_certificate;
-use x509_parser::time::ASN1Time;
 
+use super::anchors::{self, Usage};
 use super::peer::is_of_member;
 use super::{pem, provider};
 
@@ -178,7 +177,7 @@ fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TrustError> 
 fn client_config(anchors: &Anchors, identity: Option<Arc<CertifiedKey>>) -> Result<Arc<ClientConfig>, TrustError> {
     let unusable = |error: &dyn fmt::Display| TrustError::Unusable(error.to_string());
     let mut roots = RootCertStore::empty();
-    let mut named = Vec::new();
+    let (mut named, mut pinned) = (None, None);
     match anchors {
         Anchors::System => {
             // Skip legacy system certificates that cannot be parsed.
@@ -188,21 +187,21 @@ fn client_config(anchors: &Anchors, identity: Option<Arc<CertifiedKey>>) -> Resu
             }
         }
         Anchors::Named(authorities) => {
-            for one in authorities {
-                roots.add(one.clone()).map_err(|error| unusable(&error))?;
-            }
-            named.clone_from(authorities);
+            let anchors = anchors::Anchors::new(authorities.clone()).map_err(|error| unusable(&error))?;
+            roots = anchors.issuers.clone();
+            named = Some(anchors);
         }
-        Anchors::Exactly(chain) => named.extend(chain.first().cloned()),
+        Anchors::Exactly(chain) => pinned = chain.first().cloned(),
     }
     let by_issuer = match anchors {
         Anchors::Exactly(_) => None,
+        Anchors::System | Anchors::Named(_) if roots.is_empty() => None,
         Anchors::System | Anchors::Named(_) => {
             let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()).build();
             Some(verifier.map_err(|error| unusable(&error))?)
         }
     };
-    let verifier = Verifier { by_issuer, named };
+    let verifier = Verifier { by_issuer, named, pinned };
     let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| unusable(&error))?.dangerous();
     let mut config = builder.with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth();
@@ -213,13 +212,14 @@ fn client_config(anchors: &Anchors, identity: Option<Arc<CertifiedKey>>) -> Resu
     Ok(Arc::new(config))
 }
 
-/// Standard WebPKI verification that also accepts an explicitly trusted leaf certificate. Self-signed certificates usually have the CA
-/// flag, which WebPKI rejects in a server certificate.
+/// WebPKI verification that also accepts a certificate of the CA file as itself.
 #[derive(Debug)]
 struct Verifier {
-    /// `None` for a pinned certificate. Names and dates are then ignored.
+    /// `None` without a CA.
     by_issuer: Option<Arc<WebPkiServerVerifier>>,
-    named: Vec<CertificateDer<'static>>,
+    named: Option<anchors::Anchors>,
+    /// Names and dates of this certificate are ignored.
+    pinned: Option<CertificateDer<'static>>,
 }
 
 impl ServerCertVerifier for Verifier {
@@ -231,34 +231,28 @@ impl ServerCertVerifier for Verifier {
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        let is_named = self.named.contains(own);
-        match &self.by_issuer {
-            None if is_named => Ok(ServerCertVerified::assertion()),
-            None => Err(CertificateError::ApplicationVerificationFailure.into()),
-            Some(verifier) => match verifier.verify_server_cert(own, others, name, ocsp, now) {
-                Err(rustls::Error::InvalidCertificate(CertificateError::Other(_))) if is_named => {
-                    verify_server_name(&ParsedCertificate::try_from(own)?, name)?;
-                    check_dates(own, now)
-                }
-                // This is a peer port, so suggesting `--cacert` would mislead.
-                Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) if is_of_member(own) => {
-                    Err(CertificateError::Other(OtherError(Arc::new(TrustError::ForMembers))).into())
-                }
-                verdict => verdict,
-            },
+        if self.pinned.as_ref() == Some(own) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        if let Some(verdict) = self.named.as_ref().and_then(|named| named.verify_listed(own, Usage::Server, now)) {
+            verdict?;
+            return verify_server_name(&ParsedCertificate::try_from(own)?, name).map(|()| ServerCertVerified::assertion());
+        }
+        let verdict = match (&self.by_issuer, &self.named) {
+            (Some(verifier), _) => verifier.verify_server_cert(own, others, name, ocsp, now),
+            (None, Some(_)) => Err(CertificateError::UnknownIssuer.into()),
+            (None, None) => Err(CertificateError::ApplicationVerificationFailure.into()),
+        };
+        match verdict {
+            // This is a peer port, so suggesting `--cacert` would mislead.
+            Err(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) if is_of_member(own) => {
+                Err(CertificateError::Other(OtherError(Arc::new(TrustError::ForMembers))).into())
+            }
+            verdict => verdict,
         }
     }
 
     verify_signatures!(allow_tls12: true);
-}
-
-fn check_dates(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<ServerCertVerified, rustls::Error> {
-    let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    let now = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok());
-    match now {
-        Some(now) if parsed.validity().is_valid_at(now) => Ok(ServerCertVerified::assertion()),
-        _ => Err(CertificateError::Expired.into()),
-    }
 }
 
 /// Searches an error and its sources for a TLS verification error.
@@ -281,7 +275,8 @@ pub fn no_server_config() -> ClientConfig {
     static CONFIG: LazyLock<ClientConfig> = LazyLock::new(|| {
         let verifier = Verifier {
             by_issuer: None,
-            named: Vec::new(),
+            named: None,
+            pinned: None,
         };
         let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         #[expect(clippy::expect_used, reason = "ring has the protocol versions")]

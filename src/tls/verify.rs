@@ -1,6 +1,5 @@
 //! Verification of the certificates that clients and peers present: CA, revocation list and allowed names.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
@@ -8,54 +7,29 @@ use tokio_rustls::rustls::client::{verify_server_cert_signed_by_trust_anchor, ve
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, RootCertStore, SignatureScheme};
+use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
-use x509_parser::num_bigint::BigUint;
-use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
+use super::anchors::{Anchors, Usage, parse};
 use super::connect::server_name;
-use super::{pem, provider};
+use super::provider;
+use super::revocation::Revoked;
 
 /// Prefix of an allowed name that refers to the common name.
 const COMMON_NAME: &str = "CN=";
-
-/// Revoked certificates, by issuer and serial number.
-///
-/// Signatures and dates of the lists are ignored: the file is as trusted as the CA file, and an outdated list must not lock out all clients.
-#[derive(Debug, Default)]
-pub(super) struct Revoked(HashSet<(String, BigUint)>);
-
-impl Revoked {
-    /// Parses one list in DER, or several in PEM. Returns `None` if a list is malformed or the file contains none.
-    pub(super) fn parse(file: &[u8]) -> Option<Revoked> {
-        let mut lists = pem::revocation_lists(file).ok()?;
-        if lists.is_empty() {
-            lists.push(file.to_vec().into());
-        }
-        let mut revoked = HashSet::new();
-        for list in &lists {
-            let (_, list) = parse_x509_crl(list).ok()?;
-            let issuer = list.issuer().to_string();
-            revoked.extend(list.iter_revoked_certificates().map(|one| (issuer.clone(), one.serial().clone())));
-        }
-        Some(Revoked(revoked))
-    }
-
-    fn contains(&self, certificate: &X509Certificate<'_>) -> bool {
-        !self.0.is_empty() && self.0.contains(&(certificate.issuer().to_string(), certificate.serial.clone()))
-    }
-}
 
 #[derive(Debug, thiserror::Error)]
 #[error("the certificate has none of the names in allowed_names")]
 struct NameNotAllowed;
 
-/// Accepts certificates that a CA has signed, that are not revoked and that have an allowed name.
+/// Accepts certificates that a CA has signed or that are in the CA file, if they are not revoked and have an allowed name.
 #[derive(Debug)]
 pub struct CaVerifier {
-    roots: Arc<RootCertStore>,
-    chains: Arc<dyn ClientCertVerifier>,
+    anchors: Anchors,
+    /// `None` if the file contains no CA.
+    chains: Option<Arc<dyn ClientCertVerifier>>,
+    hints: Vec<DistinguishedName>,
     revoked: Revoked,
     /// All names are allowed if the list is empty.
     allowed_names: Vec<String>,
@@ -70,14 +44,12 @@ impl CaVerifier {
         allowed_names: Vec<String>,
         is_required: bool,
     ) -> Option<CaVerifier> {
-        let mut roots = RootCertStore::empty();
-        authorities.into_iter().try_for_each(|authority| roots.add(authority)).ok()?;
-        let roots = Arc::new(roots);
+        let anchors = Anchors::new(authorities).ok().filter(|anchors| !anchors.all.is_empty())?;
+        let chains = WebPkiClientVerifier::builder_with_provider(Arc::new(anchors.issuers.clone()), provider());
         Some(CaVerifier {
-            chains: WebPkiClientVerifier::builder_with_provider(roots.clone(), provider())
-                .build()
-                .ok()?,
-            roots,
+            chains: chains.build().ok(),
+            hints: anchors.hints(),
+            anchors,
             revoked,
             allowed_names,
             is_required,
@@ -94,7 +66,8 @@ impl CaVerifier {
     ) -> Result<(), Error> {
         let parsed = ParsedCertificate::try_from(leaf)?;
         let algorithms = provider().signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
+        let by_issuer = || verify_server_cert_signed_by_trust_anchor(&parsed, &self.anchors.issuers, intermediates, now, algorithms);
+        self.anchors.verify_listed(leaf, Usage::Server, now).unwrap_or_else(by_issuer)?;
         verify_server_name(&parsed, name)?;
         self.check_lists(leaf, intermediates)
     }
@@ -112,15 +85,9 @@ impl CaVerifier {
     }
 }
 
-fn parse<'a>(certificate: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, CertificateError> {
-    let (_, parsed) = parse_x509_certificate(certificate).map_err(|_| CertificateError::BadEncoding)?;
-    Ok(parsed)
-}
-
-/// Returns the common name. A subject with several common names is ambiguous and has none.
+/// Returns the common name. As in etcd, the last one counts: Active Directory writes `CN=Users, CN=alice`.
 fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
-    let mut names = certificate.subject().iter_common_name();
-    let name = names.next().filter(|_| names.next().is_none())?;
+    let name = certificate.subject().iter_common_name().last()?;
     name.as_str().ok().filter(|name| !name.is_empty()).map(str::to_owned)
 }
 
@@ -149,7 +116,7 @@ impl ClientCertVerifier for CaVerifier {
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chains.root_hint_subjects()
+        &self.hints
     }
 
     fn verify_client_cert(
@@ -158,8 +125,12 @@ impl ClientCertVerifier for CaVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.chains.verify_client_cert(leaf, intermediates, now)?;
-        self.check_lists(leaf, intermediates).map(|()| verified)
+        let by_issuer = || match &self.chains {
+            Some(chains) => chains.verify_client_cert(leaf, intermediates, now).map(drop),
+            None => Err(CertificateError::UnknownIssuer.into()),
+        };
+        self.anchors.verify_listed(leaf, Usage::Client, now).unwrap_or_else(by_issuer)?;
+        self.check_lists(leaf, intermediates).map(|()| ClientCertVerified::assertion())
     }
 
     verify_signatures!(allow_tls12: true);
@@ -207,7 +178,7 @@ impl ClientCertificate {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Authority, Issued};
+    use super::super::{Authority, Issued, RevocationError, pem};
     use super::*;
 
     fn chain(issued: &Issued) -> ClientCertificate {
@@ -241,16 +212,17 @@ mod tests {
         let [stolen, renewed, second] = [1, 2, 3].map(|_| authority.sign_client("alice", 1).unwrap());
         let list = authority.revoke(None, stolen.cert.as_bytes()).unwrap();
         let list = authority.revoke(Some(list.as_bytes()), second.cert.as_bytes()).unwrap();
+        let authorities = pem::leading_certificates(ca.cert.as_bytes());
         let der = pem::revocation_lists(list.as_bytes()).unwrap().remove(0);
         for file in [list.as_bytes(), format!("\u{feff}{}", list.replace('\n', "\r\n")).as_bytes(), &der] {
-            let verifier = verifier(&ca, Revoked::parse(file).unwrap(), &[]);
+            let verifier = verifier(&ca, Revoked::parse(file, &authorities).unwrap(), &[]);
             for revoked in [&stolen, &second] {
                 assert_eq!(chain(revoked).verify(&verifier), Err(CertificateError::Revoked.into()));
             }
             assert_eq!(chain(&renewed).verify(&verifier), Ok(()));
         }
         for invalid in [&b""[..], ca.cert.as_bytes(), &list.as_bytes()[..150], &der[..60]] {
-            assert!(Revoked::parse(invalid).is_none());
+            assert_eq!(Revoked::parse(invalid, &authorities).unwrap_err(), RevocationError::Malformed);
         }
         let (other, _) = Authority::create().unwrap();
         assert!(other.revoke(None, stolen.cert.as_bytes()).is_err());

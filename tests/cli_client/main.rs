@@ -9,6 +9,7 @@ mod coordination;
 mod etcd_mode;
 mod etcd_snapshots;
 mod every_command;
+mod foreign_certificates;
 mod from_etcd;
 mod import;
 mod keys;

@@ -1,0 +1,247 @@
+//! Certificates and revocation lists as OpenSSL and other tools write them, on both ports.
+
+use std::io::Write as _;
+use std::process::Stdio;
+
+use crate::ports::free_ports;
+use crate::program::{program, serve_args};
+use crate::support::{Running, metcd, run, until};
+
+const P256: &str = "prime256v1";
+const LEAF: &str = "basicConstraints=critical,CA:FALSE\nextendedKeyUsage=clientAuth,serverAuth\nsubjectAltName=IP:127.0.0.1\n";
+
+struct Files(tempfile::TempDir);
+
+impl Files {
+    fn new() -> Option<Files> {
+        let files = Files(tempfile::tempdir().unwrap());
+        if !program("openssl").arg("version").output().unwrap().status.success() {
+            let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: certificates of other tools. They need openssl");
+            return None;
+        }
+        files.write("leaf.ext", LEAF);
+        Some(files)
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        std::fs::write(self.0.path().join(name), text).unwrap();
+    }
+
+    fn sh(&self, script: &str) {
+        let done = run(program("sh").args(["-ec", script]).current_dir(&self.0), b"");
+        assert_eq!(done.code, 0, "{script}: {}", done.stderr);
+    }
+
+    fn request(name: &str, subject: &str, curve: &str) -> String {
+        format!("openssl req -newkey ec -pkeyopt ec_paramgen_curve:{curve} -nodes -keyout {name}.key -subj '{subject}'")
+    }
+
+    /// Writes NAME.pem and NAME.key with `CA:TRUE`.
+    fn self_signed(&self, name: &str, subject: &str, curve: &str) {
+        let request = Files::request(name, subject, curve);
+        self.sh(&format!(
+            "{request} -x509 -days 400 -addext subjectAltName=IP:127.0.0.1 -out {name}.pem"
+        ));
+    }
+
+    fn issue(&self, name: &str, subject: &str, curve: &str, issuer: &str, hash: &str) {
+        let request = Files::request(name, subject, curve);
+        let sign = format!("openssl x509 -req -CA {issuer}.pem -CAkey {issuer}.key -CAcreateserial -days 100 -{hash}");
+        self.sh(&format!("{request} | {sign} -extfile leaf.ext -out {name}.pem"));
+    }
+
+    /// Writes a configuration with the same files for both ports.
+    fn configure(&self, own: &str, ca: &str, more: &str) {
+        let section = format!("cert = \"{own}.pem\"\nkey = \"{own}.key\"\nca = \"{ca}\"\n{more}\n");
+        self.write("c.toml", &format!("[tls.client]\n{section}[tls.peer]\n{section}"));
+    }
+
+    fn check(&self) -> (i32, String) {
+        let done = run(metcd().args(["config", "check", "c.toml"]).current_dir(&self.0), b"");
+        (done.code, done.text() + &done.stderr)
+    }
+
+    /// Starts a cluster and waits until it is ready. Returns the processes, and the ports of the first member.
+    fn serve(&self, count: usize) -> (Vec<Running>, [u16; 2]) {
+        let ports: Vec<[u16; 2]> = (0..count).map(|_| free_ports()).collect();
+        let members = (1..)
+            .zip(&ports)
+            .map(|(id, [_, peer])| format!("--member={id}=http://127.0.0.1:{peer}"));
+        let members: Vec<String> = members.collect();
+        let start = |(id, &[client, peer]): (u32, &[u16; 2])| {
+            let mut command = metcd();
+            command.args(serve_args(client, peer)).args(&members).current_dir(&self.0);
+            command.args(["--config=c.toml", &format!("--id={id}"), &format!("--data-dir=d{client}")]);
+            let log = std::fs::File::create(self.0.path().join("log")).unwrap();
+            Running(command.stdout(Stdio::null()).stderr(log).spawn().unwrap())
+        };
+        let running = (1..).zip(&ports).map(start).collect();
+        until("the cluster is ready", || self.curl(ports[0][0], "/readyz", &["-f"]).is_some());
+        (running, ports[0])
+    }
+
+    /// Returns `None` if the handshake fails.
+    fn curl(&self, port: u16, path: &str, more: &[&str]) -> Option<String> {
+        let mut curl = program("curl");
+        curl.args(["-sk", &format!("https://127.0.0.1:{port}{path}")]).args(more);
+        let done = run(curl.current_dir(&self.0), b"");
+        (done.code == 0).then(|| done.text())
+    }
+
+    fn get_as(&self, name: &str, port: u16, path: &str) -> Option<String> {
+        self.curl(port, path, &["--cert", &format!("{name}.pem"), "--key", &format!("{name}.key")])
+    }
+
+    fn is_accepted(&self, name: &str, ports: [u16; 2]) -> [bool; 2] {
+        ports.map(|port| self.get_as(name, port, "/livez").is_some())
+    }
+}
+
+#[test]
+fn leaf_in_the_ca_file_is_trusted_only_as_itself() {
+    let Some(files) = Files::new() else { return };
+    for name in ["ca", "other"] {
+        files.self_signed(name, &format!("/CN={name}"), P256);
+    }
+    for (name, issuer) in [("own", "ca"), ("pinned", "other"), ("sibling", "other"), ("derived", "pinned")] {
+        files.issue(name, &format!("/CN={name}"), P256, issuer, "sha256");
+    }
+    files.sh("cat pinned.pem ca.pem >trusted.pem");
+    files.configure("own", "trusted.pem", "");
+    assert!(files.check().1.contains("trusted only as itself"));
+    let (running, ports) = files.serve(1);
+    for (name, is_accepted) in [("own", true), ("pinned", true), ("sibling", false), ("derived", false)] {
+        assert_eq!(files.is_accepted(name, ports), [is_accepted; 2], "{name}");
+    }
+    drop(running);
+
+    // The client applies the same rule to a server.
+    for (server, is_accepted) in [("pinned", true), ("derived", false)] {
+        files.configure(server, "trusted.pem", "");
+        let (_running, [port, _]) = files.serve(1);
+        let endpoint = format!("--endpoints=https://127.0.0.1:{port}");
+        let done = run(
+            metcd().args(["health", "--cacert=pinned.pem", &endpoint]).current_dir(&files.0),
+            b"",
+        );
+        assert_eq!(!done.stderr.contains("unknown CA"), is_accepted, "{server}: {}", done.stderr);
+    }
+}
+
+#[test]
+fn members_connect_with_each_kind_of_certificate_that_etcd_accepts() {
+    let Some(files) = Files::new() else { return };
+    files.self_signed("alone", "/CN=alone", P256);
+    files.configure("alone", "alone.pem", "");
+    let (running, ports) = files.serve(2);
+    assert_eq!(files.is_accepted("alone", ports), [true; 2]);
+    drop(running);
+    for (ca_curve, curve, hash) in [
+        ("secp521r1", "secp521r1", "sha256"),
+        ("secp521r1", P256, "sha512"),
+        ("secp384r1", P256, "sha512"),
+        (P256, P256, "sha512"),
+    ] {
+        files.self_signed("ca", "/CN=ca", ca_curve);
+        files.issue("own", "/CN=own", curve, "ca", hash);
+        files.self_signed("forged", "/CN=ca", ca_curve);
+        files.issue("stranger", "/CN=own", curve, "forged", hash);
+        files.configure("own", "ca.pem", "");
+        assert_eq!(files.check(), (0, "c.toml: ok\n".to_owned()));
+        let (_running, ports) = files.serve(2);
+        assert_eq!(files.is_accepted("stranger", ports), [false; 2], "{ca_curve} {curve} {hash}");
+        let old_protocol = ["--cert", "own.pem", "--key", "own.key", "--tls-max", "1.2"];
+        assert!(files.curl(ports[0], "/livez", &old_protocol).is_some(), "{ca_curve} {curve} {hash}");
+    }
+}
+
+#[test]
+fn last_common_name_is_the_user() {
+    let Some(files) = Files::new() else { return };
+    files.self_signed("ca", "/CN=ca", P256);
+    files.issue("own", "/CN=own", P256, "ca", "sha256");
+    files.issue("alice", "/DC=example/CN=Users/CN=alice", P256, "ca", "sha256");
+    files.configure("own", "ca.pem", "");
+    let (_running, [port, _]) = files.serve(1);
+    for (path, body) in [
+        ("/v1/auth/users/alice", r#"{"roles":["root"],"certificate":true}"#),
+        ("/v1/auth", r#"{"enabled":true}"#),
+    ] {
+        assert!(files.curl(port, &format!("{path}?timeout=60s"), &["-fXPUT", "-d", body]).is_some());
+    }
+    assert!(
+        files
+            .get_as("alice", port, "/v1/auth/me?timeout=60s")
+            .unwrap()
+            .contains(r#""alice""#)
+    );
+}
+
+#[test]
+fn revocation_list_belongs_to_the_ca_that_signed_it() {
+    let Some(files) = Files::new() else { return };
+    files.self_signed("ca", "/CN=ca/emailAddress=pki@example.com", P256);
+    files.self_signed("other", "/CN=ca/emailAddress=pki@example.com", P256);
+    for name in ["own", "stolen"] {
+        files.issue(name, &format!("/CN={name}"), P256, "ca", "sha256");
+    }
+    files.write("ca.cnf", "[ca]\ndefault_ca=own\n[own]\ndatabase=index\ndefault_md=sha256\n");
+    let list = "openssl ca -config ca.cnf -gencrl -crl_lastupdate 20200101000000Z -crl_nextupdate 20200201000000Z";
+    files.sh(&format!(
+        "touch index; openssl ca -config ca.cnf -cert ca.pem -keyfile ca.key -revoke stolen.pem
+         openssl req -x509 -key ca.key -subj /CN=renamed -out renamed.pem
+         {list} -cert renamed.pem -keyfile ca.key -out own.crl; {list} -cert other.pem -keyfile other.key -out other.crl"
+    ));
+    files.configure("own", "ca.pem", "crl = \"other.crl\"");
+    let (code, text) = files.check();
+    assert!(code == 1 && text.contains("other.crl has a list of"), "{text}");
+    files.configure("own", "ca.pem", "crl = \"own.crl\"");
+    assert!(files.check().1.contains("own.crl has expired"));
+    let (_running, ports) = files.serve(1);
+    assert_eq!(
+        ["own", "stolen"].map(|name| files.is_accepted(name, ports)),
+        [[true; 2], [false; 2]]
+    );
+    let log = std::fs::read_to_string(files.0.path().join("log")).unwrap();
+    assert!(log.contains("own.crl has expired"), "{log}");
+}
+
+#[test]
+fn config_check_names_the_cause_and_the_remedy_for_an_unusable_file() {
+    let Some(files) = Files::new() else { return };
+    files.self_signed("ca", "/CN=ca", P256);
+    for (change, expected) in [
+        (
+            "openssl x509 -in own.pem -outform der -out new; mv new own.pem",
+            "openssl x509 -inform der",
+        ),
+        (
+            "openssl pkey -in own.key -outform der -out new; mv new own.key",
+            "openssl pkey -inform der",
+        ),
+        (
+            "openssl pkcs12 -export -in own.pem -inkey own.key -passout pass: -out new; mv new own.pem",
+            "openssl pkcs12",
+        ),
+        (
+            "openssl crl2pkcs7 -nocrl -certfile own.pem -outform der -out new; mv new own.pem",
+            "openssl pkcs7",
+        ),
+        (
+            "openssl req -new -key own.key -subj /CN=own | openssl x509 -req -CA ca.pem -CAkey ca.key -sha1 -extfile leaf.ext -out own.pem",
+            "SHA-1",
+        ),
+        // OpenSSL 3.2 and later write version 1 only on request.
+        (
+            "new='openssl req -new -key own.key -subj /CN=own'
+             $new -x509v1 -config /dev/null -out own.pem || $new | openssl x509 -req -signkey own.key -out own.pem",
+            "version 1",
+        ),
+    ] {
+        files.issue("own", "/CN=own", P256, "ca", "sha256");
+        files.sh(change);
+        files.configure("own", "ca.pem", "");
+        let (_, text) = files.check();
+        assert!(text.contains(expected), "{change}: {text}");
+    }
+}

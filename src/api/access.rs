@@ -205,7 +205,7 @@ impl AuthorizedNode {
 
     /// Returns the caller's user name according to the local state.
     pub(super) fn name_of(&self, caller: &Caller) -> Option<String> {
-        let remembered = self.remembered(caller);
+        let remembered = self.remembered(caller, None);
         let credentials = remembered.as_ref().unwrap_or(caller).credentials()?;
         self.node.reader().user_of(Some(credentials)).ok()
     }
@@ -251,7 +251,7 @@ impl AuthorizedNode {
         if *caller == Caller::Local {
             return Ok(Some(CallerId::local()));
         }
-        let remembered = self.remembered(caller);
+        let remembered = self.remembered(caller, None);
         let caller = remembered.as_ref().unwrap_or(caller);
         let judged = reader.authorize(caller.credentials(), |need| permissions::of_request(request, need));
         Ok(Some(judged.map_err(RequestError::from)?))
@@ -480,7 +480,7 @@ impl AuthorizedNode {
         let Some((user, password)) = context.caller.password() else {
             return Ok(context.caller.clone());
         };
-        if let Some(caller) = self.remembered(&context.caller) {
+        if let Some(caller) = self.remembered(&context.caller, context.address) {
             return Ok(caller);
         }
         if !context.consistency.serializable {
@@ -494,10 +494,10 @@ impl AuthorizedNode {
     }
 
     /// Returns the verified caller if the password is cached.
-    fn remembered(&self, caller: &Caller) -> Option<Caller> {
+    fn remembered(&self, caller: &Caller, address: Option<std::net::IpAddr>) -> Option<Caller> {
         let (user, password) = caller.password()?;
         let known = self.node.reader().password_of(user)?;
-        let is_right = self.passwords.remember(password, &known);
+        let is_right = self.passwords.is_cached(password, &known, address);
         is_right.then(|| Caller::Known(Arc::new(Credentials::compared(user, known.id))))
     }
 

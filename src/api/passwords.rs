@@ -2,6 +2,7 @@
 //! checks of the same credentials share one hash, because the connections of a client often authenticate at the same time.
 
 mod bcrypt;
+mod cache;
 mod queue;
 
 use std::collections::HashMap;
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
+use self::cache::Cache;
 use self::queue::{FairQueue, Source};
 use super::context::Context;
 use super::error::{FailedRequest, RequestError};
@@ -91,8 +93,7 @@ pub(super) struct Passwords {
     queue: Arc<Mutex<FairQueue<Job>>>,
     /// Pending checks, by the keyed hash of their credentials.
     underway: Mutex<HashMap<blake3::Hash, WeakShared<Verdict>>>,
-    /// The ID and the keyed hash of the last verified password, by user ID.
-    right: Mutex<HashMap<u64, (u64, blake3::Hash)>>,
+    right: Mutex<Cache>,
     key: [u8; 32],
 }
 
@@ -107,11 +108,10 @@ impl Passwords {
         }
     }
 
-    /// Returns whether this password was verified earlier and has not changed since.
-    pub(super) fn remember(&self, given: &str, known: &KnownPassword) -> bool {
-        let right = self.right.lock().get(&known.user).copied();
-        // Compared in constant time.
-        right.is_some_and(|(id, hash)| id == known.id && hash == self.keyed(&[given]))
+    /// Returns whether this password was verified earlier and has not changed since. After too many wrong passwords, it returns false.
+    pub(super) fn is_cached(&self, given: &str, known: &KnownPassword, address: Option<IpAddr>) -> bool {
+        let hash = self.keyed(&[given]);
+        self.right.lock().contains(known, hash, address, Instant::now())
     }
 
     fn keyed(&self, parts: &[&str]) -> blake3::Hash {
@@ -141,7 +141,7 @@ impl Passwords {
         let verdict = self.begin_comparing(user, given, known, context.address)?;
         let is_right = wait(verdict, context.deadline).await?;
         if let (true, Some(known)) = (is_right, known) {
-            self.right.lock().insert(known.user, (known.id, self.keyed(&[given])));
+            self.right.lock().insert(known, self.keyed(&[given]), context.address);
         }
         Ok(is_right)
     }
@@ -275,15 +275,15 @@ mod tests {
             has_bcrypt: false,
         };
         let compare = async |given: &str, known: Option<&KnownPassword>| passwords.compare("alice", given, known, context).await.unwrap();
-        assert!(!passwords.remember("correct horse", &known));
+        assert!(!passwords.is_cached("correct horse", &known, None));
         assert!(!compare("battery staple", Some(&known)).await);
-        assert!(!passwords.remember("battery staple", &known));
+        assert!(!passwords.is_cached("battery staple", &known, None));
         // Identical checks share one job, so they cannot overflow the queue.
         let all = join_all((0..2 * queue::CAPACITY).map(|_| compare("correct horse", Some(&known)))).await;
         assert!(all.into_iter().all(|is_right| is_right));
-        assert!(passwords.remember("correct horse", &known) && !passwords.remember("battery staple", &known));
+        assert!(passwords.is_cached("correct horse", &known, None) && !passwords.is_cached("battery staple", &known, None));
         known.id = 8;
-        assert!(!passwords.remember("correct horse", &known));
+        assert!(!passwords.is_cached("correct horse", &known, None));
         assert!(!compare("correct horse", None).await);
         let long = "x".repeat(MAX_PASSWORD_BYTES + 1);
         known.hash = hashed(&long, [7; 16]).unwrap();

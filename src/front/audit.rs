@@ -80,6 +80,10 @@ pub(super) fn note(front: &Frontend, route: Route, parts: &Parts, response: &Res
     let kind = (route == Route::Etcd).then(|| Kind::of(parts.uri.path()));
     let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
         || kind.is_some_and(|kind| lacks_credentials(front, kind, &front.caller_at(route, parts)));
+    // A password whose check did not finish was a guess too.
+    let is_unverified =
+        |caller: Caller| caller.password_user().is_some() && front.api.is_auth_enabled() && front.api.name_of(&caller).is_none();
+    let is_denied = is_denied || (matches!(status.as_u16(), 429 | 503 | 504) && is_unverified(front.caller_at(route, parts)));
     if !is_denied && !kind.map_or_else(|| is_administrative(route, &parts.method), Kind::is_remembered) {
         return true;
     }

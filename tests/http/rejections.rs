@@ -95,6 +95,30 @@ fn the_audit_log_names_the_user_of_a_wrong_password() {
 }
 
 #[test]
+fn guesses_of_a_cached_password_are_limited_and_recorded() {
+    let mut fixture = Fixture::start();
+    let get = |password: &str, timeout: &str| {
+        let path = format!("/v1/auth/me?timeout={timeout}&consistency=serializable");
+        let response = fixture
+            .server
+            .send("GET", &path, &[("Authorization", &basic("alice", password))], b"");
+        response.status
+    };
+    assert_eq!(get(PASSWORD, "60s"), 200);
+    // No hash finishes in this time, so only the cache can accept a password. On a busy machine, the period of the limit can end early.
+    crate::program::until("the cache is bypassed", || {
+        (0..20).for_each(|guess| assert_ne!(get(&format!("horse {guess}"), "1ms"), 200));
+        get(PASSWORD, "1ms") == 429
+    });
+    assert_eq!(get(PASSWORD, "60s"), 200);
+    let lines = fixture.audit();
+    assert!(
+        lines.iter().any(|line| line["claimed_user"] == "alice" && line["status"] == 429),
+        "{lines:?}"
+    );
+}
+
+#[test]
 fn rejected_requests_are_summarized_and_hide_no_other_events() {
     let mut fixture = Fixture::start();
     let (server, long) = (&fixture.server, "X".repeat(2000));

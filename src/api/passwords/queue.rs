@@ -27,7 +27,7 @@ impl Source {
 }
 
 /// Returns an IPv4 address unchanged. For IPv6, returns the /64 network, because one host can use all of its addresses.
-fn network_of(address: IpAddr) -> IpAddr {
+pub(super) fn network_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() >> 64 << 64).into(),
         address => address,

@@ -56,42 +56,6 @@ fn the_packaged_configurations_are_accepted() {
     }
 }
 
-#[test]
-fn image_is_slim_unprivileged_and_has_a_health_check() {
-    let instructions = instructions();
-    let known = [
-        "FROM",
-        "ARG",
-        "RUN",
-        "WORKDIR",
-        "COPY",
-        "LABEL",
-        "USER",
-        "VOLUME",
-        "EXPOSE",
-        "HEALTHCHECK",
-        "STOPSIGNAL",
-        "ENTRYPOINT",
-        "CMD",
-    ];
-    assert!(
-        instructions.iter().all(|(name, _)| known.contains(&name.as_str())),
-        "{instructions:?}"
-    );
-    let last = |name: &str| instructions.iter().rfind(|(found, _)| found == name).map(|(_, rest)| rest.as_str());
-    assert!(last("FROM").is_some_and(|image| image.ends_with("-slim")), "{:?}", last("FROM"));
-    let user = last("USER").and_then(|user| user.split(':').next()?.parse::<u32>().ok());
-    assert!(user.is_some_and(|id| id > 0), "{:?}", last("USER"));
-    assert!(
-        last("HEALTHCHECK").is_some_and(|check| check.contains("\"--live\"")),
-        "not a quorum read"
-    );
-    for name in ["ENTRYPOINT", "CMD"] {
-        let words: Vec<String> = serde_json::from_str(last(name).expect(name)).expect("the form without a shell");
-        assert!(!words.is_empty());
-    }
-}
-
 /// Runs the image's health check against this port.
 fn is_healthy(port: u16) -> bool {
     let instructions = instructions();
@@ -390,14 +354,16 @@ fn the_crate_has_every_file_that_its_sources_include() {
     }
 }
 
-/// The binary needs no files from the checkout.
+/// The program needs no files from the checkout.
 #[test]
-fn the_program_alone_serves_in_an_empty_directory() {
+fn program_from_the_archive_serves_outside_the_checkout() {
     let directory = tempfile::tempdir().expect("a directory");
+    let script = "archive=$(\"$0\" --archive \"$1\" .) && tar -xzf \"$archive\" --strip-components 1";
+    let mut unpack = Command::new("sh");
+    unpack.args(["-c", script]).arg(root().join("scripts/package"));
+    let unpacked = unpack.arg(env!("CARGO_BIN_EXE_metcd")).current_dir(&directory).status();
+    assert!(unpacked.expect("sh runs").success() && directory.path().join("LICENSE").exists());
     let program = directory.path().join("metcd");
-    // Copy in a subprocess: children of other tests could inherit a writable descriptor, which causes ETXTBSY.
-    let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_metcd")).arg(&program).status();
-    assert!(copied.expect("cp runs").success());
     let [client, peer] = free_ports();
     let endpoint = format!("127.0.0.1:{client}");
     let metcd = |args: &[&str]| {

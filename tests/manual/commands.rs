@@ -154,3 +154,14 @@ fn cluster_script_controls_the_members_of_the_procfile() {
                 scripts/cluster clean\ntest ! -e cluster/node3\nif curl 127.0.0.1:5379/livez; then false; fi\n```";
     run(&Page::parse("example", text)).unwrap();
 }
+
+#[test]
+fn procfile_under_goreman_survives_a_crashed_member() {
+    let page = format!(
+        "<!-- needs: goreman -->\n<!-- test: ln -s {}/Procfile . -->\n<!-- background -->\n```sh\ngoreman -rpc-server=false start\n```\n\
+         ```sh\nready $local_members\ncurl -XPUT localhost:3379/hello -d world\nscripts/cluster kill 2\n\
+         test \"$(curl localhost:5379/hello)\" = world\nscripts/cluster down\n```",
+        repository().display()
+    );
+    run(&Page::parse("Procfile", &page)).unwrap();
+}

@@ -27,9 +27,7 @@ pub(crate) use self::kv::Compact;
 pub use self::kv::{Changes, Deleted, Event, EventKind, KeyValue, Page, PastChange};
 pub(crate) use self::lease::{Grant, LeaseId, LeaseList, Ttl};
 pub use self::lease::{Lease, LeaseDetail};
-pub(crate) use self::member::{
-    AddMember, AddedMember, ListedMember, MemberList, MemberRole, ReplaceMember, Transfer, UpdateMember,
-};
+pub(crate) use self::member::{AddMember, AddedMember, ListedMember, MemberList, MemberRole, ReplaceMember, Transfer, UpdateMember};
 pub use self::member::{Leader, Member, Members, NewMember};
 
 /// Sets the field `name` of an object if the bytes are UTF-8. Otherwise sets `name_base64`.

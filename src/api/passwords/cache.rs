@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::queue::network_of;
 use crate::state::auth::reader::KnownPassword;
 
-/// Wrong passwords per period. Hashing alone allows about ten times as many.
+/// Wrong passwords per period. Hashing by itself allows about ten times as many.
 const MAX_MISSES: u32 = 10;
 const PERIOD: Duration = Duration::from_secs(10);
 /// Further networks of a user share one count.

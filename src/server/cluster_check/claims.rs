@@ -39,7 +39,7 @@ impl Local<'_> {
         }
         let can_write = can_write(other.cluster_id, seen.remotes());
         let is_older = other.report.founding.is_none_or(|other| other.created_ms < own.created_ms);
-        // A running cluster that has had a member at this address was there first, whatever the clocks show.
+        // A running cluster that has had a member at this address was there first, regardless of the clocks.
         let was_first = is_older || (can_write && record.incarnation != 0);
         // A restore or a recovery is meant to replace a cluster that cannot write.
         was_first && (can_write || !own.is_restored)

@@ -256,18 +256,28 @@ fn rule_5_shutdown_reports_a_failed_sync_of_the_sled_file() {
     check_failed_shutdown_sync(&place, &serve, &mut traced, puts, &value, "cannot write entries to sled");
 }
 
+/// Creates a cluster and stops it. The first start loads a snapshot into the second generation of the store, and syncs it.
+fn after_the_first_start(serve: &[&str]) -> Place {
+    let place = Place::new();
+    let mut traced = place.start(serve, &["-e".to_owned(), "trace=none".to_owned()]);
+    traced.signal("TERM");
+    assert!(traced.ended().success(), "{}", place.said());
+    drop(traced);
+    place
+}
+
 #[cfg(feature = "rocksdb")]
 #[test]
 fn rule_5_failed_sync_of_the_rocksdb_store_is_fatal() {
-    let place = Place::new();
+    let serve = ["--store", "rocksdb", "--set", "raft.snapshot_entries=20"];
+    let place = after_the_first_start(&serve);
     let fault = Fault {
         // RocksDB probes each file with sync_file_range and tolerates its failure.
         calls: "fsync,fdatasync",
-        files: numbered("store/rocksdb-1", "sst"),
-        // The first start syncs one table file.
+        files: numbered("store/rocksdb-2", "sst"),
+        // The start can sync one table file.
         from: 2,
     };
-    let serve = ["--store", "rocksdb", "--set", "raft.snapshot_entries=20"];
     let mut traced = place.start(&serve, &fault.options(&place.data()));
     assert!(!has_failed(&place), "a sync failed during startup");
     let acknowledged = put_until(&traced, "v", || has_failed(&place));
@@ -281,14 +291,13 @@ fn rule_5_failed_sync_of_the_rocksdb_store_is_fatal() {
 /// a store without the `CLEAN` marker.
 #[test]
 fn rule_5_failed_sync_of_the_sled_store_is_an_unclean_shutdown() {
-    let place = Place::new();
+    let serve = ["--store", "sled"];
+    let place = after_the_first_start(&serve);
     let fault = Fault {
         calls: "fdatasync",
-        // Loading the first snapshot replaces the first generation of the store.
         files: files(&["store/sled-2/db"]),
         from: 1,
     };
-    let serve = ["--store", "sled"];
     let mut traced = place.start(&serve, &fault.options(&place.data()));
     let mut puts = 0;
     let acknowledged = put_until(&traced, "v", || {

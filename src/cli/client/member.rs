@@ -48,7 +48,7 @@ pub enum LeaderCommand {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  metcd member add http://127.0.0.1:6380\n  metcd member add http://127.0.0.1:6380 --id 4 --name node4 --learner\n\n\
-                  The command prints how to start the new member. `metcd serve --join CLIENT_URL` also works without this command."
+                  The command prints how to start the new member. A member that starts with --join does not need this command."
 )]
 pub struct AddArgs {
     #[command(flatten)]

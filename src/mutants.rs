@@ -4,18 +4,18 @@
 #[cfg(all(feature = "mutants", not(debug_assertions)))]
 compile_error!("the feature `mutants` injects bugs for the simulation and must not be used in a release build");
 
-/// Whether a mutant is enabled on this thread.
+/// Whether one of the mutants is enabled on this thread.
 #[cfg(feature = "mutants")]
 macro_rules! mutant {
-    ($name:ident) => {
-        $crate::mutants::is_on($crate::mutants::Mutant::$name)
+    ($($name:ident),+) => {
+        $($crate::mutants::is_on($crate::mutants::Mutant::$name))||+
     };
 }
 
 /// Always `false` without the feature `mutants`.
 #[cfg(not(feature = "mutants"))]
 macro_rules! mutant {
-    ($name:ident) => {
+    ($($name:ident),+) => {
         false
     };
 }

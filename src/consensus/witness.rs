@@ -202,7 +202,7 @@ impl Consensus {
                 ids.extend(promotions.map(|single| single.node_id));
             }
         }
-        ids.retain(|id| !self.is_witness(*id) && !mutant!(WitnessSkipsInChange) && !mutant!(PromoteLagging));
+        ids.retain(|id| !self.is_witness(*id) && !mutant!(WitnessSkipsInChange, PromoteLagging));
         ids
     }
 

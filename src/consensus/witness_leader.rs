@@ -73,7 +73,7 @@ impl Consensus {
 
     /// Makes a leading witness step down if no data member catches up. Called on every tick.
     pub(super) fn tick_candidacy(&mut self) {
-        if !self.is_leading_witness() || mutant!(WitnessBlocks) || mutant!(WitnessKeepsLeading) {
+        if !self.is_leading_witness() || mutant!(WitnessBlocks, WitnessKeepsLeading) {
             self.candidacy.is_reported &= !self.is_led();
             return;
         }

@@ -94,7 +94,7 @@ fn losing(store: &dyn KvStore, key: &str) -> WriteBatch {
 /// Starts three members with a log just before the first hash comparison. Members 2 and 3 have sled stores.
 async fn about_to_compare() -> Cluster {
     // Writing 10,000 entries is faster on a single member without syncs. The peers then receive a snapshot.
-    let mut cluster = Cluster::start(Setup::of(1).set("wal.sync=false")).await;
+    let mut cluster = Cluster::start(Setup::of(1).set("wal.sync=false").alone()).await;
     assert!(cluster.put(1, "victim", "first").await.unwrap().is_success());
     pass(&cluster, 1, HASH_REPORT_INTERVAL - ROOM, 2).await;
     for id in [2, 3] {

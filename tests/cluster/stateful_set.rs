@@ -63,7 +63,7 @@ fn chart_generates_the_manifests_and_applies_or_rejects_each_value() {
 /// Runs `scripts/kubernetes acts`. The options are separated by spaces.
 async fn acts(options: &str) {
     // Excludes concurrent clusters.
-    let _turn = Cluster::prepare(Setup::of(0)).await;
+    let _turn = Cluster::prepare(Setup::of(0).alone()).await;
     script(&Vec::from_iter(std::iter::once("acts").chain(options.split_whitespace())));
 }
 

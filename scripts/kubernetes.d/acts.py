@@ -71,7 +71,9 @@ def test(options: argparse.Namespace, work: Path) -> None:
     cluster.wait("three voters", cluster.is_healed)
     if options.users:
         login = f"METCD_TOKEN=$(metcd --timeout 60s login alice <<<{shlex.quote(PASSWORD)}) metcd put app/a 1"
-        cluster.execute(kubelet.members()[0], f"export METCD_ENDPOINTS=$CLIENT_URL METCD_CACERT=/run/metcd/tls/ca.crt; {login}")
+        command = ["bash", "-ec", f"export METCD_ENDPOINTS=$CLIENT_URL METCD_CACERT=/run/metcd/tls/ca.crt; {login}"]
+        # On a busy machine, one failed probe can remove the name of the Service.
+        cluster.wait("a write of alice", lambda: kubelet.members()[0].execute(command).returncode == 0)
     if not options.etcd:
         cluster.assert_platform()
     first = options.first.split(",") if options.first else []

@@ -21,6 +21,8 @@ use crate::transport::{PeerMetrics, Transport, sizes};
 
 /// The reason why a future voter is not ready. Stopping a voter could cause a quorum loss until the promotion is complete.
 pub(super) const AWAITS_PROMOTION: &str = "this member is to become a voter, and its promotion is not complete yet";
+/// The reason why a member is not ready before the first write of its first start.
+pub(super) const UNPUBLISHED: &str = "this member's client URL has not been published to the cluster yet";
 
 /// Member status for `/status`, `/readyz`, `/members` and metrics. Cheap to read because the replica task publishes it.
 #[derive(Debug, Clone, serde::Serialize)]
@@ -394,7 +396,7 @@ impl Node {
             return Some(format!("applied {applied_index} of {} committed entries", view.commit_index));
         }
         match self.shared.reader.member(self.shared.id) {
-            Some(own) if own.client_url.is_empty() => Some("this member's client URL has not been published to the cluster yet".into()),
+            Some(own) if own.client_url.is_empty() => Some(UNPUBLISHED.into()),
             Some(_) => None,
             None => Some("this member is not in its cluster's configuration".into()),
         }

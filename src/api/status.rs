@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 use super::access::Request;
 use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
-use super::node::{AWAITS_PROMOTION, NodeStatus};
+use super::node::{AWAITS_PROMOTION, NodeStatus, UNPUBLISHED};
 use super::{Api, BackupStatus, TimeoutCause, Unavailable, blocking};
 use crate::state::command::{Body, Compact, FEATURE_LEVEL, RevisionJump};
 use crate::state::outcome::Success;
@@ -135,12 +135,17 @@ impl Api {
         node.ensure_serving().map_err(|error| FailedRequest::from(error).rejection)
     }
 
-    /// Like [`ready`](Self::ready), but waits until `deadline` for a leader and for the catch-up. Requires no credentials.
+    /// Like [`ready`](Self::ready), but waits until `deadline` for a leader, the catch-up and the first write. Requires no credentials.
     pub async fn healthy(&self, deadline: Instant) -> Result<(), FailedRequest> {
         if !self.0.config.node.witness {
             self.0.access.catch_up(deadline).await?;
         }
-        let status = self.status(&Caller::Local)?.node;
+        let mut status = self.status(&Caller::Local)?.node;
+        // The member already serves requests, so a client expects it to be healthy.
+        while status.fault.as_deref() == Some(UNPUBLISHED) && Instant::now() < deadline {
+            sleep_until(deadline.min(Instant::now() + Duration::from_millis(10))).await;
+            status = self.status(&Caller::Local)?.node;
+        }
         status.check_faults()?;
         Ok(status.check_promotion()?)
     }

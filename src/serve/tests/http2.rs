@@ -195,7 +195,7 @@ async fn concurrent_responses_are_batched() {
     let (mut response, mut reads, mut ended) = (Vec::new(), 0, 0);
     let all = async {
         while ended < 20 {
-            let mut chunk = [0; 256 << 10];
+            let mut chunk = vec![0; 256 << 10];
             let bytes = stream.read(&mut chunk).await.expect("a response");
             assert_ne!(bytes, 0, "closed after {ended} responses");
             response.extend_from_slice(&chunk[..bytes]);

@@ -6,6 +6,8 @@
 //! - Input other than UTF-16 is passed through without its mark. The caller validates it, because the caller can report the line.
 //! - [`Utf8Reader`] buffers one chunk at a time.
 
+pub(crate) mod escape;
+
 use std::borrow::Cow;
 use std::io::{self, Read};
 use std::path::Path;

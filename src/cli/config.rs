@@ -1,14 +1,13 @@
 //! `metcd config check` and `metcd config show`.
 
 use std::fmt::Display;
-use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
 use super::client::output::warn;
 use super::serve::ConfigArgs;
-use super::{CliError, print};
+use super::{CliError, print, print_error};
 use crate::config::{self, Config, Sources};
 use crate::server::files;
 
@@ -75,11 +74,7 @@ fn report(name: &str, problems: &[impl Display]) -> CliError {
     if let [problem] = problems {
         return CliError::Failed(problem.to_string());
     }
-    let mut stderr = io::stderr().lock();
-    for problem in problems {
-        // A failure to write to stderr cannot be reported.
-        let _ = writeln!(stderr, "{problem}");
-    }
+    problems.iter().for_each(|problem| print_error(&problem.to_string()));
     let count = problems.len();
     CliError::Failed(format!("{name} is invalid: {count} problems to correct"))
 }

@@ -25,7 +25,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 use serde_json::json;
 
-use client::output::Format;
+use client::output::{Format, visible, warn};
 
 /// A replicated key-value server with etcd's guarantees and an HTTP API.
 #[derive(Debug, Parser)]
@@ -175,8 +175,7 @@ impl CliError {
     /// Prints the message, if any, as one line on stderr.
     fn say(&self) {
         if !matches!(self, Self::Reported(_) | Self::Interrupted(_) | Self::ReaderGone) {
-            // A failure to write to stderr cannot be reported.
-            let _ = writeln!(io::stderr(), "metcd: {}", one_line(&self.to_string()));
+            warn(&one_line(&self.to_string()));
         }
     }
 }
@@ -278,11 +277,18 @@ fn completions(shell: Shell) -> Result<(), CliError> {
     print(&String::from_utf8_lossy(&script))
 }
 
-/// Writes to stdout.
+/// Writes to stdout. Escapes all unsafe characters except newlines and tabs.
 fn print(text: &str) -> Result<(), CliError> {
-    print_bytes(text.as_bytes())
+    print_bytes(visible(text.as_bytes(), true).as_bytes())
 }
 
+/// Writes one escaped line to stderr.
+fn print_error(line: &str) {
+    // A failure to write to stderr cannot be reported.
+    let _ = writeln!(io::stderr(), "{}", visible(line.as_bytes(), false));
+}
+
+/// Writes to stdout without escaping.
 fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(CliError::of_stdout)

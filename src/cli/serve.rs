@@ -1,7 +1,6 @@
 //! `metcd serve`: flags → configuration → logging → runtime → server → exit code.
 
 use std::ffi::OsStr;
-use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
@@ -226,8 +225,7 @@ fn warn(warnings: &[String], has_log_file: bool) {
     for warning in warnings {
         tracing::warn!("{warning}");
         if !is_seen {
-            // A failure to write to stderr cannot be reported.
-            let _ = writeln!(std::io::stderr(), "metcd: warning: {warning}");
+            super::print_error(&format!("metcd: warning: {warning}"));
         }
     }
 }

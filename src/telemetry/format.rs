@@ -1,4 +1,4 @@
-//! Log formats that start each line with the member name.
+//! Log formats that start each line with the member name. Both escape the text of users, so that an event is one safe line.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,6 +8,8 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{Format, FormatEvent, FormatFields, Full, Json, JsonFields, Writer};
 use tracing_subscriber::registry::LookupSpan;
+
+use crate::text::escape::{visible, visible_json};
 
 /// The member name. A joining member sets it after it receives its ID.
 pub type NodeName = Arc<RwLock<String>>;
@@ -27,8 +29,9 @@ where
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, ctx: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        write!(writer, "{} ", self.node.read())?;
-        self.rest.format_event(ctx, writer, event)
+        let mut line = format!("{} ", self.node.read());
+        self.rest.format_event(ctx, Writer::new(&mut line), event)?;
+        writeln!(writer, "{}", visible(line.strip_suffix('\n').unwrap_or(&line).as_bytes(), false))
     }
 }
 
@@ -42,6 +45,6 @@ where
         self.rest.format_event(ctx, Writer::new(&mut line), event)?;
         let rest = line.strip_prefix('{').ok_or(fmt::Error)?;
         let node = serde_json::to_string(self.node.read().as_str()).map_err(|_| fmt::Error)?;
-        write!(writer, "{{\"node\":{node},{rest}")
+        write!(writer, "{{\"node\":{},{}", visible_json(&node), visible_json(rest))
     }
 }

@@ -269,6 +269,18 @@ mod tests {
     }
 
     #[test]
+    fn text_of_users_is_escaped_in_both_formats() {
+        const HOSTILE: &str = "a\x1b[2J\nforged\x7f\u{9b}\u{202e}";
+        for format in [LogFormat::Text, LogFormat::Json] {
+            let (log, _) = logged(format, |_| tracing::info!(name = %HOSTILE, "{HOSTILE}"));
+            assert!(log.contains("forged") && !log.trim_end().contains(crate::text::escape::is_unsafe), "{log:?}");
+            if format == LogFormat::Json {
+                assert_eq!(serde_json::from_str::<serde_json::Value>(&log).expect("JSON")["fields"]["name"], HOSTILE);
+            }
+        }
+    }
+
+    #[test]
     fn the_audit_log_is_a_separate_json_file() {
         let directory = tempfile::tempdir().expect("tempdir");
         let config = LogConfig {

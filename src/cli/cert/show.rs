@@ -1,6 +1,5 @@
 //! `metcd cert show`
 
-use std::fmt::Write as _;
 use std::path::Path;
 
 use serde_json::json;
@@ -33,28 +32,21 @@ pub(super) fn run(client: &ClientArgs, what: &str) -> Result<(), CliError> {
 }
 
 fn as_text(chain: &[Description], refused: Option<&str>) -> String {
-    let mut text = String::new();
+    let mut lines = Vec::new();
     for one in chain {
-        // Writing to a string cannot fail.
-        let _ = writeln!(text, "{}{}", one.subject, if one.is_ca { "  (CA)" } else { "" });
-        let _ = writeln!(text, "  issuer   {}", one.issuer);
-        let _ = writeln!(text, "  valid    {} to {}", one.begins.date(), one.ends.date());
+        lines.push(format!("{}{}", one.subject, if one.is_ca { "  (CA)" } else { "" }));
+        lines.push(format!("  issuer   {}", one.issuer));
+        lines.push(format!("  valid    {} to {}", one.begins.date(), one.ends.date()));
         if !one.names.is_empty() {
-            let _ = writeln!(text, "  names    {}", one.names.join(", "));
+            lines.push(format!("  names    {}", one.names.join(", ")));
         } else if one.is_ca {
-            let _ = writeln!(
-                text,
-                "  names    none (no subjectAltName): usable as a CA, but not as a server certificate"
-            );
+            lines.push("  names    none (no subjectAltName): usable as a CA, but not as a server certificate".to_owned());
         }
-        for flaw in &one.flaws {
-            let _ = writeln!(text, "  ERROR    {flaw}");
-        }
+        lines.extend(one.flaws.iter().map(|flaw| format!("  ERROR    {flaw}")));
     }
-    if let Some(refused) = refused {
-        let _ = writeln!(text, "ERROR: {refused}");
-    }
-    text
+    lines.extend(refused.map(|refused| format!("ERROR: {refused}")));
+    // The names in a certificate can contain newlines.
+    lines.iter().map(|line| output::visible(line.as_bytes(), false) + "\n").collect()
 }
 
 fn as_json(chain: &[Description], refused: Option<&str>) -> serde_json::Value {

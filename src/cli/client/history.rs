@@ -105,7 +105,7 @@ fn show(session: &Session, changes: Vec<PastChange>, next: Option<u64>) -> Resul
             let cells = [
                 revision.to_string(),
                 or_dash(time),
-                or_dash(user).escape_debug().to_string(),
+                visible(or_dash(user).as_bytes(), false),
                 event.kind.name().to_owned(),
                 visible(&event.kv.key, false),
                 shortened(&event.kv.value),

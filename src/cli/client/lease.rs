@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
 use tokio::time::sleep;
 
 use super::Session;
 use super::args::{duration, lease_id};
+use super::output::visible;
 use crate::cli::CliError;
-use crate::client::{Lease, LeaseDetail};
+use crate::client::{ClientError, Lease, LeaseDetail};
 
 /// `metcd lease …`
 #[derive(Debug, Subcommand)]
@@ -84,7 +87,10 @@ fn list(session: &Session, leases: &[LeaseDetail]) -> Result<(), CliError> {
 
 fn show(session: &Session, lease: &LeaseDetail) -> Result<(), CliError> {
     let remaining = lease.remaining.map_or_else(|| "?".to_owned(), seconds);
-    let keys: Vec<&str> = lease.keys.iter().chain(&lease.keys_base64).map(String::as_str).collect();
+    let binary = lease.keys_base64.iter().map(|key| STANDARD.decode(key));
+    let binary: Vec<Vec<u8>> = binary.collect::<Result<_, _>>().map_err(|error| ClientError::Protocol(error.to_string()))?;
+    let keys = lease.keys.iter().map(String::as_bytes).chain(binary.iter().map(Vec::as_slice));
+    let keys: Vec<String> = keys.map(|key| visible(key, false)).collect();
     let (id, ttl) = (&lease.id, seconds(lease.ttl));
     let lines: String = keys.iter().map(|key| format!("\n{key}")).collect();
     session.show(

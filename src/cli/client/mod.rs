@@ -178,12 +178,11 @@ impl Session {
     ) -> Result<(), CliError> {
         match self.format {
             Format::Json => output::json(json),
-            Format::Plain => super::print(
-                &items
-                    .iter()
-                    .map(|item| format!("{}\n", line(item)).replace(" \n", "\n"))
-                    .collect::<String>(),
-            ),
+            Format::Plain => {
+                // Tabs can separate fields, but each item stays on one line.
+                let lines = items.iter().map(|item| line(item).replace('\n', "\\n") + "\n");
+                super::print(&lines.map(|line| line.replace(" \n", "\n")).collect::<String>())
+            }
             Format::Table => {
                 let mut table = output::Table::new(&columns);
                 items.iter().for_each(|item| table.row(cells(item)));

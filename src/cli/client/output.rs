@@ -1,13 +1,21 @@
 //! Output formats: plain, JSON and table.
+//!
+//! *Invariants*
+//! - [`print`], [`warn`], [`json`] and [`Table`] escape all text, so a command cannot send control characters to a terminal by mistake.
+//! - [`print`] keeps newlines and tabs. A key or value within a line of plain output needs [`visible`].
+//! - Only [`value`] and [`push_key`] write exact bytes, and only if stdout is not a terminal.
 
+use std::borrow::Cow;
 use std::fmt::Display;
-use std::io::{self, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
 
-use crate::cli::{CliError, print, print_bytes};
+use crate::cli::{CliError, print, print_bytes, print_error};
+pub(in crate::cli) use crate::text::escape::visible;
+use crate::text::escape::{Escape, escaped, is_unsafe, visible_json};
 
 /// `--output`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -38,8 +46,16 @@ impl Format {
 
 /// Prints JSON on one line.
 pub fn json(value: &impl Serialize) -> Result<(), CliError> {
+    print_bytes((json_text(value)? + "\n").as_bytes())
+}
+
+/// Encodes JSON on one line, with escapes for all characters that are unsafe on a terminal.
+pub(super) fn json_text(value: &impl Serialize) -> Result<String, CliError> {
     let text = serde_json::to_string(value).map_err(|error| CliError::Failed(format!("cannot write JSON: {error}")))?;
-    print(&format!("{text}\n"))
+    Ok(match visible_json(&text) {
+        Cow::Borrowed(_) => text,
+        Cow::Owned(escaped) => escaped,
+    })
 }
 
 /// Prints a raw value. On a terminal, escapes control characters and appends a newline.
@@ -61,44 +77,6 @@ pub(super) fn push_key(out: &mut Vec<u8>, key: &[u8]) {
     out.push(b'\n');
 }
 
-/// Escapes control characters and invalid UTF-8, so that the text is safe to print on a terminal.
-pub(super) fn visible(bytes: &[u8], keep_lines: bool) -> String {
-    escaped(bytes, |c| match c {
-        '\n' | '\t' if keep_lines => Escape::None,
-        c if c.is_control() => Escape::Bytes,
-        _ => Escape::None,
-    })
-}
-
-/// The notation of a character in [`escaped`].
-pub(super) enum Escape {
-    None,
-    /// A backslash before the character.
-    Backslash,
-    /// `\n`, `\t`, `\r`, or `\xNN` for each byte.
-    Bytes,
-    /// `\u{NNNN}`.
-    Unicode,
-}
-
-/// Writes each character in the notation that `escape` selects, and invalid UTF-8 as `\xNN`.
-pub(super) fn escaped(bytes: &[u8], escape: impl Fn(char) -> Escape) -> String {
-    let mut out = String::with_capacity(bytes.len());
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match escape(c) {
-                Escape::None => out.push(c),
-                Escape::Backslash => out.extend(['\\', c]),
-                Escape::Bytes if matches!(c, '\n' | '\t' | '\r') => out.extend(c.escape_default()),
-                Escape::Bytes => c.encode_utf8(&mut [0; 4]).bytes().for_each(|byte| push_byte(&mut out, byte)),
-                Escape::Unicode => out.extend(c.escape_unicode()),
-            }
-        }
-        chunk.invalid().iter().for_each(|&byte| push_byte(&mut out, byte));
-    }
-    out
-}
-
 /// Quotes bytes as a shell argument. Uses `$'…'` (bash, zsh, ksh) for invisible characters.
 pub(in crate::cli) fn argument(bytes: &[u8]) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "-._/:@%+=,".contains(c);
@@ -118,12 +96,7 @@ pub(in crate::cli) fn argument(bytes: &[u8]) -> String {
 
 /// Returns whether the character is invisible or looks like an ASCII space.
 pub(super) fn is_unseen(c: char) -> bool {
-    c.is_whitespace() && !c.is_ascii() && !c.is_control()
-        || matches!(c, '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2060}'..='\u{2069}' | '\u{feff}')
-}
-
-fn push_byte(out: &mut String, byte: u8) {
-    out.push_str(&format!("\\x{byte:02x}"));
+    !c.is_control() && (is_unsafe(c) || c.is_whitespace() && !c.is_ascii() || matches!(c, '\u{ad}' | '\u{200c}' | '\u{200d}'))
 }
 
 /// Whether escape sequences may go to stdout: it is a terminal, and `NO_COLOR` is not set.
@@ -132,19 +105,20 @@ pub(super) fn colours() -> bool {
     io::stdout().is_terminal() && !failed && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
-/// Formats text in bold if colours are enabled.
+/// Escapes a line, and formats it in bold if colours are enabled. The result needs [`print_styled`].
 pub(super) fn bold(text: &str) -> String {
-    if colours() {
-        format!("\x1b[1m{text}\x1b[0m")
-    } else {
-        text.to_owned()
-    }
+    let text = visible(text.as_bytes(), false);
+    if colours() { format!("\x1b[1m{text}\x1b[0m") } else { text }
+}
+
+/// Prints text with escape sequences of this program. The caller must have escaped all text of users.
+pub(super) fn print_styled(text: &str) -> Result<(), CliError> {
+    print_bytes(text.as_bytes())
 }
 
 /// Prints a line on stderr.
 pub fn warn(text: &str) {
-    // A failure to write to stderr cannot be reported.
-    let _ = writeln!(io::stderr(), "metcd: {text}");
+    print_error(&format!("metcd: {text}"));
 }
 
 /// Prints a line on stderr only if stderr is a terminal.
@@ -170,7 +144,7 @@ pub fn row<const N: usize>(columns: [&'static str; N], cells: [String; N]) -> Re
     table.print()
 }
 
-/// Rows in aligned columns.
+/// Rows in aligned columns. Each cell is escaped.
 pub(super) struct Table {
     columns: Vec<&'static str>,
     rows: Vec<Vec<String>>,
@@ -185,13 +159,13 @@ impl Table {
     }
 
     pub(super) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().collect());
+        self.rows.push(cells.into_iter().map(|cell| visible(cell.as_bytes(), false)).collect());
     }
 
     pub(super) fn print(&self) -> Result<(), CliError> {
         let text = self.render();
         let (head, body) = text.split_once('\n').unwrap_or((&text, ""));
-        print(&format!("{}\n{body}", bold(head)))
+        print_styled(&format!("{}\n{body}", bold(head)))
     }
 
     fn render(&self) -> String {
@@ -270,10 +244,10 @@ mod tests {
     }
 
     #[test]
-    fn control_characters_are_escaped() {
-        assert_eq!(visible(b"a\x1b[2J\xff\n", false), "a\\x1b[2J\\xff\\n");
-        assert_eq!(visible("\0\t\r\u{85}".as_bytes(), false), "\\x00\\t\\r\\xc2\\x85");
-        assert_eq!(visible("ä\n".as_bytes(), true), "ä\n");
+    fn cells_are_escaped_before_they_are_aligned() {
+        let mut table = Table::new(&["KEY", "ID"]);
+        table.row(["a\n\x1b".to_owned(), "1".to_owned()]);
+        assert_eq!(table.render(), "KEY      ID\na\\n\\x1b  1\n");
     }
 
     #[test]

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::Session;
 use super::auth::{say, show_new};
+use super::output::visible;
 use crate::cli::CliError;
 use crate::client::{ClientError, User};
 use crate::text::{BOM, Utf8Reader};
@@ -53,7 +54,7 @@ pub(super) fn read_new(user: &str) -> Result<String, CliError> {
 /// Reads a password from the terminal or from the next line of standard input.
 pub(super) fn read(prompt: &str) -> Result<String, CliError> {
     let read = if io::stdin().is_terminal() {
-        rpassword::prompt_password(prompt)
+        rpassword::prompt_password(visible(prompt.as_bytes(), false))
     } else {
         let mut line = String::new();
         INPUT.lock().read_line(&mut line).map(|_| line)

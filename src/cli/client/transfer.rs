@@ -14,7 +14,7 @@ use serde_json::json;
 use super::Session;
 use super::args::{PrefixFlag, warn_of_unmatched_wildcard};
 use super::atomic_file::AtomicFile;
-use super::output::progress_bar;
+use super::output::{json_text, progress_bar};
 use super::process::unless_interrupted;
 use crate::cli::CliError;
 use crate::client::ListOptions;
@@ -87,8 +87,7 @@ async fn write_all(
     let mut scan = session.client.scan(&range, &options).await?;
     let mut count = 0;
     while let Some(kv) = scan.next().await? {
-        serde_json::to_writer(&mut *out, &kv).map_err(|error| unwritable(error.into()))?;
-        out.write_all(b"\n").map_err(&unwritable)?;
+        writeln!(out, "{}", json_text(&kv)?).map_err(&unwritable)?;
         count += 1;
         bar.inc(1);
     }

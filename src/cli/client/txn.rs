@@ -87,6 +87,7 @@ fn show(session: &Session, answer: &Value) -> Result<(), CliError> {
         .map(Vec::as_slice)
         .unwrap_or_default();
     let revision = answer.get("revision").map(Value::to_string).unwrap_or_default();
+    let responses: Vec<String> = responses.iter().map(output::json_text).collect::<Result<_, _>>()?;
     match session.format {
         Format::Json => output::json(answer),
         Format::Plain => {
@@ -95,8 +96,8 @@ fn show(session: &Session, answer: &Value) -> Result<(), CliError> {
         }
         Format::Table => {
             let mut table = Table::new(&["OPERATION", "RESULT"]);
-            for (number, response) in responses.iter().enumerate() {
-                table.row([(number + 1).to_string(), response.to_string()]);
+            for (number, response) in responses.into_iter().enumerate() {
+                table.row([(number + 1).to_string(), response]);
             }
             table.print()
         }

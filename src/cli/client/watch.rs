@@ -125,7 +125,7 @@ const WIDTHS: [usize; 5] = [10, 6, 24, 24, 0];
 fn head(prev: bool) -> Result<(), CliError> {
     let names = ["REVISION", "EVENT", "KEY", "VALUE", "PREVIOUS"].map(str::to_owned);
     let shown = names.get(..if prev { 5 } else { 4 }).unwrap_or_default();
-    print(&format!("{}\n", output::bold(&output::aligned(shown, &WIDTHS))))
+    output::print_styled(&format!("{}\n", output::bold(&output::aligned(shown, &WIDTHS))))
 }
 
 /// Prints the events of one revision: one line in JSON, otherwise one line per event.

@@ -217,7 +217,10 @@ fn conclude(
             report["interrupted"] = was_interrupted.into();
             output::json(&report)?;
         }
-        Format::Plain => print(&format!("{title}\n{}", tally.to_text(seconds, bold)))?,
+        Format::Plain => {
+            print(&format!("{title}\n"))?;
+            output::print_styled(&tally.to_text(seconds, bold))?;
+        }
         Format::Table => tally.print_tables(seconds)?,
     }
     if was_interrupted {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::super::output::Table;
 use super::super::print;
 use crate::cli::CliError;
+use crate::text::escape::visible;
 
 /// The measured operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -221,7 +222,7 @@ impl Tally {
         let mut out = format!("{} requests in {seconds:.1} s, {} failed\n", self.succeeded, self.failed);
         out += &(bold(&format!("{:.0} requests/s", self.succeeded as f64 / seconds)) + "\n");
         for (what, count) in self.troubles() {
-            out.push_str(&format!("  {what}: {count}\n"));
+            out.push_str(&format!("  {}: {count}\n", visible(what.as_bytes(), false)));
         }
         for (kind, histogram) in &self.latencies {
             let per_second = histogram.len() as f64 / seconds;

@@ -9,7 +9,8 @@ use std::str::CharIndices;
 
 use serde::de::IgnoredAny;
 
-use crate::cli::client::output::{self, Escape, is_unseen};
+use crate::cli::client::output::is_unseen;
+use crate::text::escape::{self, Escape};
 
 /// Splits a line into words.
 ///
@@ -62,7 +63,7 @@ pub(in crate::cli::client) fn quoted(word: &[u8], always: bool) -> String {
     {
         return text.to_owned();
     }
-    let text = output::escaped(word, |c| match c {
+    let text = escape::escaped(word, |c| match c {
         '"' | '\\' => Escape::Backslash,
         c if is_unseen(c) => Escape::Unicode,
         c if c.is_control() => Escape::Bytes,

@@ -351,6 +351,8 @@ data:
         set_listeners
         set_credentials
         maintain &
+        # A core file would contain all values, tokens and private keys.
+        ulimit -c 0
         exec metcd serve --config "$here/metcd.toml" "${flags[@]}" "$@"
     }
 
@@ -557,7 +559,7 @@ spec:
       labels:
         app: metcd
       annotations:
-        checksum/config: 58f375940d7d2f5442d66e05794dd05a47720b69b930386a50f7dd505af8a73c
+        checksum/config: 5b97166d788e4ce205c733171b825a9a78485eac75ddef63bef7550b172866ab
     spec:
       serviceAccountName: metcd
       terminationGracePeriodSeconds: 90

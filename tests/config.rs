@@ -241,6 +241,9 @@ fn a_tilde_is_the_home_directory_in_every_layer() {
     assert_eq!(config.node.data_dir, home.join("a"));
     let config = load("", &[], &["node.data_dir=~"]).expect("load").config;
     assert_eq!(config.node.data_dir, home);
+    let backup = load("[backup]\nurl = \"~/backup\"\n", &[], &[]).expect("load").config.backup;
+    let location = metcd::config::BackupLocation::Directory(home.join("backup"));
+    assert_eq!(backup.url.map(|url| url.location), Some(location));
     // Check every key that holds a path.
     for (path, _) in OTHER.iter().filter(|(_, value)| *value == PATH) {
         let mut sets = vec![format!("{path}=~/a")];
@@ -525,7 +528,7 @@ const OTHER: &[(&str, &str)] = &[
     ("cluster.replace_lost_members", "true"),
     ("raft.batch_delay", "1ms"),
     ("backup.url", "s3://bucket/prefix"),
-    ("backup.key_file", "other"),
+    ("backup.key_file", PATH),
     ("backup.max_lag", "3s"),
     ("backup.full_interval", "2h"),
     ("backup.keep_hourly", "1"),

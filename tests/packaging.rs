@@ -182,6 +182,7 @@ fn unit_has_all_sandbox_settings() {
     for (key, values) in [
         ("AmbientCapabilities", &[""][..]),
         ("CapabilityBoundingSet", &[""]),
+        ("LimitCORE", &["0"]),
         ("LockPersonality", &["yes"]),
         ("MemoryDenyWriteExecute", &["yes"]),
         ("NoNewPrivileges", &["yes"]),

@@ -5,12 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::access::Request;
-use super::context::{Context, IdempotencyKey, Written};
+use super::context::{Caller, Context, IdempotencyKey, Written};
 use super::error::{FailedRequest, RequestError};
 use super::member::odd_reply;
 use super::{Api, CommandError};
 use crate::replica::{LeaderReply, LeaderRequest};
 use crate::state::StateReader;
+use crate::state::auth::AuthError;
 use crate::state::auth::share::Tier;
 use crate::state::command::{Body, LeaseGrant, LeaseRevoke};
 use crate::state::outcome::{LeaseGrantResult, Success};
@@ -65,6 +66,10 @@ impl Api {
         };
         let reader = access.look(&context.caller, Request::Identity)?.reader();
         let check = || {
+            // Otherwise any client that reaches the port could write to the log and use up the leases of `anonymous`.
+            if context.caller == Caller::Anonymous && !reader.anonymous_can_write() {
+                return Err(RequestError::from(CommandError::Auth(AuthError::NoCredentials)));
+            }
             let consumer = reader.consumer(caller);
             let max = match consumer.tier {
                 Tier::Admin => u64::MAX,

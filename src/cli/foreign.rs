@@ -24,7 +24,7 @@ const ETCD: Foreign = Foreign {
 const REDIS: Foreign = Foreign {
     what: "a Redis file (RDB or AOF)",
     way: "copy the strings of a running Redis with `redis-cli --scan | while IFS= read -r k; do metcd put -- \"$k\" \"$(redis-cli get \
-     \"$k\")\"; done`",
+     \"$k\")\" </dev/null; done`",
 };
 const CONSUL: Foreign = Foreign {
     what: "a snapshot of Consul",

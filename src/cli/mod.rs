@@ -11,6 +11,7 @@ pub(crate) mod etcd;
 mod foreign;
 mod habits;
 mod help;
+mod paths;
 mod serve;
 mod signals;
 mod usage;
@@ -161,6 +162,16 @@ impl CliError {
         }
     }
 
+    /// Changes the message of this program. Keeps the exit code.
+    fn map_message(self, change: impl FnOnce(String) -> String) -> CliError {
+        match self {
+            Self::Failed(message) => Self::Failed(change(message)),
+            Self::Usage(message) => Self::Usage(change(message)),
+            Self::NotMet(message) => Self::NotMet(change(message)),
+            Self::Command { .. } | Self::Reported(_) | Self::Interrupted(_) | Self::ReaderGone => self,
+        }
+    }
+
     fn exit_code(&self) -> u8 {
         match self {
             Self::Failed(_) => 1,
@@ -194,7 +205,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
             if let Command::Client(client::ClientCommand::Put(put)) = &mut cli.command {
                 put.detect_literal(&args);
             }
-            run(&cli)
+            run(&cli).map_err(|error| paths::explain_at_sign(error, &args))
         }
         Err(error) => usage::explain(error, &command, &args),
     };
@@ -211,7 +222,7 @@ fn report(result: Result<(), CliError>) -> u8 {
 }
 
 fn command() -> clap::Command {
-    help::arrange(Cli::command())
+    help::arrange(paths::expand_homes(Cli::command()))
 }
 
 fn run(cli: &Cli) -> Result<(), CliError> {

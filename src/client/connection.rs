@@ -11,7 +11,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
 use crate::text::root_cause;
-use crate::tls::{Connector, Trust, verdict_of};
+use crate::tls::{Connector, Trust, handshake_failure, verdict_of};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle timeout of pooled connections. Shorter than the server's timeout.
@@ -59,13 +59,10 @@ impl Connections {
             .map_err(|error| Failure::Malformed(error.to_string()))?;
         *request.headers_mut() = headers;
         self.pool.request(request).await.map_err(|error| {
-            let cause = root_cause(&error);
-            if error.is_connect() {
-                Failure::NotConnected(cause)
-            } else if let Some(rejection) = verdict_of(Some(&error)) {
-                Failure::NotConnected(rejection.to_string())
-            } else {
-                Failure::Broken(cause)
+            let is_unsent = error.is_connect() || verdict_of(Some(&error)).is_some();
+            match is_unsent {
+                true => Failure::NotConnected(handshake_failure(&error).unwrap_or_else(|| root_cause(&error))),
+                false => Failure::Broken(root_cause(&error)),
             }
         })
     }

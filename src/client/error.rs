@@ -5,6 +5,8 @@ use std::time::Duration;
 use http::{HeaderMap, StatusCode, header};
 use serde::Deserialize;
 
+use crate::tls::TLS_FAILED;
+
 /// Outcome of a failed write. Always `NotApplied` for reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -22,7 +24,7 @@ pub enum ClientError {
     #[error("{0}")]
     Invalid(String),
     /// All connection attempts failed, so the request was not sent. Contains the reason for each endpoint.
-    #[error("no endpoint is reachable ({0}): is the server running? Use --endpoints to connect to another address")]
+    #[error("{}", unreachable(.0))]
     Unreachable(String),
     /// The connection closed before the response was complete.
     #[error("the connection to {endpoint} was lost: {cause}{}", doubt(*.outcome))]
@@ -48,6 +50,13 @@ pub enum ClientError {
     /// The response does not conform to the HTTP API.
     #[error("unexpected response: {0}")]
     Protocol(String),
+}
+
+fn unreachable(reasons: &str) -> String {
+    match reasons.contains(TLS_FAILED) {
+        true => format!("cannot connect to {reasons}"),
+        false => format!("no endpoint is reachable ({reasons}): is the server running? Use --endpoints to connect to another address"),
+    }
 }
 
 fn doubt(outcome: Outcome) -> &'static str {

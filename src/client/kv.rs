@@ -273,8 +273,12 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn txn(&self, txn: &Value) -> Result<Value, ClientError> {
-        let call = ClientRequest::keyed(Method::POST, Target::new("/v1/txn"), json::to_bytes(txn)?);
-        self.fetch(&call).await
+        self.txn_text(json::to_bytes(txn)?).await
+    }
+
+    /// Like [`txn`](Client::txn), for JSON text that is sent unchanged.
+    pub(crate) async fn txn_text(&self, text: impl Into<Bytes>) -> Result<Value, ClientError> {
+        self.fetch(&ClientRequest::keyed(Method::POST, Target::new("/v1/txn"), text)).await
     }
 
     /// Builds a read with this client's consistency level.

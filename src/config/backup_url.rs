@@ -63,7 +63,8 @@ impl FromStr for BackupUrl {
         }
         let location = match text.contains("://") {
             true => locate(&Url::parse(text).map_err(|error| format!("the backup URL is invalid ({error}): {FORMATS}"))?)?,
-            false => BackupLocation::Directory(text.into()),
+            // An existing directory named `~` stays in use, because it can contain the backup of an earlier release.
+            false => BackupLocation::Directory(super::find_home(text.as_ref())?),
         };
         let text = text.to_owned();
         Ok(BackupUrl { text, location })

@@ -88,6 +88,10 @@ macro_rules! configuration {
 
 /// Largest member ID. IDs must be exact in JSON parsers that represent numbers as doubles.
 pub const MAX_MEMBER_ID: u64 = (1 << 53) - 1;
+/// Upper bound of `limits.max_value_bytes`.
+pub const MAX_VALUE_BYTES: u64 = 32 * MIB;
+/// Upper bound of `limits.max_request_bytes`.
+pub const MAX_REQUEST_BYTES: u64 = 64 * MIB;
 /// Sanity limit for keys without a natural upper bound.
 const BILLION: u64 = 1_000_000_000;
 const KIB: u64 = 1 << 10;
@@ -103,7 +107,7 @@ configuration! {
         name: Option<String>, example "node1", Text(texts::name);
         /// Directory for all persistent data. It belongs to one member permanently and is locked by the running process.
         /// A relative path is resolved against the working directory.
-        data_dir: PathBuf, default "metcd-data", Text(texts::path);
+        data_dir: PathBuf, default "metcd-data", Directory;
         /// Run as a witness: a voter that stores no keys and serves no data. Cannot be changed for an existing data directory.
         witness: bool, default false, Bool;
     }
@@ -210,13 +214,13 @@ configuration! {
     }
     limits: LimitsConfig in "limits" {
         /// Maximum size of a value.
-        max_value_bytes: u64, default "2MiB", Size(1, 32 * MIB);
+        max_value_bytes: u64, default "2MiB", Size(1, MAX_VALUE_BYTES);
         /// Maximum number of comparisons, and of operations per branch, in a transaction. Two derived limits also apply: the size of the
         /// read results (16 MiB, or the request or value limit if larger) and the number of keys in the ranges (1000000, or
         /// `max_range_delete` if larger). A transaction that exceeds a limit fails with 400 and changes nothing.
         max_txn_ops: usize, default 128, Integer(1, 10_000);
         /// Maximum size of a JSON request body.
-        max_request_bytes: u64, default "8MiB", Size(KIB, 64 * MIB);
+        max_request_bytes: u64, default "8MiB", Size(KIB, MAX_REQUEST_BYTES);
         /// Maximum number of keys that one DELETE of a prefix or range can remove.
         max_range_delete: u64, default 100000, Integer(1, 10_000_000);
         /// Maximum time for which a streamed list protects its revision from compaction.
@@ -362,7 +366,7 @@ configuration! {
         /// Format of log lines.
         format: LogFormat, default "text", Choice(LogFormat::NAMES);
         /// Directory for metcd.log, access.log and audit.log. Default: log to stderr.
-        directory: Option<PathBuf>, example "/var/log/metcd", Text(texts::path);
+        directory: Option<PathBuf>, example "/var/log/metcd", Directory;
         /// Log rotation: "never", "hourly", "daily" (UTC), or a size such as "100MiB".
         /// With a period and a size, such as "daily,100MiB", either limit triggers the rotation.
         rotation: LogRotation, default "daily", Text(texts::rotation);

@@ -28,6 +28,8 @@ pub(super) enum Kind {
     Text(fn(&str) -> Result<String, String>),
     /// A file path. In a configuration file it is relative to that file, so that both can be moved together.
     File,
+    /// A directory path, relative to the working directory.
+    Directory,
     /// A list of validated strings.
     TextList(fn(&str) -> Result<String, String>),
     /// `[{ id, peer_url }, …]`, or a list of `ID=PEER_URL`.
@@ -79,7 +81,7 @@ impl Kind {
             Self::Duration(min, max) => duration(value, *min, *max),
             Self::Choice(words) => choice(text(value)?, words).map(Value::from),
             Self::Text(read) => read(text(value)?).map(Value::from),
-            Self::File => texts::path(text(value)?).map(Value::from),
+            Self::File | Self::Directory => texts::path(text(value)?).map(Value::from),
             Self::TextList(read) => each(value, |item| read(text(item)?).map(Value::from)),
             Self::Members => each(value, member),
         }
@@ -111,7 +113,14 @@ impl Kind {
         let text = match self {
             Self::Size(..) => value.as_integer().map(|bytes| format_size(bytes.unsigned_abs())),
             Self::Duration(..) => value.clone().try_into().ok().map(format_duration),
-            Self::Bool | Self::Integer(..) | Self::Choice(_) | Self::Text(_) | Self::File | Self::TextList(_) | Self::Members => None,
+            Self::Bool
+            | Self::Integer(..)
+            | Self::Choice(_)
+            | Self::Text(_)
+            | Self::File
+            | Self::Directory
+            | Self::TextList(_)
+            | Self::Members => None,
         };
         text.map_or(value, Value::from)
     }
@@ -123,7 +132,7 @@ impl Kind {
             Self::Size(min, max) => Some(format!("{} to {}", format_size(*min), format_size(*max))),
             Self::Duration(min, max) => Some(format!("{} to {}", format_duration(*min), format_duration(*max))),
             Self::Choice(words) => Some(format!("One of {}", quoted(words))),
-            Self::Bool | Self::Text(_) | Self::File | Self::TextList(_) | Self::Members => None,
+            Self::Bool | Self::Text(_) | Self::File | Self::Directory | Self::TextList(_) | Self::Members => None,
         }
     }
 }

@@ -174,6 +174,10 @@ impl Layer {
     pub fn get(&self, path: &str) -> Option<&Setting> {
         self.0.get(path)
     }
+
+    pub fn get_mut(&mut self, path: &str) -> Option<&mut Setting> {
+        self.0.get_mut(path)
+    }
 }
 
 impl Source for Layer {

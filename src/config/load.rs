@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::ConfigError;
 use super::keys::KEYS;
+use super::kind::Kind;
 use super::layer::{DEFAULT_ORIGIN, Flag, Layer};
 use super::{Config, InitialMember, check, environment, expand_home, find_home, member_of};
 use crate::text::to_utf8;
@@ -47,7 +48,8 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
 
 /// Applies the layers to the defaults and validates the combination.
 pub(super) fn merge(layers: impl IntoIterator<Item = Layer>) -> Result<Loaded, ConfigError> {
-    let settings = Settings([Layer::defaults()?].into_iter().chain(layers).collect());
+    let mut settings = Settings([Layer::defaults()?].into_iter().chain(layers).collect());
+    settings.expand_paths()?;
     let mut config = settings
         .build()
         .map_err(|error| ConfigError::one("configuration", error.to_string()))?;
@@ -61,6 +63,24 @@ pub(super) fn merge(layers: impl IntoIterator<Item = Layer>) -> Result<Loaded, C
 pub(super) struct Settings(Vec<Layer>);
 
 impl Settings {
+    /// Expands `~` in the effective value of every key that is declared as a path.
+    fn expand_paths(&mut self) -> Result<(), ConfigError> {
+        for key in KEYS.iter().filter(|key| matches!(key.kind, Kind::File | Kind::Directory)) {
+            let Some(setting) = self.0.iter_mut().rev().find_map(|layer| layer.get_mut(key.path)) else {
+                continue;
+            };
+            let path = Path::new(setting.value.as_str().unwrap_or_default());
+            // Earlier builds created a directory named `~`. Keep using it if it contains a member's data.
+            if path.starts_with("~") && member_of(path).is_none() {
+                let wrong = |why: String| ConfigError::one(&setting.origin, format!("{}: {why}", key.path));
+                let expanded = expand_home(path).map_err(wrong)?.into_os_string().into_string();
+                let expanded = expanded.map_err(|_| wrong("HOME is not UTF-8: use an absolute path".to_owned()))?;
+                setting.value = expanded.into();
+            }
+        }
+        Ok(())
+    }
+
     /// Builds the configuration without derived defaults.
     fn build(&self) -> Result<Config, config::ConfigError> {
         let mut builder = config::Config::builder();
@@ -106,38 +126,12 @@ fn read_file(path: &Path) -> Result<Layer, ConfigError> {
     Layer::from_toml(&name, &text)
 }
 
-/// Fills in values that depend on other settings, the home directory or the owner of the data directory.
+/// Fills in values that depend on other settings or on the owner of the data directory.
 fn complete(config: &mut Config, settings: &Settings) -> Result<(), ConfigError> {
-    let wrong = |path: &str, message| ConfigError::one(settings.origin(path), format!("{path}: {message}"));
     config.id_is_given = settings.is_given("node.id");
     // The cluster assigns an ID to a joining member without an explicit ID.
     if config.cluster.joins() && !config.id_is_given {
         config.node.id = None;
-    }
-    // Earlier builds created a directory named `~`. Keep using it if it contains a member's data.
-    if member_of(&config.node.data_dir).is_none() {
-        config.node.data_dir = expand_home(&config.node.data_dir).map_err(|error| wrong("node.data_dir", error))?;
-    }
-    for (name, path) in [
-        ("log.directory", &mut config.log.directory),
-        ("cluster.join_ca", &mut config.cluster.join_ca),
-        ("cluster.join_token_file", &mut config.cluster.join_token_file),
-        ("cluster.join_cert", &mut config.cluster.join_cert),
-        ("cluster.join_key", &mut config.cluster.join_key),
-        ("auth.root_token_file", &mut config.auth.root_token_file),
-        ("tls.client.cert", &mut config.tls_client.cert),
-        ("tls.client.key", &mut config.tls_client.key),
-        ("tls.client.ca", &mut config.tls_client.ca),
-        ("tls.client.crl", &mut config.tls_client.crl),
-        ("tls.peer.secret_file", &mut config.tls_peer.secret_file),
-        ("tls.peer.cert", &mut config.tls_peer.cert),
-        ("tls.peer.key", &mut config.tls_peer.key),
-        ("tls.peer.ca", &mut config.tls_peer.ca),
-        ("tls.peer.crl", &mut config.tls_peer.crl),
-    ] {
-        if let Some(path) = path {
-            *path = expand_home(path).map_err(|error| wrong(name, error))?;
-        }
     }
     super::witness::adapt(config);
     config.cluster.members.sort_by_key(|member| member.id);

@@ -74,7 +74,8 @@ impl Connection {
         let tcp = TcpStream::connect((host, port)).await.map_err(|error| lost(&error))?;
         // A failure affects only latency.
         let _ = tcp.set_nodelay(true);
-        let socket = secure(tcp, &uri, trust).await.map_err(|error| lost(&*error))?;
+        let socket = secure(tcp, &uri, trust).await;
+        let socket = socket.map_err(|error| crate::tls::handshake_failure(&*error).map_or_else(|| lost(&*error), Trouble::Lost))?;
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
             .initial_stream_window_size(STREAM_WINDOW)

@@ -191,7 +191,10 @@ impl Watched {
         };
         // hyper does not report whether the target or the headers overflowed its buffer.
         let is_target = status == 431 && self.line.is_open();
-        let answer = problem::answer(if is_target { 414 } else { status }, &self.member);
+        let answer = match status == 400 && self.line.looks_valid() {
+            true => problem::invalid_headers(&self.member),
+            false => problem::answer(if is_target { 414 } else { status }, &self.member),
+        };
         // A partial write is acceptable because the connection closes next.
         let written = Pin::new(&mut self.socket).poll_write(cx, &answer);
         Some(written.map_ok(|_| head.len()))

@@ -65,6 +65,13 @@ pub(super) fn answer(status: u16, member: &AtomicU64) -> Vec<u8> {
     document(status, title, code, detail, more, member)
 }
 
+/// Like [`answer`] with 400, for a request whose target is valid.
+pub(super) fn invalid_headers(member: &AtomicU64) -> Vec<u8> {
+    let detail = "this is not a well-formed HTTP/1.1 or HTTP/2 request (check the headers for control characters, such as a carriage \
+                  return after a token from a file)";
+    document(400, "Bad Request", "invalid_request", detail, "", member)
+}
+
 fn document(status: u16, title: &str, code: &str, detail: &str, more: &str, member: &AtomicU64) -> Vec<u8> {
     let body = format!(
         r#"{{"type":"about:blank","title":"{title}","status":{status},"detail":"{detail}","code":"{code}","outcome":"not_applied"}}"#

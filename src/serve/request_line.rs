@@ -14,6 +14,8 @@ pub(super) struct RequestLine {
     begun: bool,
     over: bool,
     leading: u8,
+    /// Number of bytes that a target cannot contain. A valid line has two spaces and a carriage return.
+    separators: u8,
 }
 
 impl RequestLine {
@@ -25,10 +27,16 @@ impl RequestLine {
                 b'\r' | b'\n' if !self.begun && self.leading < MAX_LEADING_BYTES => self.leading += 1,
                 b'\r' | b'\n' if !self.begun => (*byte, self.begun) = (0, true),
                 b'\n' => self.over = true,
-                b'#' => *byte = b'<',
+                b'#' => (*byte, self.separators) = (b'<', u8::MAX),
+                ..=b' ' | b'"' | b'<' | b'>' | b'`' | 0x7f => (self.begun, self.separators) = (true, self.separators.saturating_add(1)),
                 _ => self.begun = true,
             }
         }
+    }
+
+    /// Returns whether the request line is complete, and its target needs no further escaping.
+    pub(super) fn looks_valid(&self) -> bool {
+        self.over && self.separators == 3
     }
 
     /// Returns whether the request line has started and is incomplete.

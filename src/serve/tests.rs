@@ -571,3 +571,24 @@ async fn half_closed_connection_times_out() {
         tokio::task::yield_now().await;
     }
 }
+
+#[tokio::test]
+async fn a_control_character_in_a_header_is_not_blamed_on_the_url() {
+    let server = Server::start(router(), short(TIMEOUT)).await;
+    for (target, token, hint) in [
+        ("/", "mct_1_a\r", "carriage return"),
+        ("/", "\x01", "headers"),
+        ("/a b", "a", "in a URL"),
+    ] {
+        let mut stream = server.connect().await;
+        let request = format!("GET {target} HTTP/1.1\r\nhost: a\r\nauthorization: Bearer {token}\r\n\r\n");
+        stream.write_all(request.as_bytes()).await.expect("sent");
+        let response = read_to_end(&mut stream).await;
+        assert_problem(&response, 400, "invalid_request");
+        let response = String::from_utf8_lossy(&response);
+        assert!(
+            response.contains(hint) && response.contains("URL") == hint.contains("URL"),
+            "{response}"
+        );
+    }
+}

@@ -3,10 +3,12 @@
 //! `metcd.log` is the active file. A rotated file is named after the time of the rotation: `metcd-20261121T000000Z.log`, then
 //! `metcd-20261121T000000Z.000001.log` within the same second. `tracing-appender` cannot rotate by size, and the crates that can use other
 //! file names.
+//!
+//! If another program renames or deletes the active file, the next line creates a new one.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
@@ -28,7 +30,12 @@ pub struct RotatingFile {
     rotation: LogRotation,
     keep_files: usize,
     clock: fn() -> SystemTime,
+    path: PathBuf,
     file: File,
+    /// Device and inode of `file`.
+    identity: (u64, u64),
+    /// The last attempt to reopen the file failed, and the old file reports that.
+    is_detached: bool,
     bytes: u64,
     period: u64,
     generation: u64,
@@ -48,7 +55,8 @@ impl RotatingFile {
         clock: fn() -> SystemTime,
     ) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
-        let file = open_for_append(&directory.join(format!("{stem}.log")))?;
+        let path = directory.join(format!("{stem}.log"));
+        let file = open_for_append(&path)?;
         let meta = file.metadata()?;
         // An existing file belongs to the period of its last write. The first line of a later period rotates it.
         let last_written = if meta.len() > 0 { meta.modified()? } else { clock() };
@@ -59,7 +67,10 @@ impl RotatingFile {
             rotation,
             keep_files,
             clock,
+            path,
             file,
+            identity: (meta.dev(), meta.ino()),
+            is_detached: false,
             bytes: meta.len(),
             period,
             generation: GENERATION.load(Ordering::Relaxed),
@@ -71,6 +82,17 @@ impl RotatingFile {
         Ok(())
     }
 
+    /// Returns whether the path still leads to the open file. Also adopts the size of a file that another program has truncated.
+    fn is_in_place(&mut self) -> bool {
+        let found = fs::metadata(&self.path)
+            .ok()
+            .filter(|meta| (meta.dev(), meta.ino()) == self.identity);
+        if let Some(meta) = found.as_ref().filter(|meta| meta.is_file()) {
+            self.bytes = meta.len();
+        }
+        found.is_some()
+    }
+
     fn is_due(&self, now: SystemTime, next_bytes: u64) -> bool {
         let full = self
             .rotation
@@ -80,10 +102,8 @@ impl RotatingFile {
     }
 
     fn rotate(&mut self, now: SystemTime) -> io::Result<()> {
-        let current = self.directory.join(format!("{}.log", self.stem));
-        fs::rename(&current, self.next_name(now)?)?;
-        self.file = open_for_append(&current)?;
-        self.bytes = 0;
+        fs::rename(&self.path, self.next_name(now)?)?;
+        self.reopen()?;
         self.remove_old()
     }
 
@@ -156,8 +176,10 @@ impl Closing {
 impl Write for RotatingFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let generation = GENERATION.load(Ordering::Relaxed);
-        if std::mem::replace(&mut self.generation, generation) != generation
+        let is_requested = std::mem::replace(&mut self.generation, generation) != generation;
+        if (is_requested || !self.is_in_place())
             && let Err(error) = self.reopen()
+            && !std::mem::replace(&mut self.is_detached, true)
         {
             writeln!(self.file, "metcd: cannot reopen the log file: {error}")?;
         }
@@ -329,6 +351,27 @@ mod tests {
             .collect();
         lines.sort();
         assert_eq!(lines, ["1198\n", "1199\n", "1200\n", "1201\n"]);
+    }
+
+    #[test]
+    fn a_renamed_replaced_or_deleted_file_gets_no_further_lines() {
+        let place = tempfile::tempdir().expect("tempdir");
+        let directory = place.path().join("logs");
+        let (active, moved) = (directory.join("metcd.log"), place.path().join("moved"));
+        let mut log = open(&directory, LogRotation::default(), 1);
+        let mut write = |line: &str| {
+            log.write_all(line.as_bytes()).expect("write");
+            assert_eq!(fs::read_to_string(&active).expect(line), line);
+        };
+        write("first\n");
+        fs::rename(&active, &moved).expect("rename");
+        write("after the rename\n");
+        assert_eq!(fs::read_to_string(&moved).expect("read"), "first\n");
+        fs::rename(&active, &moved).expect("rename");
+        fs::write(&active, "").expect("create");
+        write("after the replacement\n");
+        fs::remove_dir_all(&directory).expect("remove");
+        write("after the deletion\n");
     }
 
     #[test]

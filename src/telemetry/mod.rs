@@ -273,9 +273,15 @@ mod tests {
         const HOSTILE: &str = "a\x1b[2J\nforged\x7f\u{9b}\u{202e}";
         for format in [LogFormat::Text, LogFormat::Json] {
             let (log, _) = logged(format, |_| tracing::info!(name = %HOSTILE, "{HOSTILE}"));
-            assert!(log.contains("forged") && !log.trim_end().contains(crate::text::escape::is_unsafe), "{log:?}");
+            assert!(
+                log.contains("forged") && !log.trim_end().contains(crate::text::escape::is_unsafe),
+                "{log:?}"
+            );
             if format == LogFormat::Json {
-                assert_eq!(serde_json::from_str::<serde_json::Value>(&log).expect("JSON")["fields"]["name"], HOSTILE);
+                assert_eq!(
+                    serde_json::from_str::<serde_json::Value>(&log).expect("JSON")["fields"]["name"],
+                    HOSTILE
+                );
             }
         }
     }

@@ -35,6 +35,7 @@ pub use pem::{KeyError, private_key};
 pub use probe::presented_by;
 pub use revocation::{RevocationError, expired_lists};
 pub use secret::{PeerSecret, SecretError};
+pub(crate) use trust::{TLS_FAILED, handshake_failure};
 pub use trust::{Trust, TrustError, no_server_config, verdict_of};
 pub use verify::{CaVerifier, ClientCertificate};
 

@@ -270,6 +270,20 @@ pub fn verdict_of(mut error: Option<&(dyn std::error::Error + 'static)>) -> Opti
     None
 }
 
+/// Starts the text of [`handshake_failure`]. A message with this text must not suggest that the server is down.
+pub(crate) const TLS_FAILED: &str = "TLS handshake failed: ";
+
+/// Describes a connection error if the server responded, and one side rejected the handshake.
+pub(crate) fn handshake_failure(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+    let of_tls = |error: &(dyn std::error::Error + 'static)| {
+        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        (error.is::<TrustError>() || inner.is_some_and(|inner| inner.is::<rustls::Error>())).then(|| error.to_string())
+    };
+    let reason = verdict_of(Some(error)).map(|verdict| verdict.to_string());
+    let reason = reason.or_else(|| std::iter::successors(Some(error), |error| (*error).source()).find_map(of_tls))?;
+    Some(format!("{TLS_FAILED}{reason}"))
+}
+
 /// Returns a configuration that trusts no server, for clients that never use TLS.
 pub fn no_server_config() -> ClientConfig {
     static CONFIG: LazyLock<ClientConfig> = LazyLock::new(|| {

@@ -5,7 +5,8 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::support::{Running, Server, metcd, run};
+use crate::program::{METCD, program};
+use crate::support::{Running, Server, free_port, metcd, run};
 
 fn first_line(pipe: &mut Option<impl Read>) -> String {
     BufReader::new(pipe.as_mut().unwrap()).lines().next().unwrap().unwrap()
@@ -44,6 +45,151 @@ fn dash_directly_after_the_separator_is_a_value() {
     server.metcd_with(&["put", "--", "-b", "-"], b"input");
     server.metcd_with(&["shell"], b"set c -- -\n");
     assert_eq!(server.ok(&["ls", "--values"]), "-b\tinput\na\t-\nc\t-\n");
+}
+
+#[test]
+fn dash_after_the_separator_and_a_key_is_a_value_without_input() {
+    let server = Server::start();
+    let empty = tempfile::tempfile().unwrap();
+    for (key, stdin) in [("null", Stdio::null()), ("file", empty.into())] {
+        let done = server.command().args(["put", "--", key, "-"]).stdin(stdin).output().unwrap();
+        assert!(done.status.success() && done.stderr.is_empty(), "{done:?}");
+    }
+    assert!(server.metcd(&["put", "--", "pipe", "-"]).stderr.contains("the value is a dash"));
+    server.metcd_with(&["shell"], b"set -- shell -\n");
+    server.ok(&["put", "plain", "-"]);
+    assert_eq!(server.ok(&["ls", "--values"]), "file\t\nnull\t-\npipe\t-\nplain\t\nshell\t-\n");
+}
+
+#[test]
+fn file_arguments_expand_a_tilde_and_explain_an_at_sign() {
+    let (server, home) = (Server::start(), tempfile::tempdir().unwrap());
+    std::fs::write(home.path().join("file"), "[").unwrap();
+    let stderr = |args: &[&str]| run(server.command().env("HOME", home.path()).current_dir(&home).args(args), b"").stderr;
+    for command in [&["import"][..], &["txn"], &["snapshot", "status"], &["status", "--cacert"]] {
+        let error = stderr(&[command, &["@file"]].concat());
+        assert!(error.ends_with("Omit the @: write file\n"), "{error}");
+        assert!(!stderr(&[command, &["@absent"]].concat()).contains("Omit"));
+    }
+    assert!(stderr(&["import", "@-"]).ends_with("write -\n"));
+    assert!(stderr(&["status", "--cacert=~/file"]).contains("no certificate"));
+    let done = run(
+        server
+            .command()
+            .env("HOME", home.path())
+            .env("METCD_CACERT", "~/file")
+            .arg("status"),
+        b"",
+    );
+    assert!(done.stderr.contains("no certificate"), "{}", done.stderr);
+}
+
+#[test]
+fn endless_input_is_rejected() {
+    let server = Server::start();
+    for (args, setting) in [
+        (&["put", "k", "-"][..], "limits.max_value_bytes"),
+        (&["txn"], "limits.max_request_bytes"),
+    ] {
+        let zeros = std::fs::File::open("/dev/zero").unwrap();
+        let done = server.command().args(args).stdin(zeros).output().unwrap();
+        assert!(
+            done.status.code() == Some(1) && String::from_utf8_lossy(&done.stderr).contains(setting),
+            "{done:?}"
+        );
+    }
+}
+
+#[test]
+fn transaction_reaches_the_server_as_written() {
+    let server = Server::start();
+    let compare = r#"[{"key":"a","target":"version","op":"=","value":9}]"#;
+    for repeated in [
+        format!(r#"{{"compare":{compare},"compare":[],"then":[{{"put":{{"key":"a","value":"1"}}}}]}}"#),
+        r#"{"then":[{"put":{"key":"b","key":"a","value":"1"}}]}"#.to_owned(),
+    ] {
+        assert!(server.fails(1, &["txn", &repeated]).contains("duplicate field"));
+        assert!(
+            server
+                .metcd_with(&["shell"], format!("txn {repeated}").as_bytes())
+                .stderr
+                .contains("duplicate field")
+        );
+    }
+    assert_eq!(server.ok(&["ls"]), "");
+    let misspelled = "\u{feff}{\r\n\"then\": [\r\n{\"put\": {\"key\": \"a\", \"vaule\": \"1\"}}\r\n]}\r\n";
+    let error = server.metcd_with(&["txn"], misspelled.as_bytes()).stderr;
+    assert!(error.contains("line 3"), "{error}");
+}
+
+#[test]
+fn revoking_a_role_that_the_user_lacks_is_reported() {
+    let server = Server::start();
+    server.ok(&["user", "add", "alice", "--role", "backup"]);
+    assert!(
+        server
+            .fails(3, &["user", "revoke", "alice", "bakcup"])
+            .contains("role bakcup does not exist")
+    );
+    assert!(
+        server
+            .fails(0, &["user", "revoke", "alice", "monitor"])
+            .contains("nothing was revoked")
+    );
+    assert_eq!(server.ok(&["user", "revoke", "alice", "backup"]), "alice\n");
+}
+
+#[test]
+fn lease_show_distinguishes_a_binary_key_from_its_base64() {
+    let server = Server::start();
+    let lease = server.ok(&["lease", "grant", "1h"]);
+    let script = format!("set \"\\xff\\xfe\\xfd\" v --lease {lease}set //79 v --lease {lease}");
+    server.metcd_with(&["shell"], script.as_bytes());
+    assert!(server.ok(&["lease", "show", lease.trim()]).ends_with("\n//79\n\\xff\\xfe\\xfd\n"));
+}
+
+#[test]
+fn diff_of_two_long_values_without_common_lines_is_complete() {
+    let server = Server::start();
+    for end in ["\n", "\r\n"] {
+        let value: String = (0..50_000).map(|line| format!("{line}{end}")).collect();
+        assert_eq!(server.metcd_with(&["put", "k", "-"], value.as_bytes()).code, 0);
+    }
+    let diff = server.ok(&["diff", "k", "2"]);
+    let count = |sign: char| diff.lines().skip(2).filter(|line| line.starts_with(sign)).count();
+    assert_eq!((count('-'), count('+')), (50_000, 50_000));
+}
+
+#[test]
+fn suggested_commands_work_as_printed_with_local_and_authentication() {
+    let dir = tempfile::tempdir().unwrap();
+    let (client, data) = (free_port(), dir.path().join("data"));
+    let server = Server::with(client, free_port(), &["--data-dir", data.to_str().unwrap()]);
+    server.ready();
+    server.ok(&["auth", "enable"]);
+    let config = format!("[node]\ndata_dir = \"data\"\n[listen]\nclient = \"127.0.0.1:{client}\"\n");
+    std::fs::write(dir.path().join("my config"), &config).unwrap();
+    let shell = |line: &str| {
+        let script = format!("set -eo pipefail; metcd() {{ \"$0\" --timeout 60s \"$@\"; }}; {line}");
+        run(program("bash").args(["-c", &script, METCD]).current_dir(&dir), b"")
+    };
+    let local = |args: &str| shell(&format!("metcd --local='my config' {args}"));
+    let follow = |args: &str, start: &str| {
+        let stderr = local(args).stderr;
+        let command = stderr.split_once(start).unwrap_or_else(|| panic!("{stderr}")).1;
+        let done = shell(command.split('`').next().unwrap());
+        assert_eq!(done.code, 0, "{stderr}: {}", done.stderr);
+    };
+    follow("put --ttl 1h -- -k '@my config'", "run `");
+    let stored: Value = serde_json::from_slice(&local("get -o json -- -k").stdout).unwrap();
+    assert!(stored["value"] == config && stored["lease"].is_string(), "{stored}");
+    local("put k v");
+    follow("del --prefix ''", "compaction: ");
+    assert_eq!(local("get k").text(), "v");
+    follow("role revoke monitor k", "see `");
+    local("put lock/l/1 v");
+    follow("lock l --wait 0s -- true", "release it with `");
+    assert_eq!(local("lock l --wait 0s -- true").code, 0);
 }
 
 #[test]

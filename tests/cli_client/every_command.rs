@@ -1,6 +1,7 @@
 //! Runs a success case and a failure case of every command in `metcd --help` against a follower.
 
 mod coordination;
+mod hostile;
 mod keys;
 mod local;
 mod members;

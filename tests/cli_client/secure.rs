@@ -187,6 +187,16 @@ fn a_secure_cluster_is_set_up_in_a_minute() {
     assert!(secured.code == 1 && secured.stderr.contains("use http://"), "{}", secured.stderr);
     let unknown = here(&["--endpoints", &url(1), "get", "hello"]);
     assert!(unknown.code == 1 && unknown.stderr.contains("--cacert"), "{}", unknown.stderr);
+    let status = here(&["--endpoints", &url(1), "status"]);
+    let import = here(&["--endpoints", &open.url, "import", "--from-etcd", &url(1)]);
+    for (done, remedy) in [
+        (unknown, "--cacert"),
+        (secured, "use http://"),
+        (status, "--cacert"),
+        (import, "--etcd-cacert"),
+    ] {
+        assert!(done.stderr.contains(remedy) && !done.stderr.contains("running"), "{}", done.stderr);
+    }
     let among_members = |scheme: &str| {
         let url = format!("{scheme}://127.0.0.1:{}", ports[0]);
         here(&["--endpoints", &url, "get", "hello"]).stderr

@@ -10,7 +10,7 @@ pub use crate::program::{Running, SOON, until};
 /// Replaces the default of 5 s, which is too short on a busy machine. A later `--timeout` overrides it.
 pub const TIMEOUT: [&str; 2] = ["--timeout", "60s"];
 /// Offline commands, which reject `--timeout`.
-const OFFLINE: [&str; 9] = [
+pub const OFFLINE: [&str; 9] = [
     "cert",
     "completions",
     "config",

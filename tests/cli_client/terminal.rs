@@ -25,11 +25,16 @@ impl Terminal {
     }
 
     fn open_with(server: &Server, args: &str, state: &Path, environment: &[(&str, &str)]) -> Option<Terminal> {
+        let line = format!("{} {} {args}", env!("CARGO_BIN_EXE_metcd"), TIMEOUT.join(" "));
+        Terminal::run(server, &line, state, environment)
+    }
+
+    /// Like [`Terminal::open`], for any shell command.
+    pub fn run(server: &Server, line: &str, state: &Path, environment: &[(&str, &str)]) -> Option<Terminal> {
         // util-linux's `script` gives a command a terminal.
         let is_here = Command::new("script").arg("--version").stdout(Stdio::null()).status().is_ok();
         let mut command = program("script");
-        let line = format!("{} {} {args}", env!("CARGO_BIN_EXE_metcd"), TIMEOUT.join(" "));
-        command.args(["-qfec", &line, "/dev/null"]);
+        command.args(["-qfec", line, "/dev/null"]);
         command
             .env("METCD_ENDPOINTS", &server.url)
             .env("XDG_STATE_HOME", state)
@@ -40,7 +45,7 @@ impl Terminal {
             // Bypass the output capture of the test harness.
             let _ = writeln!(
                 std::io::stderr(),
-                "!!! NOT TESTED: `metcd {args}` at a terminal. There is no `script` here (package bsdutils)"
+                "!!! NOT TESTED: `{line}` at a terminal. There is no `script` here (package bsdutils)"
             );
             return None;
         }

@@ -12,6 +12,8 @@ start() {
     set_listeners
     set_credentials
     maintain &
+    # A core file would contain all values, tokens and private keys.
+    ulimit -c 0
     exec metcd serve --config "$here/metcd.toml" "${flags[@]}" "$@"
 }
 

@@ -1,6 +1,8 @@
 //! Options shared by all client commands, and argument parsers.
 
 use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::Read as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -11,6 +13,7 @@ use super::output::{Format, argument, warn};
 use super::{Session, local};
 use crate::cli::CliError;
 use crate::client::{Client, DEFAULT_ENDPOINT, DEFAULT_TIMEOUT, Range, spelled_out_as};
+use crate::config::find_home;
 use crate::config::units::{parse_size, read_duration_or_seconds};
 use crate::member_url::MemberUrl;
 use crate::tls::Trust;
@@ -88,7 +91,9 @@ pub struct ClientArgs {
 
 pub(super) fn file_or_variable(flag: Option<&PathBuf>, variable: &str) -> Option<PathBuf> {
     let variable = || std::env::var_os(variable).filter(|path| !path.is_empty());
-    flag.cloned().or_else(|| variable().map(PathBuf::from))
+    // Without a home directory, the error names the path as it was given.
+    let expanded = |path: PathBuf| find_home(&path).unwrap_or(path);
+    flag.cloned().or_else(|| variable().map(PathBuf::from).map(expanded))
 }
 
 impl ClientArgs {
@@ -116,7 +121,7 @@ impl ClientArgs {
     /// Returns a copy with `--local` resolved to an endpoint, a certificate and a token.
     pub(super) fn located(&self) -> Result<ClientArgs, CliError> {
         let mut args = self.clone();
-        if let Some(file) = args.local.take() {
+        if let Some(file) = &self.local {
             let local = local::find(file.as_deref())?;
             args.token_error = local.token.clone().err();
             (args.endpoints, args.certificate, args.token) = (vec![local.url], local.certificate, local.token.ok());
@@ -127,7 +132,11 @@ impl ClientArgs {
     /// Returns a copy that connects to `endpoints`, a list with commas.
     pub(super) fn with_endpoints(&self, endpoints: &str) -> ClientArgs {
         let endpoints = vec![endpoints.to_owned()];
-        ClientArgs { endpoints, ..self.clone() }
+        ClientArgs {
+            endpoints,
+            local: None,
+            ..self.clone()
+        }
     }
 
     /// Returns at least one base URL, without validation.
@@ -206,9 +215,11 @@ impl ClientArgs {
 
     /// Returns the flags that select the same cluster, for use in a suggested command.
     fn again(&self) -> String {
-        let mut flags = match self.endpoints.is_empty() {
-            true => String::new(),
-            false => format!(" --endpoints {}", self.endpoints().join(",")),
+        let mut flags = match &self.local {
+            Some(Some(file)) => format!(" --local={}", argument(bytes(file))),
+            Some(None) => " --local".to_owned(),
+            None if self.endpoints.is_empty() => String::new(),
+            None => format!(" --endpoints {}", argument(self.endpoints().join(",").as_bytes())),
         };
         for (flag, file) in [("cacert", &self.cacert), ("cert", &self.client_cert), ("key", &self.client_key)] {
             if let Some(file) = file {
@@ -340,10 +351,14 @@ pub(super) fn prefix(argument: Option<&(impl AsRef<OsStr> + ?Sized)>) -> Range {
 /// Returns a hint if a key or prefix ends with `*`, which is a wildcard in other tools.
 pub(super) fn wildcard_hint(key: &[u8]) -> Option<String> {
     let stars = key.iter().rev().take_while(|byte| **byte == b'*').count();
-    let prefix = argument(key.get(..key.len() - stars).filter(|_| stars > 0)?);
-    Some(format!(
-        "* is not a wildcard: to select all keys with this prefix, use --prefix {prefix}"
-    ))
+    let flag = prefix_flag(key.get(..key.len() - stars).filter(|_| stars > 0)?);
+    Some(format!("* is not a wildcard: to select all keys with this prefix, use {flag}"))
+}
+
+/// Returns `--prefix PREFIX` for a suggested command.
+pub(super) fn prefix_flag(prefix: &[u8]) -> String {
+    let separator = if prefix.starts_with(b"-") { '=' } else { ' ' };
+    format!("--prefix{separator}{}", argument(prefix))
 }
 
 /// Prints [`wildcard_hint`] as a warning.
@@ -360,16 +375,23 @@ pub(super) fn warn_of_unmatched_wildcard(range: &Range, count: u64) {
     }
 }
 
-/// Reads a file, or standard input for `-`.
-pub(super) fn read_input(file: &Path) -> Result<Vec<u8>, CliError> {
+/// Reads a file, or standard input for `-`. Stops after `max_bytes`, the upper bound of the server's `setting`.
+pub(super) fn read_input(file: &Path, setting: &str, max_bytes: u64) -> Result<Vec<u8>, CliError> {
     let mut content = Vec::new();
-    let read = if file == Path::new("-") {
-        std::io::Read::read_to_end(&mut std::io::stdin().lock(), &mut content).map(|_| ())
+    let (name, read) = if file == Path::new("-") {
+        let read = std::io::stdin().lock().take(max_bytes + 1).read_to_end(&mut content);
+        ("standard input".to_owned(), read)
     } else {
-        std::fs::read(file).map(|read| content = read)
+        let read = File::open(file).and_then(|file| file.take(max_bytes + 1).read_to_end(&mut content));
+        (file.display().to_string(), read)
     };
-    read.map_err(|error| CliError::Failed(format!("cannot read {}: {error}", file.display())))?;
-    Ok(content)
+    match read.map_err(|error| CliError::Failed(format!("cannot read {name}: {error}")))? as u64 > max_bytes {
+        true => Err(CliError::Failed(format!(
+            "{name} is too large: it exceeds {}, the highest possible value of {setting}. Split the data",
+            super::output::size(max_bytes)
+        ))),
+        false => Ok(content),
+    }
 }
 
 #[cfg(test)]

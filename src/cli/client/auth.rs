@@ -1,5 +1,6 @@
 //! `metcd auth …`, `user …`, `role …`, `token …`.
 
+use std::cell::Cell;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::args::{Keys, PrefixFlag, bytes, duration, warn_of_wildcard};
+use super::args::{Keys, PrefixFlag, bytes, duration, prefix_flag, warn_of_wildcard};
 use super::output::{self, Format, argument, hint, warn};
 use super::{Session, password, print};
 use crate::cli::CliError;
@@ -193,9 +194,9 @@ impl KeysArgs {
     fn warn_of_intended_prefix(&self) {
         match self.prefix.or_key(self.key.as_ref()) {
             Ok(Keys::One(key)) if bytes(key).ends_with(b"/") => {
-                let key = argument(bytes(key));
+                let (key, flag) = (argument(bytes(key)), prefix_flag(bytes(key)));
                 warn(&format!(
-                    "warning: {key} is a single key: to select all keys with this prefix, use --prefix {key}"
+                    "warning: {key} is a single key: to select all keys with this prefix, use {flag}"
                 ));
             }
             Ok(Keys::One(typed) | Keys::Prefix(typed)) => warn_of_wildcard(bytes(typed)),
@@ -302,7 +303,7 @@ pub(super) async fn user(session: &Session, command: &UserCommand) -> Result<(),
         UserCommand::Certificate { name, disable } => client.set_certificate_auth(name, !disable).await?,
         UserCommand::Password { name } => password::set(session, name.as_deref()).await?,
         UserCommand::Grant { name, role } => grant(client, name, role).await?,
-        UserCommand::Revoke { name, role } => client.edit_roles_of(name, |roles| roles.retain(|has| has != role)).await?,
+        UserCommand::Revoke { name, role } => revoke(client, name, role).await?,
         UserCommand::Remove { name } => {
             client.remove_user(name).await?;
             return say(session, &format!("user {name} removed"), &json!({"name": name, "removed": true}));
@@ -442,4 +443,25 @@ async fn grant(client: &Client, user: &str, role: &str) -> Result<User, ClientEr
         }
     };
     client.edit_roles_of(user, add).await
+}
+
+/// Revokes a role. A repeated revocation is a warning, and an unknown role an error, because a typing error leaves the access unchanged.
+async fn revoke(client: &Client, name: &str, role: &str) -> Result<User, CliError> {
+    let had_role = Cell::new(false);
+    let remove = |roles: &mut Vec<String>| {
+        had_role.set(roles.iter().any(|has| has == role));
+        roles.retain(|has| has != role);
+    };
+    let user = client.edit_roles_of(name, remove).await?;
+    if !had_role.get() {
+        if !client.roles().await?.iter().any(|known| known.name == role) {
+            return Err(CliError::NotMet(format!(
+                "role {role} does not exist, so nothing was revoked: see `metcd user list`"
+            )));
+        }
+        warn(&format!(
+            "warning: user {name} does not have the role {role}, so nothing was revoked"
+        ));
+    }
+    Ok(user)
 }

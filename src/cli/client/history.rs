@@ -1,6 +1,7 @@
 //! `metcd log`, `diff` and `restore`: the history of keys.
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use clap::Args;
 use similar::TextDiff;
@@ -11,6 +12,9 @@ use super::output::{self, Format, Table, visible};
 use super::{Session, print};
 use crate::cli::CliError;
 use crate::client::{Changes, Condition, GetOptions, HistoryOptions, KeyValue, PastChange, PutOptions};
+
+/// The search for the shortest diff is quadratic. After this time, the remaining lines are shown as replaced.
+const DIFF_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// `metcd log`
 #[derive(Debug, Args)]
@@ -134,7 +138,7 @@ pub(super) async fn diff(session: &Session, args: &DiffArgs) -> Result<(), CliEr
         None => "/dev/null".to_owned(),
     };
     let (old, new) = (text(&from), text(&to));
-    let lines = TextDiff::from_lines(&old, &new);
+    let lines = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(&old, &new);
     // Values rarely have a trailing newline, so mention it only if it changed.
     let is_told = !old.is_empty() && !new.is_empty() && old.ends_with('\n') != new.ends_with('\n');
     let shown = lines

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::join_all;
+use rustix::fs::FileType;
 
 use super::args::{Keys, PrefixFlag, bytes, duration, key, lease_id, prefix, read_input, warn_of_unmatched_wildcard, wildcard_hint};
 use super::list::{list, print_all};
@@ -14,6 +15,8 @@ use super::output::{self, Format, Table, size, visible};
 use super::{Session, print, undo};
 use crate::cli::CliError;
 use crate::client::{Condition, GetOptions, KeyValue, ListOptions, PutOptions, Range, Waited};
+use crate::config::MAX_VALUE_BYTES;
+use crate::config::units::format_duration;
 
 /// Time limit for finding a similar key to suggest.
 const HINT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -29,7 +32,7 @@ const HINT_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct PutArgs {
     /// The key.
     key: OsString,
-    /// The value. - reads it from standard input, and `-- -` stores a dash.
+    /// The value. - reads it from standard input, and `KEY -- -` stores a dash.
     value: OsString,
     /// Delete the key automatically after this time.
     #[arg(long, value_parser = duration, value_name = "TIME", conflicts_with = "lease")]
@@ -49,6 +52,9 @@ pub struct PutArgs {
     /// The value directly follows `--`, so `-` and `@` have no special meaning.
     #[arg(skip)]
     is_literal: bool,
+    /// `--` precedes the key, so `-` can mean a dash or standard input.
+    #[arg(skip)]
+    follows_separator: bool,
 }
 
 /// `metcd get`
@@ -98,17 +104,43 @@ impl GetArgs {
 }
 
 impl PutArgs {
+    /// Returns whether the value can only come from standard input.
     pub(super) fn reads_stdin(&self) -> bool {
-        self.value == "-" && !self.is_literal
+        self.value == "-" && !self.follows_separator && !self.is_literal
     }
 
-    /// Detects `KEY -- VALUE` in the command line. In `-- KEY -`, the separator applies to the key, and `-` still means standard input.
+    /// Detects `KEY -- VALUE` and `-- KEY VALUE` in the command line.
     pub(in crate::cli) fn detect_literal(&mut self, args: &[OsString]) {
-        self.is_literal = args.iter().skip_while(|arg| *arg != "--").count() == 2;
+        let rest = args.iter().skip_while(|arg| *arg != "--").count();
+        (self.is_literal, self.follows_separator) = (rest == 2, rest > 2);
+    }
+
+    /// Returns the value. In `-- KEY -`, input takes precedence over the dash, because a key that starts with a dash has no other way to
+    /// get it.
+    fn value(&self, session: &Session) -> Result<Vec<u8>, CliError> {
+        let read = || read_input(Path::new("-"), "limits.max_value_bytes", MAX_VALUE_BYTES);
+        let typed = bytes(&self.value).to_vec();
+        if self.reads_stdin() {
+            return read();
+        }
+        if self.value != "-" || self.is_literal || session.is_shell {
+            return Ok(typed);
+        }
+        let kind = rustix::fs::fstat(std::io::stdin()).map(|found| FileType::from_raw_mode(found.st_mode));
+        // A terminal or /dev/null.
+        if matches!(kind, Ok(FileType::CharacterDevice) | Err(_)) {
+            return Ok(typed);
+        }
+        let input = read()?;
+        if input.is_empty() && kind != Ok(FileType::RegularFile) {
+            output::warn("warning: standard input is empty, so the value is a dash. To store an empty value, write ''");
+            return Ok(typed);
+        }
+        Ok(input)
     }
 
     /// Returns a warning for `@FILE` and `@-`, which read a file in curl, Consul and Vault.
-    fn file_hint(&self) -> Option<String> {
+    fn file_hint(&self, session: &Session) -> Option<String> {
         let file = bytes(&self.value).strip_prefix(b"@").filter(|_| !self.is_literal)?;
         let redirect = if file == b"-" {
             String::new()
@@ -119,8 +151,12 @@ impl PutArgs {
             format!(" < {}", output::argument(bytes(&path)))
         };
         let (key, value) = (output::argument(bytes(&self.key)), output::argument(bytes(&self.value)));
+        let ttl = self.ttl.map(|ttl| format!(" --ttl {}", format_duration(ttl)));
+        let lease = self.lease.map(|lease| format!(" --lease {lease}"));
+        let flags = session.flags.clone() + &ttl.or(lease).unwrap_or_default();
+        let separator = if bytes(&self.key).starts_with(b"-") { " --" } else { "" };
         Some(format!(
-            "warning: the text {value} was stored. To store the content of the file, run `metcd put {key} -{redirect}`"
+            "warning: the text {value} was stored. To store the content of the file, run `metcd put{flags}{separator} {key} -{redirect}`"
         ))
     }
 }
@@ -137,10 +173,7 @@ fn if_match(text: &str) -> Result<Condition, String> {
 }
 
 pub(super) async fn put(session: &Session, args: &PutArgs) -> Result<(), CliError> {
-    let value = match args.reads_stdin() {
-        true => read_input(Path::new("-"))?,
-        false => bytes(&args.value).to_vec(),
-    };
+    let value = args.value(session)?;
     let options = PutOptions {
         ttl: args.ttl,
         lease: args.lease,
@@ -152,7 +185,7 @@ pub(super) async fn put(session: &Session, args: &PutArgs) -> Result<(), CliErro
         prev: args.prev,
     };
     let put = session.client.put_with(key(&args.key)?, value, &options).await?;
-    if let Some(hint) = args.file_hint() {
+    if let Some(hint) = args.file_hint(session) {
         output::warn(&hint);
     }
     match session.format {

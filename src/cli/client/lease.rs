@@ -88,7 +88,9 @@ fn list(session: &Session, leases: &[LeaseDetail]) -> Result<(), CliError> {
 fn show(session: &Session, lease: &LeaseDetail) -> Result<(), CliError> {
     let remaining = lease.remaining.map_or_else(|| "?".to_owned(), seconds);
     let binary = lease.keys_base64.iter().map(|key| STANDARD.decode(key));
-    let binary: Vec<Vec<u8>> = binary.collect::<Result<_, _>>().map_err(|error| ClientError::Protocol(error.to_string()))?;
+    let binary: Vec<Vec<u8>> = binary
+        .collect::<Result<_, _>>()
+        .map_err(|error| ClientError::Protocol(error.to_string()))?;
     let keys = lease.keys.iter().map(String::as_bytes).chain(binary.iter().map(Vec::as_slice));
     let keys: Vec<String> = keys.map(|key| visible(key, false)).collect();
     let (id, ttl) = (&lease.id, seconds(lease.ttl));

@@ -197,11 +197,11 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<()
             let add = new_member(args.id, args.address.url(), &args.described, false);
             let (member, done) = client.replace_member(args.remove, &add).await.map_err(change_failed)?;
             let what = if done {
-                "has replaced the old member"
+                "has replaced the old member".to_owned()
             } else {
-                "is catching up: follow the replacement with `metcd member list`"
+                format!("is catching up: follow the replacement with `metcd member list{}`", session.flags)
             };
-            show(session, what, &member)
+            show(session, &what, &member)
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The client commands.
 
+mod advice;
 mod args;
 mod atomic_file;
 mod auth;
@@ -191,6 +192,11 @@ impl Session {
         }
     }
 
+    /// Makes the commands that an error suggests connect to the same cluster.
+    fn with_flags(&self, error: CliError) -> CliError {
+        error.map_message(|message| advice::with_flags(message, &self.flags))
+    }
+
     /// Quotes a key for the shell in which the command was entered.
     fn key_as_typed(&self, key: &[u8]) -> String {
         match self.is_shell {
@@ -224,14 +230,15 @@ pub fn run(args: &ClientArgs, command: &ClientCommand) -> Result<(), CliError> {
         return shell::run(args);
     }
     let runtime = runtime()?;
-    let result = runtime.block_on(dispatch(&args.session()?, command));
+    let session = args.session()?;
+    let result = runtime.block_on(dispatch(&session, command));
     // After an interrupt, exit without waiting for blocking I/O.
     runtime.shutdown_background();
     match (result, &args.token_error) {
         (Err(CliError::Failed(message)), Some(cause)) if message.contains("(unauthenticated)") => {
             Err(CliError::Failed(format!("{cause} (unauthenticated)")))
         }
-        (result, _) => result,
+        (result, _) => result.map_err(|error| session.with_flags(error)),
     }
 }
 
@@ -289,43 +296,7 @@ impl From<ClientError> for CliError {
             | ClientError::Lost { .. }
             | ClientError::Deadline { .. }
             | ClientError::Refused(_)
-            | ClientError::Protocol(_) => CliError::Failed(as_typed_here(&error.to_string())),
+            | ClientError::Protocol(_) => CliError::Failed(advice::as_typed_here(&error.to_string())),
         }
-    }
-}
-
-/// Remedies in server errors, with their command line equivalents.
-const ADVICE: [(&str, &str); 6] = [
-    // The wording of release 0.1.
-    ("there is nothing here; the API is described at `/openapi.json`", UNSUPPORTED),
-    ("unknown route; `/openapi.json` describes the API", UNSUPPORTED),
-    ("`?timeout=`", "--timeout"),
-    ("`?consistency=serializable`", "--serializable"),
-    ("`GET /status`", "`metcd status`"),
-    ("`POST /v1/auth/tokens`", "`metcd token new`"),
-];
-const UNSUPPORTED: &str = "the server does not support this command: check whether it runs an older release";
-
-fn as_typed_here(message: &str) -> String {
-    ADVICE
-        .iter()
-        .fold(message.to_owned(), |message, (http, here)| message.replace(http, here))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn translated_remedies_occur_in_server_errors() {
-        // Join the continuation lines of string literals.
-        let source: String = include_str!("../../http/detail.rs").split("\\\n").map(str::trim_start).collect();
-        for (http, _) in &ADVICE[1..] {
-            assert!(source.contains(http), "{http}");
-        }
-        assert_eq!(
-            as_typed_here("allow more time with `?timeout=`; if not"),
-            "allow more time with --timeout; if not"
-        );
     }
 }

@@ -85,6 +85,9 @@ pub(super) async fn status(session: &Session) -> Result<(), CliError> {
             return Err(error.clone().into());
         }
         let reasons: Vec<String> = seen.iter().map(|seen| reason(&seen.status)).collect();
+        if reasons.iter().any(|reason| reason.contains(crate::tls::TLS_FAILED)) {
+            return Err(ClientError::Unreachable(reasons.join("; ")).into());
+        }
         return Err(CliError::Failed(format!(
             "no member responds ({}): check that the server is running, or set --endpoints",
             reasons.join("; ")

@@ -159,7 +159,8 @@ impl Table {
     }
 
     pub(super) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().map(|cell| visible(cell.as_bytes(), false)).collect());
+        self.rows
+            .push(cells.into_iter().map(|cell| visible(cell.as_bytes(), false)).collect());
     }
 
     pub(super) fn print(&self) -> Result<(), CliError> {

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cli::CliError;
 use crate::cli::signals::{is_ignored, is_in_foreground};
 
-/// Interval for polling the exit status.
+/// Interval for polling a process group, and the exit status if SIGCHLD is blocked.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time from the first signal to SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
@@ -73,12 +73,17 @@ impl Running {
     /// Waits for the process to exit. Cancel safe.
     pub(super) async fn wait(&mut self) -> Result<Ended, CliError> {
         loop {
+            // Subscribe before the check, so that no exit is missed.
+            let exits = signal(SignalKind::child());
             match self.child.try_wait() {
                 Ok(Some(status)) => {
                     self.ended = true;
                     return Ok(Ended(status));
                 }
-                Ok(None) => sleep(POLL_INTERVAL).await,
+                Ok(None) => match exits {
+                    Ok(mut exits) => drop(timeout(POLL_INTERVAL, exits.recv()).await),
+                    Err(_) => sleep(POLL_INTERVAL).await,
+                },
                 Err(error) => return Err(CliError::Failed(format!("cannot wait for {}: {error}", self.name.display()))),
             }
         }

@@ -11,6 +11,7 @@ use super::output::{self, Format, Table};
 use super::{Session, print, undo};
 use crate::cli::CliError;
 use crate::client::Range;
+use crate::config::MAX_REQUEST_BYTES;
 use crate::text::to_utf8;
 
 /// `metcd txn`
@@ -36,17 +37,18 @@ pub(super) async fn run(session: &Session, args: &TxnArgs) -> Result<(), CliErro
     let text = if is_json {
         source.to_vec()
     } else {
-        read_input(Path::new(&args.source))?
+        read_input(Path::new(&args.source), "limits.max_request_bytes", MAX_REQUEST_BYTES)?
     };
-    commit(session, &parse(&text)?).await
+    commit(session, &text).await
 }
 
-pub(super) fn parse(text: &[u8]) -> Result<Value, CliError> {
+/// Returns the text as UTF-8, and its value.
+fn parse(text: &[u8]) -> Result<(Vec<u8>, Value), CliError> {
     let wrong = |error: &dyn std::fmt::Display| CliError::Usage(format!("the transaction is not JSON: {error}"));
     let text = to_utf8(text).map_err(|error| wrong(&error))?;
     let txn: Value = serde_json::from_slice(&text).map_err(|error| wrong(&error))?;
     match txn.is_object() {
-        true => Ok(txn),
+        true => Ok((text.into_owned(), txn)),
         false => Err(CliError::usage(
             "a transaction must be an object: {\"compare\": […], \"then\": […], \"else\": […]}",
         )),
@@ -54,15 +56,17 @@ pub(super) fn parse(text: &[u8]) -> Result<Value, CliError> {
 }
 
 /// Commits a transaction and prints its result.
-pub(super) async fn commit(session: &Session, txn: &Value) -> Result<(), CliError> {
+pub(super) async fn commit(session: &Session, text: &[u8]) -> Result<(), CliError> {
+    let (text, txn) = parse(text)?;
     let everything = Range::Prefix(Vec::new());
-    if deletes(txn, "then") || deletes(txn, "else") {
+    if deletes(&txn, "then") || deletes(&txn, "else") {
         undo::confirm(session, &everything).await?;
     }
-    let response = session.client.txn(txn).await?;
+    // The parsed value lacks repeated fields and line numbers, so the server gets the text.
+    let response = session.client.txn_text(text).await?;
     let succeeded = response.get("succeeded").and_then(Value::as_bool).unwrap_or(false);
     show(session, &response)?;
-    if deletes(txn, if succeeded { "then" } else { "else" })
+    if deletes(&txn, if succeeded { "then" } else { "else" })
         && let Some(revision) = response.get("revision").and_then(Value::as_u64)
     {
         undo::print_hint(session, b"", revision);

@@ -86,9 +86,10 @@ const GROUPS: &[Group] = &[
     (Ignored("metcd always uses pre-vote and checks each membership change"), &[
         ("pre-vote", Bool), ("strict-reconfig-check", Bool), ("initial-election-tick-advance", Bool), ("max-learners", Number),
     ]),
-    (Ignored("metcd has its own lease checkpoints and feature levels"), &[
-        ("enable-lease-checkpoint", Bool), ("enable-lease-checkpoint-persist", Bool), ("downgrade-check-time", Duration),
+    (Ignored("metcd has no lease checkpoints: a restart or a leader change resets each TTL"), &[
+        ("enable-lease-checkpoint", Bool), ("enable-lease-checkpoint-persist", Bool),
     ]),
+    (Ignored("metcd has no downgrade mode"), &[("downgrade-check-time", Duration)]),
     (Ignored("metcd has its own connection limits and timeouts"), &[
         ("max-concurrent-streams", Number), ("grpc-keepalive-min-time", Duration), ("grpc-keepalive-interval", Duration),
         ("grpc-keepalive-timeout", Duration), ("raft-read-timeout", Duration), ("raft-write-timeout", Duration),
@@ -122,7 +123,7 @@ const GROUPS: &[Group] = &[
     (Rejected("list the members in --initial-cluster"), &[
         ("discovery", Text), ("discovery-srv", Text), ("discovery-token", Text), ("discovery-endpoints", Text),
     ]),
-    (Rejected("run `metcd recover --data-dir DIR` once, then start without this flag"), &[("force-new-cluster", Bool)]),
+    (Rejected("run `metcd recover --force-new-cluster --data-dir DIR` once, then start without this flag"), &[("force-new-cluster", Bool)]),
     (Rejected("set --cert-file and --key-file"), &[("auto-tls", Bool)]),
     (Rejected("set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or METCD__TLS__PEER__SECRET_FILE"), &[("peer-auto-tls", Bool)]),
     (Rejected("connect the clients to the members, which all serve every request"), &[("proxy", Text)]),

@@ -31,6 +31,10 @@ impl PermissionSet {
         self.read.0.is_empty() && self.write.0.is_empty()
     }
 
+    pub(super) fn can_write(&self) -> bool {
+        !self.write.0.is_empty()
+    }
+
     pub(super) fn allow(&self, access: PermissionType, span: &Span<'_>) -> bool {
         match access {
             PermissionType::Read => self.read.cover(span),

@@ -74,6 +74,14 @@ impl StateReader {
             .with(|published| published.auth.consumer(caller, published.meta.cluster_time_ms))
     }
 
+    /// Returns whether requests without credentials can write any key, and therefore have a use for leases.
+    pub fn anonymous_can_write(&self) -> bool {
+        self.shared.with(|published| {
+            let anonymous = published.auth.users.get(super::ANONYMOUS);
+            anonymous.is_some_and(|user| user.has(BuiltIn::Root) || user.rights.can_write())
+        })
+    }
+
     /// Returns the number of existing leases that a user was granted. Leases that belong to a single key are not counted.
     pub fn leases_of(&self, user: u64) -> u64 {
         self.shared.with(|published| published.leases.granted_to(user))

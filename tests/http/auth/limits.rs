@@ -99,11 +99,13 @@ fn idempotency_keys_of_one_user_do_not_block_other_users() {
 #[test]
 fn leases_are_limited_per_user() {
     let guarded = Guarded::on(Server::start_with(&["limits.max_leases_per_user=102"]));
-    guarded.root("PUT /v1/auth/users/anonymous", "{}");
+    guarded.root("PUT /v1/auth/users/guest", "{}");
+    let guest = guarded.root("POST /v1/auth/tokens", r#"{"user":"guest"}"#).json();
     let alice = guarded.writer("alice");
     let grant = |token: &str, headers: &[(&str, &str)]| guarded.send_with(token, "POST /v1/leases", headers, r#"{"ttl":600}"#);
     let first = grant(&alice, &[("Idempotency-Key", "first")]).json();
-    let granted = ["", &alice, &guarded.root].map(|token| (0..104).take_while(|_| grant(token, &[]).status == 201).count());
+    let granted = [guest["token"].as_str().unwrap(), &alice, &guarded.root]
+        .map(|token| (0..104).take_while(|_| grant(token, &[]).status == 201).count());
     assert_eq!(granted, [100, 101, 104]);
     grant(&alice, &[]).refused(429, "overloaded");
     let rejected = guarded.etcd(&alice, "lease/grant", r#"{"TTL":600}"#);
@@ -118,4 +120,25 @@ fn leases_are_limited_per_user() {
     );
     guarded.root(&format!("DELETE /v1/leases/{}", first["id"].as_str().unwrap()), "");
     assert_eq!(guarded.etcd(&alice, "lease/grant", r#"{"TTL":600}"#).status, 200);
+}
+
+#[test]
+fn anonymous_needs_a_write_permission_to_grant_a_lease() {
+    let guarded = Guarded::on(Server::start_with(&[]));
+    guarded.writer("alice");
+    guarded.root("PUT /v1/auth/roles/reader", r#"{"permissions":[{"access":"read","prefix":""}]}"#);
+    for (role, statuses) in [
+        ("monitor", [401, 401]),
+        ("reader", [401, 401]),
+        ("of-alice", [201, 200]),
+        ("root", [201, 200]),
+    ] {
+        guarded.root("PUT /v1/auth/users/anonymous", &format!(r#"{{"roles":["{role}"]}}"#));
+        let http = guarded.send("", "POST /v1/leases", r#"{"ttl":600}"#);
+        assert_eq!(
+            [http.status, guarded.etcd("", "lease/grant", r#"{"TTL":600}"#).status],
+            statuses,
+            "{role}"
+        );
+    }
 }

@@ -278,7 +278,8 @@ fn execute(session: &Session, runtime: &Runtime, line: &str, stop: impl Future<O
         }) => return Ok(Next::Exit),
         Parsed::Line(ShellLine { how, command }) => (how.of(session), command),
     };
-    runtime.block_on(until(stop, &session, &command)).map(|()| Next::Line)
+    let result = runtime.block_on(until(stop, &session, &command));
+    result.map(|()| Next::Line).map_err(|error| session.with_flags(error))
 }
 
 enum Parsed {
@@ -337,7 +338,7 @@ async fn dispatch(session: &Session, command: &ShellCommand) -> Result<(), CliEr
         ShellCommand::Txn { json } => {
             // Valid JSON is already a single word.
             let text = json.join(&OsString::from(" "));
-            txn::commit(session, &txn::parse(text.as_encoded_bytes())?).await
+            txn::commit(session, text.as_encoded_bytes()).await
         }
         ShellCommand::Lease(command) => lease::run(session, command).await,
         ShellCommand::Members => member::run(session, &member::MemberCommand::List).await,

@@ -185,6 +185,11 @@ pub(super) enum Fault {
 impl From<Fault> for CliError {
     fn from(fault: Fault) -> CliError {
         match fault {
+            Fault::Source(Trouble::Lost(cause)) if cause.contains(crate::tls::TLS_FAILED) => {
+                let flags = ["cacert", "cert", "key"].iter();
+                let cause = flags.fold(cause, |cause, flag| cause.replace(&format!("--{flag}"), &format!("--etcd-{flag}")));
+                CliError::Failed(format!("cannot connect to etcd at {cause}"))
+            }
             Fault::Source(Trouble::Lost(cause)) => CliError::Failed(format!(
                 "etcd does not respond ({}): check that it is running and that the URL has the right scheme (http or https)",
                 cause.replace("--cacert", "--etcd-cacert")

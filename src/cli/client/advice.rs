@@ -1,0 +1,69 @@
+//! Adapts the remedies in error messages, so that they work as printed.
+
+use clap::Subcommand as _;
+
+use super::ClientCommand;
+
+/// Remedies in server errors, with their command line equivalents.
+const ADVICE: [(&str, &str); 6] = [
+    // The wording of release 0.1.
+    ("there is nothing here; the API is described at `/openapi.json`", UNSUPPORTED),
+    ("unknown route; `/openapi.json` describes the API", UNSUPPORTED),
+    ("`?timeout=`", "--timeout"),
+    ("`?consistency=serializable`", "--serializable"),
+    ("`GET /status`", "`metcd status`"),
+    ("`POST /v1/auth/tokens`", "`metcd token new`"),
+];
+const UNSUPPORTED: &str = "the server does not support this command: check whether it runs an older release";
+
+/// Suggestions of these commands concern files or another cluster.
+const UNRELATED: [&str; 4] = ["backup", "export", "import", "snapshot"];
+
+/// Replaces the remedies for HTTP clients.
+pub(super) fn as_typed_here(message: &str) -> String {
+    ADVICE
+        .iter()
+        .fold(message.to_owned(), |message, (http, here)| message.replace(http, here))
+}
+
+/// Adds the flags that select the cluster to each client command in backticks, unless the message already has them.
+pub(super) fn with_flags(message: String, flags: &str) -> String {
+    const START: &str = "`metcd ";
+    if message.contains(flags) {
+        return message;
+    }
+    let mut parts = message.split(START);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |done, rest| {
+        let name = rest.split([' ', '`']).next().unwrap_or_default();
+        let is_client = ClientCommand::has_subcommand(name) && !UNRELATED.contains(&name);
+        format!("{done}`metcd{} {rest}", if is_client { flags } else { "" })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn translated_remedies_occur_in_server_errors() {
+        // Join the continuation lines of string literals.
+        let source: String = include_str!("../../http/detail.rs").split("\\\n").map(str::trim_start).collect();
+        for (http, _) in &ADVICE[1..] {
+            assert!(source.contains(http), "{http}");
+        }
+        assert_eq!(
+            as_typed_here("allow more time with `?timeout=`; if not"),
+            "allow more time with --timeout; if not"
+        );
+    }
+
+    #[test]
+    fn only_client_commands_get_the_flags() {
+        let message = "see `metcd status`, `metcd recover`, `metcd --local token new` or `metcd role list`";
+        let expected = "see `metcd --local=c status`, `metcd recover`, `metcd --local token new` or `metcd --local=c role list`";
+        assert_eq!(with_flags(message.to_owned(), " --local=c"), expected);
+        assert_eq!(with_flags(expected.to_owned(), " --local=c"), expected);
+        assert_eq!(with_flags(message.to_owned(), ""), message);
+    }
+}

@@ -29,7 +29,8 @@ pub(super) fn as_typed_here(message: &str) -> String {
 /// Adds the flags that select the cluster to each client command in backticks, unless the message already has them.
 pub(super) fn with_flags(message: String, flags: &str) -> String {
     const START: &str = "`metcd ";
-    if message.contains(flags) {
+    // The remedy for rejected credentials needs other credentials.
+    if message.contains(flags) || message.contains("(unauthenticated)") {
         return message;
     }
     let mut parts = message.split(START);

@@ -78,7 +78,7 @@ impl StateReader {
     pub fn anonymous_can_write(&self) -> bool {
         self.shared.with(|published| {
             let anonymous = published.auth.users.get(super::ANONYMOUS);
-            anonymous.is_some_and(|user| user.has(BuiltIn::Root) || user.rights.can_write())
+            anonymous.is_some_and(|user| user.rights.can_write())
         })
     }
 

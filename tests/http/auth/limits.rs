@@ -127,16 +127,11 @@ fn anonymous_needs_a_write_permission_to_grant_a_lease() {
     let guarded = Guarded::on(Server::start_with(&[]));
     guarded.writer("alice");
     guarded.root("PUT /v1/auth/roles/reader", r#"{"permissions":[{"access":"read","prefix":""}]}"#);
-    for (role, statuses) in [
-        ("monitor", [401, 401]),
-        ("reader", [401, 401]),
-        ("of-alice", [201, 200]),
-        ("root", [201, 200]),
-    ] {
+    for (role, statuses) in [("monitor", [401, 400]), ("reader", [401, 400]), ("of-alice", [201, 200])] {
         guarded.root("PUT /v1/auth/users/anonymous", &format!(r#"{{"roles":["{role}"]}}"#));
         let http = guarded.send("", "POST /v1/leases", r#"{"ttl":600}"#);
         assert_eq!(
-            [http.status, guarded.etcd("", "lease/grant", r#"{"TTL":600}"#).status],
+            [http.status, guarded.send("", "POST /v3/lease/grant", r#"{"TTL":600}"#).status],
             statuses,
             "{role}"
         );

@@ -62,7 +62,7 @@ const BOLT_MAGIC: (usize, [u8; 4]) = (16, [0xed, 0xda, 0x0c, 0xed]);
 /// Detects a binary format from the first bytes of a file.
 pub fn recognise(head: &[u8]) -> Option<Foreign> {
     let beginnings: [(&[u8], Foreign); 9] = [
-        (b"REDIS0", REDIS),
+        (b"REDIS00", REDIS),
         (b"*2\r\n$6\r\nSELECT", REDIS),
         (b"\x1f\x8b", GZIP),
         (b"\x28\xb5\x2f\xfd", ZSTD),

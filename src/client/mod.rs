@@ -75,6 +75,7 @@ pub struct Client {
     connections: Connections,
     timeout: Duration,
     serializable: bool,
+    sends_idempotency_keys: bool,
     /// Value of the `Authorization` header.
     authorization: Option<HeaderValue>,
 }
@@ -92,6 +93,7 @@ impl Client {
             connections: Connections::new(Trust::system()),
             timeout: DEFAULT_TIMEOUT,
             serializable: false,
+            sends_idempotency_keys: true,
             authorization: None,
         })
     }
@@ -159,6 +161,12 @@ impl Client {
     #[must_use]
     pub fn with_serializable_reads(mut self, serializable: bool) -> Client {
         self.serializable = serializable;
+        self
+    }
+
+    /// Omits the `Idempotency-Key`, so that bulk writes do not fill the server's table. A retried write can then be applied twice.
+    pub(crate) fn without_idempotency_keys(mut self) -> Client {
+        self.sends_idempotency_keys = false;
         self
     }
 

@@ -27,6 +27,8 @@ const TRAVEL: Duration = Duration::from_millis(250);
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
+const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+
 /// Retry policy after an attempt with an unknown outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repeat {
@@ -70,7 +72,7 @@ impl ClientRequest {
         let mut call = ClientRequest::once(method, target, body);
         call.repeat = Repeat::Keyed;
         if let Ok(key) = HeaderValue::try_from(format!("{:032x}", rand::rng().random::<u128>())) {
-            call.headers.insert(HeaderName::from_static("idempotency-key"), key);
+            call.headers.insert(IDEMPOTENCY_KEY, key);
         }
         call
     }
@@ -314,6 +316,9 @@ impl Client {
             self.endpoints.takes_timeout(endpoint),
         );
         let mut headers = call.headers.clone();
+        if !self.sends_idempotency_keys {
+            headers.remove(IDEMPOTENCY_KEY);
+        }
         if let Some(authorization) = &self.authorization {
             headers.insert(header::AUTHORIZATION, authorization.clone());
         }

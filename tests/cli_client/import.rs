@@ -274,3 +274,74 @@ fn reserialized_export_is_imported() {
     let kept = [("app.mode", "fast"), ("dGVzdA==", "true"), ("empty", ""), ("x", "y")];
     assert_eq!(content(&server), kept.map(|(key, value)| (key.to_owned(), value.to_owned())));
 }
+
+#[test]
+fn every_export_is_imported_within_low_limits() {
+    let source = Server::start();
+    let lines: String = (0..150).map(|n| format!("K{n}={}\n", "v".repeat(n))).collect();
+    imports(&source, &["--format", "env"], lines, 150);
+    // JSON needs six bytes for a zero byte.
+    assert_eq!(source.metcd_with(&["put", "zeros", "-"], &vec![0; 1_500_000]).code, 0);
+    for key in ["..", "a//b?c#d", "\"end\"", &"\u{1}".repeat(4096)] {
+        source.ok(&["put", key, ""]);
+    }
+    let export = source.ok(&["export"]);
+    let pairs = |export: &str| -> Vec<String> {
+        let pair = |line: &str| line.split(",\"create_revision\"").next().unwrap().to_owned();
+        export.lines().map(pair).collect()
+    };
+    for limit in ["max_txn_ops=128", "max_txn_ops=7", "max_txn_ops=1", "max_request_bytes=1KiB"] {
+        let target = Server::start_with(&["--set", &format!("limits.{limit}"), "--set=wal.sync=false"]);
+        imports(&target, &[], &export, 155);
+        assert!(pairs(&target.ok(&["export"])) == pairs(&export), "{limit}");
+    }
+}
+
+#[test]
+fn variables_that_a_shell_prints_keep_their_values() {
+    let server = Server::start();
+    let variables = [
+        ("COLOR", "#ff0000"),
+        ("LINES_2", "a\nb\t\u{1b}ä"),
+        ("QUOTES", "'it's \"$HOME\" `a` # b'"),
+        ("WINDOWS", "C:\\new\\"),
+    ];
+    for shell in ["bash", "sh"] {
+        let printed = run(
+            std::process::Command::new(shell)
+                .env_clear()
+                .envs(variables)
+                .args(["-c", "export -p"]),
+            b"",
+        );
+        let done = import(&server, &["--format", "env"], &printed.stdout);
+        assert_eq!((done.code, done.stderr.as_str()), (0, ""), "{}", printed.text());
+        for (name, value) in variables {
+            assert_eq!(server.ok(&["get", name]), value, "{shell}");
+        }
+        clear(&server);
+    }
+    assert!(imports(&server, &["--format", "env"], "", 0).contains("contains no keys"));
+    let stderr = imports(&server, &["--format", "env"], "REDIS0_HOST=a\nTITLE=Issue #12\n", 2);
+    assert!(
+        stderr.contains("read as a comment") && stderr.contains("first in line 2"),
+        "{stderr}"
+    );
+}
+
+#[test]
+fn export_is_imported_under_any_name_and_an_at_sign_gets_a_hint() {
+    let server = Server::start();
+    server.ok(&["put", "a", "1"]);
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("keys.csv").display().to_string();
+    server.ok(&["export", "--file", &file]);
+    assert_eq!(server.ok(&["import", &file]), "imported 1 keys\n");
+    assert!(
+        server
+            .fails(1, &["import", &file, "--format", "properties"])
+            .contains("the input is JSON")
+    );
+    let error = server.fails(1, &["import", &format!("@{file}")]);
+    assert!(error.contains(&format!("Omit the @: write {file}")), "{error}");
+}

@@ -190,20 +190,24 @@ fn export_and_import_round_trip() {
 }
 
 #[test]
-fn import_uses_one_idempotency_key_per_hundred_lines() {
+fn import_and_bench_use_no_idempotency_keys() {
     let dir = tempfile::tempdir().unwrap();
     let data_dir = format!("--data-dir={}", dir.path().join("d").display());
-    // 20,000 lines need exactly 200 transactions, each with an Idempotency-Key.
-    let settings = [&data_dir, "--set=idempotency.max_entries=200", "--set=wal.sync=false"];
+    let settings = [&data_dir, "--set=idempotency.max_entries=1", "--set=wal.sync=false"];
     let server = Server::with(free_port(), free_port(), &settings);
     server.ready();
-    let lines: String = (0..20_000).map(|n| format!("{{\"key\":\"k{n}\",\"value\":\"{n}\"}}\n")).collect();
-    let file = dir.path().join("all.jsonl");
-    std::fs::write(&file, format!("{lines}{{\"end\":true,\"count\":20000}}\n")).unwrap();
-    assert_eq!(server.ok(&["import", file.to_str().unwrap()]), "imported 20000 keys\n");
+    let line = |n| {
+        format!(
+            "{{\"key\":\"k{n}\",\"value\":\"{n}\",\"ttl\":{}}}\n",
+            if n < 50 { "3600" } else { "null" }
+        )
+    };
+    crate::import::imports(&server, &[], (0..2000).map(line).collect::<String>(), 2000);
+    // One revision for each key with a TTL, and one for each 100 lines.
     let list = server.json(&["ls", "--count"]);
-    assert_eq!((&list["count"], &list["revision"]), (&20_000.into(), &201.into()));
-    // The idempotency table is now full. The benchmark sends no idempotency keys and is unaffected.
+    assert_eq!((&list["count"], &list["revision"]), (&2000.into(), &71.into()));
+    // This put fills the idempotency table. The benchmark is unaffected.
+    server.ok(&["put", "a", "b"]);
     until("a put is rejected", || {
         // The last attempt can time out with a different message.
         server.fails(1, &["put", "a", "b", "--timeout", "5s"]).contains("idempotency")
@@ -252,15 +256,20 @@ fn import_errors_include_the_line() {
 fn oversized_entry_is_reported_with_its_line() {
     let server = Server::start();
     let line = |key: &str, value: &str| format!("{{\"key\":\"{key}\",\"value\":\"{value}\"}}\n");
-    for (bytes, code) in [(2_500_000, "value_too_large"), (9_500_000, "request_too_large")] {
+    for bytes in [2_500_000, 9_500_000] {
         let input = [line("small", "1"), line("big", &"x".repeat(bytes)), line("after", "1")].concat();
         let done = server.metcd_with(&["import"], input.as_bytes());
         let wanted = format!("line 2, key big, a value of {bytes} bytes: ");
         assert!(
-            done.code == 1 && done.stderr.contains(&wanted) && done.stderr.contains(code),
+            done.code == 1 && done.stderr.contains(&wanted) && done.stderr.contains("value_too_large"),
             "{}",
             done.stderr
         );
+        assert!(
+            done.stderr
+                .contains("1 keys are too large for this cluster, and 2 keys were imported")
+        );
+        assert_eq!(server.ok(&["ls"]), "after\nsmall\n");
     }
     let done = server.metcd_with(&["import"], line(&"k".repeat(5000), "1").as_bytes());
     assert!(done.code == 1 && done.stderr.contains("line 1, key kkk"), "{}", done.stderr);

@@ -25,3 +25,4 @@ mod support;
 mod tables;
 mod terminal;
 mod typing;
+mod undo;

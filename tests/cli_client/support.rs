@@ -38,9 +38,14 @@ pub struct Server {
 impl Server {
     /// Starts a single member and waits until it is ready.
     pub fn start() -> Server {
+        Server::start_with(&[])
+    }
+
+    /// Like [`start`](Self::start), with further flags.
+    pub fn start_with(flags: &[&str]) -> Server {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = dir.path().join("data").to_str().unwrap().to_owned();
-        let mut server = Server::with(free_port(), free_port(), &["--data-dir", &data_dir]);
+        let mut server = Server::with(free_port(), free_port(), &[&["--data-dir", &data_dir], flags].concat());
         server._dir = Some(dir);
         server.ready();
         server

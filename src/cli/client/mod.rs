@@ -4,6 +4,7 @@ mod advice;
 mod args;
 mod atomic_file;
 mod auth;
+mod batch;
 mod bench;
 mod continuous;
 mod history;

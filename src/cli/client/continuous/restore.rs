@@ -53,6 +53,9 @@ pub struct RestoreArgs {
     /// With --into, also delete the keys of the prefix that did not exist at the restored moment.
     #[arg(long, requires = "into")]
     delete_new: bool,
+    /// With --into, also overwrite and delete keys that are attached to a live lease, such as held locks.
+    #[arg(long, requires = "into")]
+    include_leased: bool,
     /// With --into, print the changes without writing them.
     #[arg(long, requires = "into")]
     dry_run: bool,
@@ -120,13 +123,16 @@ pub(super) fn run(client: &ClientArgs, args: &RestoreArgs, interrupt: &Interrupt
             let session = client.with_endpoints(endpoints).session()?;
             let options = undo::Options {
                 prefix: prefix.as_encoded_bytes(),
+                target,
                 deletes_new: args.delete_new,
+                includes_leased: args.include_leased,
                 is_dry_run: args.dry_run,
             };
             let (runtime, scratch) = (runtime()?, temporary_directory()?);
             runtime.block_on(undo::check_access(&session, &options))?;
             let rebuilt = source.rebuild(scratch.path())?;
-            runtime.block_on(undo::run(&session, &rebuilt, &options, interrupt))
+            let end = source.catalog.head().unwrap_or(rebuilt.point);
+            runtime.block_on(undo::run(&session, &rebuilt, end, &options, interrupt))
         }
         (None, _, _) => to_data_directory(&mut source, &config, args.drop_tokens, client.format()),
     }

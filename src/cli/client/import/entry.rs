@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use crate::config::units::read_duration;
+use crate::config::units::{read_duration, read_duration_or_seconds};
 
 /// The fields of an object in input order.
 pub(super) type Fields = Vec<(String, Value)>;
@@ -224,13 +224,26 @@ pub(super) fn ttl(value: &Value) -> Result<Option<Duration>, String> {
     let read = match value {
         Value::Null => return Ok(None),
         Value::Number(seconds) => read_duration(&format!("{seconds}s")),
-        Value::String(text) if text.bytes().all(|byte| byte.is_ascii_digit()) => read_duration(&format!("{text}s")),
-        Value::String(text) => read_duration(text.trim()),
+        Value::String(text) if may_have_thousands_separator(text.trim()) => {
+            return Err(format!(
+                "`ttl` is {value}, which can be a fraction or have a thousands separator: remove the separator, or add the unit s"
+            ));
+        }
+        Value::String(text) => read_duration_or_seconds(text.trim()),
         Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
     };
     read.filter(|ttl| !ttl.is_zero())
         .map(Some)
         .ok_or_else(|| format!("`ttl` is {value}: expected seconds or a duration such as \"30s\""))
+}
+
+/// Detects numbers such as `3.600`.
+fn may_have_thousands_separator(text: &str) -> bool {
+    let has_digits = |part: &str, counts: std::ops::RangeInclusive<usize>| {
+        counts.contains(&part.len()) && part.bytes().all(|byte| byte.is_ascii_digit())
+    };
+    text.split_once('.')
+        .is_some_and(|(high, low)| has_digits(high, 1..=3) && !high.starts_with('0') && has_digits(low, 3..=3))
 }
 
 #[cfg(test)]
@@ -303,13 +316,23 @@ mod tests {
             (json!(30), 30_000),
             (json!(1.5), 1_500),
             (json!("30"), 30_000),
+            (json!("3600.0"), 3_600_000),
+            (json!("0.500"), 500),
             (json!("1h30m"), 5_400_000),
         ] {
             let (_, entry) = read(json!({"key": "a", "value": "b", "ttl": ttl, "lease": "7"}));
             let entry = entry.unwrap();
             assert_eq!((entry.ttl, entry.had_lease), (Some(Duration::from_millis(ms)), false), "{ttl}");
         }
-        for ttl in [json!(0), json!(-1), json!("soon"), json!(true), json!("")] {
+        for ttl in [
+            json!(0),
+            json!(-1),
+            json!("soon"),
+            json!(true),
+            json!(""),
+            json!("3.600"),
+            json!("3,600"),
+        ] {
             let (_, entry) = read(json!({"key": "a", "value": "b", "ttl": ttl}));
             assert!(entry.unwrap_err().contains("`ttl`"), "{ttl}");
         }

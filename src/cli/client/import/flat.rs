@@ -1,12 +1,12 @@
-//! Parsers for `.env` files and Java `.properties` files.
+//! Reads files with one name and value per line: Java properties, and `.env` files with the syntax in [`super::env`].
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, BufRead};
 
 use super::json::InputError;
 
 /// Maximum size of an entry. Prevents an unclosed quote from buffering the entire file.
-const MAX_ENTRY: usize = 64 << 20;
+pub(super) const MAX_ENTRY: usize = 64 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Syntax {
@@ -22,6 +22,8 @@ pub(super) struct Flat<R> {
     line: u64,
     /// Buffered lines of a file that uses only CR as its line ending.
     ahead: VecDeque<Vec<u8>>,
+    /// The first line and the number of lines of each warning.
+    warnings: BTreeMap<&'static str, (u64, u64)>,
 }
 
 impl<R: BufRead> Flat<R> {
@@ -31,6 +33,7 @@ impl<R: BufRead> Flat<R> {
             syntax,
             line: 0,
             ahead: VecDeque::new(),
+            warnings: BTreeMap::new(),
         }
     }
 
@@ -45,23 +48,45 @@ impl<R: BufRead> Flat<R> {
                 continue;
             }
             if text.starts_with('[') && text.trim_end().ends_with(']') {
-                let why = format!(
-                    "{:?} is a section header, which is not supported: add the section name to each key instead",
-                    text.trim_end()
-                );
-                return Err(InputError::new(number, why));
+                return Err(self.wrong("a section header is not supported: add the section name to each key instead"));
+            }
+            if text.starts_with("{\"") || text.starts_with("[{") || matches!(text.trim_end(), "{" | "[") {
+                return Err(self.wrong("the input is JSON: use --format json or --format json-map"));
+            }
+            if text.starts_with("<?xml") {
+                return Err(self.wrong("XML is not supported: convert the file to NAME=VALUE lines"));
+            }
+            if text.contains('\0') {
+                return Err(self.wrong("the line contains a NUL byte: separate the entries with line breaks"));
             }
             let pair = match self.syntax {
                 Syntax::Env => self.env(text)?,
-                Syntax::Properties => self.properties(text)?,
+                Syntax::Properties => Some(self.properties(text)?),
             };
-            return Ok(Some((number, pair.0, pair.1)));
+            if let Some((name, value)) = pair {
+                return Ok(Some((number, name, value)));
+            }
         }
         Ok(None)
     }
 
+    /// Returns the warnings about the lines that were read.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        let warnings = self.warnings.iter();
+        warnings.map(|(text, (first, count))| format!("{text} (affected lines: {count}, first in line {first})"))
+    }
+
+    pub(super) fn warn(&mut self, text: &'static str) {
+        self.warnings.entry(text).or_insert((self.line, 0)).1 += 1;
+    }
+
+    /// Returns the number of the last line that was read.
+    pub(super) fn line(&self) -> u64 {
+        self.line
+    }
+
     /// Reads a line and strips the line ending.
-    fn read_line(&mut self) -> Result<Option<String>, InputError> {
+    pub(super) fn read_line(&mut self) -> Result<Option<String>, InputError> {
         if self.ahead.is_empty() {
             let mut read = Vec::new();
             let result = io::Read::take(&mut self.input, MAX_ENTRY as u64).read_until(b'\n', &mut read);
@@ -82,42 +107,12 @@ impl<R: BufRead> Flat<R> {
         Ok(Some(text))
     }
 
-    fn wrong(&self, why: impl Into<String>) -> InputError {
+    pub(super) fn wrong(&self, why: impl Into<String>) -> InputError {
         InputError::new(self.line, why)
     }
 
-    fn too_long(&self) -> InputError {
+    pub(super) fn too_long(&self) -> InputError {
         self.wrong(format!("longer than {} MiB: is a quote missing?", MAX_ENTRY >> 20))
-    }
-
-    /// Parses `NAME=value` or `export NAME="value"`. A quoted value can span several lines.
-    fn env(&mut self, text: &str) -> Result<(String, String), InputError> {
-        let text = text.strip_prefix("export ").unwrap_or(text);
-        let (name, value) = text.split_once('=').ok_or_else(|| self.wrong("expected NAME=VALUE"))?;
-        let (name, value) = (name.trim().to_owned(), value.trim_start());
-        let Some(quote) = value.chars().next().filter(|first| matches!(first, '"' | '\'')) else {
-            return Ok((name, without_comment(value).to_owned()));
-        };
-        let began = self.line;
-        let mut rest = value.get(1..).unwrap_or_default().to_owned();
-        let mut read = String::new();
-        loop {
-            if let Some(end) = take_quoted(&rest, quote, &mut read) {
-                let after = rest.get(end..).unwrap_or_default().trim();
-                if !after.is_empty() && !after.starts_with('#') {
-                    return Err(self.wrong(format!("{after:?} follows the closing quote")));
-                }
-                return Ok((name, read));
-            }
-            if read.len() > MAX_ENTRY {
-                return Err(self.too_long());
-            }
-            read.push('\n');
-            rest = match self.read_line()? {
-                Some(next) => next,
-                None => return Err(InputError::new(began, "the closing quote is missing")),
-            };
-        }
     }
 
     /// Parses `name=value`, `name: value` or `name value`, with Java escapes.
@@ -143,37 +138,6 @@ impl<R: BufRead> Flat<R> {
         let unescaped = |text| unescape(text).ok_or_else(|| self.wrong("\\u requires four hexadecimal digits that encode a character"));
         Ok((unescaped(name)?, unescaped(value)?))
     }
-}
-
-/// Strips a trailing comment, which must follow whitespace, from an unquoted value.
-fn without_comment(value: &str) -> &str {
-    if value.starts_with('#') {
-        return "";
-    }
-    let comment = value.find(" #").into_iter().chain(value.find("\t#")).min();
-    value.get(..comment.unwrap_or(value.len())).unwrap_or(value).trim_end()
-}
-
-/// Appends the text before the closing quote to `read`. Returns the offset after the quote, or `None` if the line has no closing quote.
-fn take_quoted(text: &str, quote: char, read: &mut String) -> Option<usize> {
-    let mut chars = text.char_indices();
-    while let Some((at, c)) = chars.next() {
-        match c {
-            c if c == quote => return Some(at + 1),
-            '\\' if quote == '"' => match chars.next().map(|(_, escaped)| escaped) {
-                Some('n') => read.push('\n'),
-                Some('r') => read.push('\r'),
-                Some('t') => read.push('\t'),
-                Some(escaped @ ('"' | '\\' | '$' | '`')) => read.push(escaped),
-                other => {
-                    read.push('\\');
-                    read.extend(other);
-                }
-            },
-            c => read.push(c),
-        }
-    }
-    None
 }
 
 /// Resolves Java escapes. Two `\u` escapes can form a UTF-16 surrogate pair.
@@ -215,26 +179,6 @@ mod tests {
     fn pairs(text: &str, syntax: Syntax) -> Vec<(String, String)> {
         let read = read(text, syntax).unwrap();
         read.into_iter().map(|(_, name, value)| (name, value)).collect()
-    }
-
-    #[test]
-    fn an_env_file_is_read_as_a_shell_would() {
-        let text = "# comment\r\nA=1\r\n\nexport B = two words  # why\nC='a # $b \\n'\nD=\"x\\ty \\\"z\\\" \\$1 \\d\" # d\nE=\n\
-                    F=\"first\nsecond\"\nG=a=b#c\nH= # nothing";
-        let wanted = [
-            ("A", "1"),
-            ("B", "two words"),
-            ("C", "a # $b \\n"),
-            ("D", "x\ty \"z\" $1 \\d"),
-            ("E", ""),
-            ("F", "first\nsecond"),
-            ("G", "a=b#c"),
-            ("H", ""),
-        ];
-        assert_eq!(
-            pairs(text, Syntax::Env),
-            wanted.map(|(name, value)| (name.to_owned(), value.to_owned()))
-        );
     }
 
     #[test]

@@ -9,19 +9,18 @@
 //! - No data is dropped silently. Unknown fields and truncated exports are errors, and unsupported attributes cause a warning.
 
 mod entry;
+mod env;
 mod flat;
 mod json;
 mod lists;
 mod live;
 mod table;
 
-use std::collections::HashSet;
 use std::fs::File;
 use std::io::{self, BufReader, IsTerminal as _, Read};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
-use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 
 use self::entry::{Dialect, Entry};
@@ -31,20 +30,19 @@ use self::lists::{Item, JsonMap, Lists};
 use self::live::LiveArgs;
 use self::table::TableArgs;
 use super::Session;
+use super::batch::{Batch, BatchError, BatchWriter, Change, KeyResult, Write};
 use super::kv::shortened;
 use super::lock::is_queue_entry;
 use super::output::{hint, warn};
 use super::transfer::{Unit, progress};
 use crate::cli::CliError;
 use crate::cli::foreign::{self, Foreign};
-use crate::client::{Client, PutOptions, put_operation};
+use crate::client::Client;
 use crate::config::units::format_duration;
 use crate::text::Utf8Reader;
 
-/// Keys per transaction, below the server's default limit of 128 operations.
-const BATCH_KEYS: usize = 100;
-/// Approximate size of a transaction, well below the server's limit even as base64.
-const BATCH_BYTES: usize = 1 << 20;
+/// Number of oversized keys that are named.
+const NAMED: u64 = 10;
 /// Size of the read buffer.
 const READ_BYTES: usize = 1 << 20;
 
@@ -76,9 +74,10 @@ pub struct ImportArgs {
 }
 
 impl ImportArgs {
-    fn format(&self) -> Result<FileFormat, CliError> {
+    /// Selects the format of a file that starts with `head`. `metcd export` writes JSON under any file name.
+    fn format(&self, head: &[u8]) -> Result<FileFormat, CliError> {
         let extension = self.file.extension().unwrap_or_default().to_ascii_lowercase();
-        let default = if extension == "csv" || extension == "tsv" {
+        let default = if (extension == "csv" || extension == "tsv") && !head.starts_with(b"{\"") {
             FileFormat::Csv
         } else {
             FileFormat::Json
@@ -99,7 +98,7 @@ enum FileFormat {
     Etcd,
     /// JSON with text strings.
     Metcd,
-    /// NAME=VALUE lines, as in a .env file.
+    /// NAME=VALUE lines, as in a .env file or the output of `export -p`.
     Env,
     /// Java properties.
     Properties,
@@ -154,7 +153,8 @@ pub(super) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     if let Some(urls) = &args.live.from_etcd {
         return live::run(session, &args.live, urls).await;
     }
-    let format = args.format()?;
+    // Report a usage error before the input is read.
+    args.format(b"")?;
     let name = match args.file == Path::new("-") {
         true => "standard input".to_owned(),
         false => args.file.display().to_string(),
@@ -172,19 +172,32 @@ pub(super) async fn run(session: &Session, args: &ImportArgs) -> Result<(), CliE
     if let Some(Foreign { what, way }) = foreign::recognise(&head) {
         return Err(CliError::Failed(format!("{name} is {what}: {way}")));
     }
+    let format = args.format(&head)?;
     let text = Utf8Reader::new(head.chain(input));
     let source = Source::new(format, &args.table, BufReader::with_capacity(READ_BYTES, text));
     let mut source = source.map_err(|InputError { line, why }| CliError::Failed(format!("line {line}: {why}; no keys were imported")))?;
     let mut import = Import::new(&session.client, format != FileFormat::Etcd);
     let result = import.read(&mut source).await;
     bar.finish_and_clear();
+    if let Source::Flat(flat) = &source {
+        flat.warnings().for_each(|warning| warn(&format!("warning: {warning}")));
+        if result.is_ok() && import.read == 0 {
+            warn(&format!("warning: {name} contains no keys: check the program that wrote it"));
+        }
+    }
     result.map_err(|error| CliError::Failed(format!("{error}; {} keys were imported before", import.imported)))?;
     if let Some(lost) = import.lost.told() {
         warn(&lost);
     }
-    if let Some(why) = import.end.missing(source.needs_an_end(import.read), import.imported) {
-        // Fail, so that a script does not mistake a partial restore for a complete one.
-        return Err(CliError::Failed(format!("{name} {why}")));
+    // Fail, so that a script does not mistake a partial restore for a complete one.
+    let truncated = import.end.missing(source.needs_an_end(import.read), import.imported);
+    let faults: Vec<String> = import
+        .too_large()
+        .into_iter()
+        .chain(truncated.map(|why| format!("{name} {why}")))
+        .collect();
+    if !faults.is_empty() {
+        return Err(CliError::Failed(faults.join("; ")));
     }
     let json = import.lost.with(json!({"imported": import.imported}));
     let line = format!("imported {} keys", import.imported);
@@ -286,23 +299,13 @@ impl Lost {
     }
 }
 
-/// The input line of a batched key.
-struct Line {
-    number: u64,
-    key: Vec<u8>,
-    value_bytes: usize,
-}
-
-/// Batches keys into transactions.
-struct Import<'a> {
-    client: &'a Client,
-    batch: Vec<Value>,
-    /// One element per operation in `batch`.
-    lines: Vec<Line>,
-    /// Keys with a TTL, which transactions do not support.
-    expiring: Vec<(u64, Entry)>,
-    keys: HashSet<Vec<u8>>,
-    bytes: usize,
+/// Writes the items of a source.
+struct Import {
+    writer: BatchWriter,
+    /// The origin of a write is its line number.
+    batch: Batch<u64>,
+    /// Number of keys that the server has rejected for their size.
+    oversized: u64,
     read: u64,
     imported: u64,
     lost: Lost,
@@ -313,15 +316,13 @@ struct Import<'a> {
     without_value: u64,
 }
 
-impl Import<'_> {
-    fn new(client: &Client, needs_values: bool) -> Import<'_> {
+impl Import {
+    fn new(client: &Client, needs_values: bool) -> Import {
         Import {
-            client,
-            batch: Vec::new(),
-            lines: Vec::new(),
-            expiring: Vec::new(),
-            keys: HashSet::new(),
-            bytes: 0,
+            // A repeated put has the same effect, and a full idempotency table would stop the writes of other clients.
+            writer: BatchWriter::new(client.clone().without_idempotency_keys()),
+            batch: Batch::default(),
+            oversized: 0,
             read: 0,
             imported: 0,
             lost: Lost::default(),
@@ -336,7 +337,8 @@ impl Import<'_> {
         while let Some((line, item)) = source.next().map_err(wrong)? {
             self.take(line, item).await?;
         }
-        self.flush().await
+        let last = std::mem::take(&mut self.batch);
+        self.write(&last).await
     }
 
     async fn take(&mut self, line: u64, item: Item) -> Result<(), CliError> {
@@ -370,116 +372,68 @@ impl Import<'_> {
             return Ok(());
         }
         self.lost.add(&entry);
-        let value_bytes = entry.value.as_ref().map_or(0, Vec::len);
-        let size = entry.key.len() + value_bytes;
-        let is_full = self.keys.len() >= BATCH_KEYS || self.bytes + size > BATCH_BYTES;
-        // A transaction cannot put the same key twice.
-        if is_full || self.keys.contains(&entry.key) {
-            self.flush().await?;
+        let has_value = entry.value.is_some();
+        let value = entry.value.unwrap_or_default().into();
+        let write = Write {
+            key: entry.key.into(),
+            change: match entry.ttl {
+                Some(ttl) => Change::Expiring { value, ttl },
+                None => Change::Put { value, lease: 0 },
+            },
+            expected_revision: None,
+            origin: number,
+        };
+        if let Some(full) = self.batch.push(write) {
+            self.write(&full).await?;
         }
-        match &entry.value {
-            None => self.without_value += 1,
-            Some(_) => self.needs_values = false,
-        }
-        self.bytes += size;
-        self.keys.insert(entry.key.clone());
-        if entry.ttl.is_some() {
-            self.expiring.push((number, entry));
-            return Ok(());
-        }
-        self.batch
-            .push(put_operation(&entry.key, entry.value.as_deref().unwrap_or_default()));
-        self.lines.push(Line {
-            number,
-            key: entry.key,
-            value_bytes,
-        });
+        self.without_value += u64::from(!has_value);
+        self.needs_values &= !has_value;
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<(), CliError> {
+    async fn write(&mut self, batch: &Batch<u64>) -> Result<(), CliError> {
         if self.needs_values && self.without_value > 0 {
             return Err(CliError::failed(
                 "no key has a value: run etcdctl without --keys-only, or use --format etcd if all values are empty",
             ));
         }
-        self.keys.clear();
-        self.bytes = 0;
-        self.flush_batch().await?;
-        self.flush_expiring().await
-    }
-
-    async fn flush_batch(&mut self) -> Result<(), CliError> {
-        if self.batch.is_empty() {
-            return Ok(());
-        }
-        let operations = std::mem::take(&mut self.batch);
-        let lines = std::mem::take(&mut self.lines);
-        match self.client.txn(&json!({"then": operations})).await {
-            Ok(_) => {
-                self.imported += lines.len() as u64;
-                Ok(())
-            }
-            Err(error) => Err(CliError::Failed(format!("{}: {error}", blame(&lines, error.code())))),
-        }
-    }
-
-    /// Writes each key with its own lease, like `put --ttl`.
-    async fn flush_expiring(&mut self) -> Result<(), CliError> {
-        let entries = std::mem::take(&mut self.expiring);
-        let client = self.client;
-        let puts = entries.into_iter().map(|(number, entry)| async move {
-            let options = PutOptions {
-                ttl: entry.ttl,
-                ..PutOptions::default()
+        let count = |write: &Write<u64>, result| {
+            let KeyResult::TooLarge(why) = result else {
+                self.imported += 1;
+                return;
             };
-            let put = client.put_with(&entry.key, entry.value.unwrap_or_default(), &options).await;
-            put.map_err(|error| {
-                let ttl = entry.ttl.map(format_duration).unwrap_or_default();
-                CliError::Failed(format!("line {number}, key {}, ttl {ttl}: {error}", shortened(&entry.key)))
-            })
-        });
-        let results = join_all(puts).await;
-        self.imported += results.iter().filter(|result| result.is_ok()).count() as u64;
-        results.into_iter().try_for_each(|result| result.map(|_| ()))
-    }
-}
-
-/// Describes the input lines of a rejected transaction. A size error is attributed to the largest key or value.
-fn blame(lines: &[Line], code: Option<&str>) -> String {
-    let culprit = match code {
-        Some("value_too_large" | "request_too_large") => lines.iter().max_by_key(|line| line.value_bytes),
-        Some("key_too_large") => lines.iter().max_by_key(|line| line.key.len()),
-        _ => None,
-    };
-    match (culprit, lines) {
-        (Some(line), _) => format!(
-            "line {}, key {}, a value of {} bytes",
-            line.number,
-            shortened(&line.key),
-            line.value_bytes
-        ),
-        (None, [first, .., last]) => format!("lines {} to {}", first.number, last.number),
-        (None, [only]) => format!("line {}", only.number),
-        (None, []) => "no line".to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn server_error_is_attributed_to_an_input_line() {
-        let line = |number, key: &str, value_bytes| Line {
-            number,
-            key: key.as_bytes().to_vec(),
-            value_bytes,
+            self.oversized += 1;
+            if self.oversized <= NAMED {
+                warn(&format!("not imported: {}: {why}", described(write)));
+            }
         };
-        let lines = [line(3, "a", 1), line(5, "big", 900), line(6, "a-long-key", 2)];
-        assert_eq!(blame(&lines, Some("value_too_large")), "line 5, key big, a value of 900 bytes");
-        assert!(blame(&lines, Some("key_too_large")).starts_with("line 6, key a-long-key,"));
-        assert_eq!(blame(&lines, Some("no_leader")), "lines 3 to 6");
-        assert_eq!(blame(&lines[..1], None), "line 3");
+        self.writer.write(batch, count).await.map_err(|BatchError { first, last, error }| {
+            let error = CliError::from(error);
+            CliError::Failed(match first.origin == last.origin {
+                true => format!("{}: {error}", described(first)),
+                false => format!("lines {} to {}: {error}", first.origin, last.origin),
+            })
+        })
+    }
+
+    /// Returns an error message if keys were skipped.
+    fn too_large(&self) -> Option<String> {
+        let Import { oversized, imported, .. } = self;
+        (*oversized > 0).then(|| {
+            format!(
+                "{oversized} keys are too large for this cluster, and {imported} keys were imported: for large values, raise \
+                 limits.max_value_bytes and repeat the import"
+            )
+        })
+    }
+}
+
+/// Identifies a write without showing its value.
+fn described(write: &Write<u64>) -> String {
+    let (line, key) = (write.origin, shortened(&write.key));
+    let bytes = write.change.value().map_or(0, |value| value.len());
+    match write.change {
+        Change::Expiring { ttl, .. } => format!("line {line}, key {key}, ttl {}, a value of {bytes} bytes", format_duration(ttl)),
+        Change::Put { .. } | Change::Delete => format!("line {line}, key {key}, a value of {bytes} bytes"),
     }
 }

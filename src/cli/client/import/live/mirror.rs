@@ -18,8 +18,9 @@ use tokio::time::timeout;
 use super::leases::{Ensured, Fault, Leases};
 use super::report::Report;
 use super::source::{Page, Source, Span, Watch, WatchMessage};
-use super::target::{Change, Changes, Target, Written};
+use super::target::{Changes, Target, Written};
 use crate::cli::CliError;
+use crate::cli::client::batch::Change;
 use crate::cli::client::kv::shortened;
 use crate::client::{ClientError, Range};
 use crate::etcd::client::{Code, Trouble};
@@ -351,8 +352,8 @@ impl Mirror {
     /// Applies changes to the target, after granting their leases.
     async fn make(&mut self, mut changes: Changes) -> Result<(), CliError> {
         let lease = |change: &Change| match change {
-            Change::Put { lease, .. } if *lease != 0 => Some(*lease),
-            Change::Put { .. } | Change::Delete => None,
+            Change::Put { lease, .. } if *lease != 0 => Some(lease.cast_signed()),
+            Change::Put { .. } | Change::Expiring { .. } | Change::Delete => None,
         };
         let leases: BTreeSet<i64> = changes.values().filter_map(lease).collect();
         let mut has_lacked = false;
@@ -397,7 +398,7 @@ impl Mirror {
 fn put(kv: KeyValue) -> Change {
     Change::Put {
         value: kv.value,
-        lease: kv.lease,
+        lease: kv.lease.cast_unsigned(),
     }
 }
 

@@ -7,36 +7,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use serde_json::json;
 use tokio::time::sleep;
 
 use super::report::Report;
 use crate::cli::CliError;
-use crate::client::{Client, ClientError, Condition, ListOptions, PutOptions, Range, Scan, delete_operation, put_operation};
+use crate::cli::client::batch::{Batch, BatchWriter, Change, KeyResult, Write};
+use crate::client::{Client, ClientError, ListOptions, Range, Scan};
 
-/// Keys in a transaction, below the server's default of 128 operations.
-const TXN_KEYS: usize = 100;
-/// Approximate size of a transaction, well below the server's limit even as base64.
-const TXN_BYTES: usize = 1 << 20;
 /// Maximum number of transactions in flight.
 const TXNS_AT_ONCE: usize = 8;
 const PAUSE: Duration = Duration::from_millis(500);
-
-/// The new state of a key.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Change {
-    Put { value: Bytes, lease: i64 },
-    Delete,
-}
-
-impl Change {
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Put { value, .. } => value.len(),
-            Self::Delete => 0,
-        }
-    }
-}
 
 /// At most one change per key, so they can be applied in any order.
 pub(super) type Changes = BTreeMap<Bytes, Change>;
@@ -60,6 +40,7 @@ pub(super) enum LeaseState {
 #[derive(Clone)]
 pub(super) struct Target {
     client: Client,
+    writer: BatchWriter,
     report: Report,
     /// An outage was reported. Prevents duplicate messages from concurrent calls.
     is_silent: Arc<AtomicBool>,
@@ -68,6 +49,8 @@ pub(super) struct Target {
 impl Target {
     pub(super) fn new(client: Client, report: Report) -> Target {
         Target {
+            // Idempotency keys prevent that a delayed attempt overwrites a later change of the same key.
+            writer: BatchWriter::new(client.clone()),
             client,
             report,
             is_silent: Arc::default(),
@@ -84,9 +67,9 @@ impl Target {
         self.client.scan(range, &ListOptions::default()).await
     }
 
-    /// Applies changes in transactions of up to [`TXN_KEYS`] keys.
+    /// Applies changes in concurrent transactions.
     pub(super) async fn write(&self, changes: &Changes) -> Result<Written, CliError> {
-        let written = stream::iter(portions(changes)).map(|portion| self.write_portion(portion));
+        let written = stream::iter(batches(changes)).map(|batch| self.write_batch(batch));
         let each: Vec<Written> = written.buffer_unordered(TXNS_AT_ONCE).try_collect().await?;
         Ok(Written {
             lacks_lease: each.iter().any(|written| written.lacks_lease),
@@ -94,46 +77,19 @@ impl Target {
         })
     }
 
-    async fn write_portion(&self, portion: Vec<(&Bytes, &Change)>) -> Result<Written, CliError> {
-        let mut written = Written::default();
-        let rejected = match portion.as_slice() {
-            [] => return Ok(written),
-            [(key, change)] => self.persist_refusable(async || self.write_one(key, change).await).await?,
-            many => {
-                let txn = json!({"then": many.iter().map(|(key, change)| operation(key, change)).collect::<Vec<_>>()});
-                self.persist_refusable(async || self.client.txn(&txn).await.map(drop)).await?
-            }
-        };
-        match (rejected, portion.as_slice()) {
-            (None, _) => {}
-            (Some(Refused::Lease), _) => written.lacks_lease = true,
-            (Some(Refused::Size(why)), [(key, _)]) => written.refused.push(((*key).clone(), why)),
-            // Write the keys individually to find the oversized ones.
-            (Some(Refused::Size(_)), many) => {
-                for (key, change) in many {
-                    match self.persist_refusable(async || self.write_one(key, change).await).await? {
-                        None => {}
-                        Some(Refused::Lease) => written.lacks_lease = true,
-                        Some(Refused::Size(why)) => written.refused.push(((*key).clone(), why)),
-                    }
+    async fn write_batch(&self, batch: Batch<()>) -> Result<Written, CliError> {
+        self.persist(async || {
+            let mut refused = Vec::new();
+            let note = |write: &Write<()>, result| {
+                if let KeyResult::TooLarge(why) = result {
+                    refused.push((write.key.clone(), why));
                 }
-            }
-        }
-        Ok(written)
-    }
-
-    /// Sends the raw value, so that JSON encoding cannot push it over the size limit.
-    async fn write_one(&self, key: &[u8], change: &Change) -> Result<(), ClientError> {
-        match change {
-            Change::Delete => self.client.delete(key, Condition::Always).await.map(drop),
-            Change::Put { value, lease } => {
-                let options = PutOptions {
-                    lease: Some(lease.cast_unsigned()).filter(|&lease| lease != 0),
-                    ..PutOptions::default()
-                };
-                self.client.put_with(key, value.clone(), &options).await.map(drop)
-            }
-        }
+            };
+            let result = self.writer.write(&batch, note).await;
+            let lacks_lease = found(result.map_err(|failure| failure.error))?.is_none();
+            Ok(Written { refused, lacks_lease })
+        })
+        .await
     }
 
     /// Grants a lease with the source's ID. Returns false if a lease with this ID and TTL already exists.
@@ -199,25 +155,6 @@ impl Target {
             }
         }
     }
-
-    /// Like [`Self::persist`], but returns errors that affect only this change as a value.
-    async fn persist_refusable(&self, attempt: impl AsyncFn() -> Result<(), ClientError>) -> Result<Option<Refused>, CliError> {
-        self.persist(async || match attempt().await {
-            Ok(()) => Ok(None),
-            Err(error) => match error.code() {
-                Some("lease_not_found") => Ok(Some(Refused::Lease)),
-                Some("value_too_large" | "request_too_large" | "key_too_large") => Ok(Some(Refused::Size(error.to_string()))),
-                _ => Err(error),
-            },
-        })
-        .await
-    }
-}
-
-/// The reason why a change was rejected.
-enum Refused {
-    Lease,
-    Size(String),
 }
 
 fn found<T>(response: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
@@ -236,32 +173,15 @@ fn is_transient(error: &ClientError) -> bool {
     }
 }
 
-fn operation(key: &[u8], change: &Change) -> serde_json::Value {
-    match change {
-        Change::Delete => delete_operation(key),
-        Change::Put { value, lease } => {
-            let mut operation = put_operation(key, value);
-            if *lease != 0 {
-                operation["put"]["lease"] = lease.cast_unsigned().to_string().into();
-            }
-            operation
-        }
-    }
-}
-
-/// Splits changes into batches that fit in a transaction.
-fn portions(changes: &Changes) -> Vec<Vec<(&Bytes, &Change)>> {
-    let mut portions = Vec::new();
-    let (mut portion, mut bytes) = (Vec::new(), 0);
-    for (key, change) in changes {
-        let size = key.len() + change.bytes();
-        if portion.len() >= TXN_KEYS || (bytes > 0 && bytes + size > TXN_BYTES) {
-            portions.push(std::mem::take(&mut portion));
-            bytes = 0;
-        }
-        portion.push((key, change));
-        bytes += size;
-    }
-    portions.push(portion);
-    portions
+fn batches(changes: &Changes) -> Vec<Batch<()>> {
+    let writes = changes.iter().map(|(key, change)| Write {
+        key: key.clone(),
+        change: change.clone(),
+        expected_revision: None,
+        origin: (),
+    });
+    let mut last = Batch::default();
+    let mut batches: Vec<_> = writes.filter_map(|write| last.push(write)).collect();
+    batches.push(last);
+    batches
 }

@@ -430,6 +430,10 @@ impl AuthorizedNode {
         }
         self.recognize(context).await?;
         self.authorize(&context.caller, request)?;
+        if consistency.serializable {
+            // The age is taken before the data, so that it is an upper bound.
+            context.stages.note(|times| times.data_age = self.node.shared().data_age());
+        }
         Ok(reader)
     }
 

@@ -40,6 +40,8 @@ pub struct Status {
     pub own_feature_level: u32,
     /// The status of the continuous backup, if one is configured.
     pub backup: Option<BackupStatus>,
+    /// The state contains all writes that were acknowledged at least this long ago. `None` until the member has caught up, and on a witness.
+    pub data_age: Option<Duration>,
     /// Time since the member started serving.
     pub uptime: Duration,
 }
@@ -83,6 +85,7 @@ impl Api {
             feature_level: reader.feature_level(),
             own_feature_level: FEATURE_LEVEL,
             backup: node.shared().backup.get().map(|backup| backup.report()),
+            data_age: node.shared().data_age(),
             uptime: self.0.started.elapsed(),
         })
     }

@@ -138,6 +138,10 @@ impl Collector for Scrape {
             let help = "Seconds until the certificate of the client listener expires, negative after expiry";
             ConstGauge::new(seconds).encode(encoder.encode_descriptor("tls_expiry_seconds", help, None, MetricType::Gauge)?)?;
         }
+        if let Some(age) = status.data_age {
+            let help = "Upper bound of the age of the local state, absent until the member has caught up";
+            ConstGauge::new(age.as_secs_f64()).encode(encoder.encode_descriptor("data_age_seconds", help, None, MetricType::Gauge)?)?;
+        }
         for (name, help, value) in self.gauges() {
             ConstGauge::new(signed(value)).encode(encoder.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
         }

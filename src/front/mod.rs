@@ -209,6 +209,10 @@ async fn serve(front: &Arc<Frontend>, request: Request<Body>) -> Response {
     if is_unread && parts.version <= Version::HTTP_11 {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
+    let times = stages.times();
+    if let Some(age) = times.data_age {
+        respond::set_data_age(response.headers_mut(), age);
+    }
     let response = finish(front, route, &parts, &trace, response);
     let took = arrived.elapsed();
     front.metrics.observe(route, response.status(), took);
@@ -228,7 +232,7 @@ async fn serve(front: &Arc<Frontend>, request: Request<Body>) -> Response {
         let (status, micros) = (response.status().as_u16(), took.as_micros() as u64);
         span.in_scope(|| tracing::debug!(target: trace::TARGET, status, micros, "answered"));
     }
-    slow::check(front, route, &parts, response.status(), took, &stages.times(), &trace);
+    slow::check(front, route, &parts, response.status(), took, &times, &trace);
     response
 }
 

@@ -76,6 +76,7 @@ pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
         "peers": node.peers,
         "feature_level": status.feature_level,
         "own_feature_level": status.own_feature_level,
+        "data_age_seconds": status.data_age.map(|age| age.as_millis() as f64 / 1000.0),
         "uptime_seconds": status.uptime.as_secs(),
         "backup": status.backup.as_ref().map(super::backup::status),
     });
@@ -105,6 +106,7 @@ pub(crate) fn without_cluster(route: Route, config: &Config, id: u64, reason: &s
         "cluster_conflict": null,
         "peers": [],
         "own_feature_level": FEATURE_LEVEL,
+        "data_age_seconds": null,
         "backup": null,
     });
     let counts =

@@ -1,5 +1,7 @@
 //! Response builders, header names and entity tags.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -12,6 +14,8 @@ use crate::api::WriteResult;
 pub(crate) static METCD_MEMBER: HeaderName = HeaderName::from_static("metcd-member");
 /// The revision of the response.
 pub(crate) static METCD_REVISION: HeaderName = HeaderName::from_static("metcd-revision");
+/// The age of the data of a serializable read, in seconds.
+static METCD_DATA_AGE: HeaderName = HeaderName::from_static("metcd-data-age");
 /// Marks a stored response to a repeated request.
 pub(super) static IDEMPOTENT_REPLAYED: HeaderName = HeaderName::from_static("idempotent-replayed");
 /// The estimated size of a backup, for progress bars.
@@ -96,4 +100,12 @@ pub(super) fn applied<T>(applied: &WriteResult<T>, response: Response) -> Respon
 pub(super) fn at_revision(mut response: Response, revision: u64) -> Response {
     response.headers_mut().insert(&METCD_REVISION, HeaderValue::from(revision));
     response
+}
+
+/// Sets `Metcd-Data-Age`.
+pub(crate) fn set_data_age(headers: &mut HeaderMap, age: Duration) {
+    // Digits and a point are legal in a header value.
+    if let Ok(seconds) = HeaderValue::try_from(format!("{}.{:03}", age.as_secs(), age.subsec_millis())) {
+        headers.insert(&METCD_DATA_AGE, seconds);
+    }
 }

@@ -18,6 +18,7 @@ mod backup_status;
 mod checkpoints;
 mod clock;
 mod cluster_check;
+mod data_age;
 mod error;
 mod event;
 mod garbage;

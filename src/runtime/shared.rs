@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::auth_gate::AuthGate;
 use super::clock::Clock;
 use super::cluster_check::ClusterCheck;
+use super::data_age::DataAge;
 use super::lifecycle::{Lifecycle, Phase};
 use super::progress::ProgressCounter;
 use super::reach::Unreached;
@@ -56,6 +57,7 @@ pub struct NodeShared {
     pub(crate) waiting: Waiting,
     pub(crate) reads: ReadGate,
     pub(super) auth_gate: AuthGate,
+    pub(super) data_age: DataAge,
     /// Updated on each tick and on a change of leader or configuration.
     published: RwLock<Arc<Published>>,
     /// (term, leader ID), with ID 0 if no leader is known.
@@ -183,6 +185,7 @@ impl NodeShared {
             },
             reads: ReadGate::default(),
             auth_gate: AuthGate::default(),
+            data_age: DataAge::default(),
             published: RwLock::new(Arc::new(published)),
             leadership: watch::Sender::new(leadership),
             readiness: Readiness {
@@ -429,7 +432,7 @@ impl NodeShared {
         }
     }
 
-    async fn barrier(&self) -> Result<(), Unavailable> {
+    pub(super) async fn barrier(&self) -> Result<(), Unavailable> {
         if let Err(failed @ (Unavailable::Quarantined(_) | Unavailable::ShuttingDown)) = self.serving() {
             return Err(failed);
         }

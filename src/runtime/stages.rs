@@ -41,6 +41,8 @@ pub struct StageTimes {
     pub apply: Duration,
     /// The request waited intentionally, as in a long poll.
     pub waited: bool,
+    /// The age of the local state at a serializable read, if it is known.
+    pub data_age: Option<Duration>,
 }
 
 /// [`StageTimes`] shared by the layers that handle a request.

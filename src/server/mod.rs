@@ -281,6 +281,9 @@ async fn start(
     if is_restart && !config.node.witness {
         shared.clone().catch_up_after_restart(election_timeout(&config));
     }
+    if !config.node.witness {
+        shared.clone().track_data_age();
+    }
     let node = Node::new(shared.clone(), transport.clone());
     let peer_service = Arc::new(peers::Service::new(
         node.clone(),

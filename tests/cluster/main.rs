@@ -51,6 +51,7 @@ mod resuming;
 mod returning;
 mod secured;
 mod settings;
+mod standby;
 mod stateful_set;
 mod trouble;
 mod upgrade;

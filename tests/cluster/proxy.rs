@@ -10,7 +10,8 @@ use metcd::tls::PeerKeys;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, split};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -22,6 +23,8 @@ pub struct Links {
     cut: watch::Sender<HashSet<Link>>,
     /// Delay per chunk on all links to and from a member.
     slow: Mutex<HashMap<u64, Duration>>,
+    /// The members of a second site, and the round trip between the sites.
+    remote_site: Mutex<(Vec<u64>, Duration)>,
     /// Members that receive no appends, but all other messages.
     starved: Mutex<HashSet<u64>>,
     ports: Mutex<HashMap<u64, u16>>,
@@ -39,6 +42,7 @@ impl Links {
             tls,
             cut: watch::Sender::new(HashSet::new()),
             slow: Mutex::default(),
+            remote_site: Mutex::default(),
             starved: Mutex::default(),
             ports: Mutex::default(),
         })
@@ -91,6 +95,17 @@ impl Links {
         self.slow.lock().insert(id, delay);
     }
 
+    /// Adds latency between these members and all other members. Unlike [`slow_down`](Self::slow_down), it does not limit the throughput.
+    pub fn set_remote_site(&self, ids: &[u64], round_trip: Duration) {
+        *self.remote_site.lock() = (ids.to_vec(), round_trip);
+    }
+
+    /// Returns the time at which data that is sent now arrives. `None` within a site.
+    fn arrival(&self, (from, to): Link) -> Option<Instant> {
+        let (ids, round_trip) = &*self.remote_site.lock();
+        (ids.contains(&from) != ids.contains(&to)).then(|| Instant::now() + *round_trip / 2)
+    }
+
     /// Breaks the append streams to exactly these members. Heartbeats, votes and reads still pass.
     pub fn starve(&self, ids: &[u64]) {
         *self.starved.lock() = ids.iter().copied().collect();
@@ -107,7 +122,24 @@ impl Links {
     }
 
     /// Forwards one direction until either side closes.
-    async fn pump(&self, link: Link, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+    async fn pump(&self, link: Link, from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) {
+        // A link within a site buffers almost nothing, so that a slow receiver still slows down the sender.
+        let (sender, mut in_flight) = mpsc::channel(if self.arrival(link).is_some() { 256 } else { 1 });
+        let deliver = async move {
+            while let Some((arrival, chunk)) = in_flight.recv().await {
+                wait_until(arrival).await;
+                if to.write_all(Vec::as_slice(&chunk)).await.is_err() || to.flush().await.is_err() {
+                    return;
+                }
+            }
+            // The other side may have closed already.
+            let _ = to.shutdown().await;
+        };
+        tokio::join!(self.take(link, from, sender), deliver);
+    }
+
+    /// Reads chunks and schedules their arrival.
+    async fn take(&self, link: Link, mut from: impl AsyncRead + Unpin, in_flight: mpsc::Sender<(Option<Instant>, Vec<u8>)>) {
         let mut chunk = vec![0; 64 * 1024];
         while let Ok(count @ 1..) = from.read(&mut chunk).await {
             if self.is_starved(link.1, &chunk[..count]) {
@@ -117,15 +149,14 @@ impl Links {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
-            if to.write_all(&chunk[..count]).await.is_err() || to.flush().await.is_err() {
+            if in_flight.send((self.arrival(link), chunk[..count].to_vec())).await.is_err() {
                 return;
             }
         }
-        // The other side may have closed already.
-        let _ = to.shutdown().await;
     }
 
     async fn accepted(&self, socket: TcpStream) -> std::io::Result<Box<dyn Connection>> {
+        socket.set_nodelay(true)?;
         Ok(match &self.tls {
             Some((acceptor, _)) => Box::new(acceptor.accept(socket).await?),
             None => Box::new(socket),
@@ -134,6 +165,7 @@ impl Links {
 
     async fn connected(&self, target: u16) -> std::io::Result<Box<dyn Connection>> {
         let socket = TcpStream::connect(SocketAddrV4::new(Ipv4Addr::LOCALHOST, target)).await?;
+        socket.set_nodelay(true)?;
         Ok(match &self.tls {
             Some((_, connector)) => {
                 let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::LOCALHOST));
@@ -161,6 +193,7 @@ impl Links {
         if self.is_starved(to, &head) {
             return;
         }
+        wait_until(self.arrival((from, to))).await;
         let Ok(mut outbound) = self.connected(target).await else { return };
         if outbound.write_all(&head).await.is_err() || outbound.flush().await.is_err() {
             return;
@@ -173,6 +206,12 @@ impl Links {
             _ = async { tokio::join!(there, back) } => {}
             _ = cut.wait_for(|cut| cut.contains(&(from, to))) => {}
         }
+    }
+}
+
+async fn wait_until(time: Option<Instant>) {
+    if let Some(time) = time {
+        tokio::time::sleep_until(time).await;
     }
 }
 

@@ -19,3 +19,17 @@ tests:
               summary: "no member is ready: writes fail"
               description: "GET /readyz?verbose and metcd status report the reason."
       - { eval_time: 5m, alertname: MetcdNoReadyMember, exp_alerts: [] }
+  - name: a learner lags briefly, and later loses its connection
+    interval: 1m
+    input_series:
+      - { series: 'metcd_data_age_seconds{job="metcd",instance="d"}', values: "0.5 20 0.5 60 120 180 0.5" }
+    alert_rule_test:
+      - { eval_time: 1m45s, alertname: MetcdDataStale, exp_alerts: [] }
+      - eval_time: 4m30s
+        alertname: MetcdDataStale
+        exp_alerts:
+          - exp_labels: { job: metcd, instance: d, severity: warning }
+            exp_annotations:
+              summary: "the data of d can be 2m 0s old"
+              description: "Its serializable reads can be stale, and a takeover by this member can lose writes. Check its disk and its connection to the leader."
+      - { eval_time: 6m, alertname: MetcdDataStale, exp_alerts: [] }

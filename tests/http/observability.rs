@@ -100,6 +100,7 @@ fn the_metrics_of_an_idle_member_match_its_status() {
     let status = || {
         let mut status = server.get("/status").json();
         status["uptime_seconds"].take();
+        status["data_age_seconds"].take();
         status
     };
     let (mut page, mut told) = (String::new(), status());

@@ -1,13 +1,13 @@
 //! Escapes text of users for terminals and logs.
 //!
 //! *Invariants*
-//! - [`is_unsafe`] alone decides which characters a terminal must not receive.
+//! - Only [`is_unsafe`] decides which characters a terminal must not receive.
 //! - Escaping is idempotent, because backslashes are unchanged. The final output can therefore escape everything again.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
-/// Returns whether the character can control a terminal, reorder a line or hide a difference between two texts. The joiners U+200C and
+/// Returns whether the character can control a terminal, reorder a line or hide a difference between two texts. U+200C and
 /// U+200D are safe, because emoji and several scripts need them.
 pub(crate) fn is_unsafe(c: char) -> bool {
     let is_direction = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{206f}');

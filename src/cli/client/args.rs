@@ -91,7 +91,7 @@ pub struct ClientArgs {
 
 pub(super) fn file_or_variable(flag: Option<&PathBuf>, variable: &str) -> Option<PathBuf> {
     let variable = || std::env::var_os(variable).filter(|path| !path.is_empty());
-    // Without a home directory, the error names the path as it was given.
+    // Without a home directory, the error names the unexpanded path.
     let expanded = |path: PathBuf| find_home(&path).unwrap_or(path);
     flag.cloned().or_else(|| variable().map(PathBuf::from).map(expanded))
 }

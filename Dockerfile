@@ -20,6 +20,10 @@ RUN cargo build --profile dist --locked --features "$FEATURES" --bin metcd \
 
 # `docker build --target etcd` builds a replacement for etcd's image in a Kubernetes control plane. See docs/migration.md.
 FROM debian:bookworm-slim AS etcd
+# Backups to a bucket need the CA certificates.
+RUN apt-get update \
+    && apt-get install -y --no-install-recommends ca-certificates \
+    && rm -rf /var/lib/apt/lists/*
 COPY --from=build /src/target/dist/metcd /usr/local/bin/metcd
 COPY LICENSE /usr/share/doc/metcd/copyright
 RUN ln -s metcd /usr/local/bin/etcd

@@ -72,7 +72,8 @@ function backupFacts(backup) {
   const risk = backup.seconds_at_risk === null ? 'uploaded by the leader' : `${duration(Math.round(backup.seconds_at_risk))} at risk`;
   const verified = backup.verified_revision === null ? 'none' : `revision ${number(backup.verified_revision)}, ${duration(backup.verified_age_seconds)} ago`;
   return [fact('Backup', backup.revision === null ? 'no full backup' : `to revision ${number(backup.revision)}, ${risk}`), fact('Last verified', verified),
-    backup.verification_error && fact('Verification failed', backup.verification_error), backup.error && fact('Backup error', backup.error)];
+    backup.verification_error && fact('Verification failed', backup.verification_error), backup.error && fact('Backup error', backup.error),
+    backup.retention_error && fact('Retention error', backup.retention_error)];
 }
 
 function row(member, status, lag) {

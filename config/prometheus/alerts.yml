@@ -162,8 +162,16 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot use the backup destination"
+          summary: "{{ $labels.instance }} cannot use the backup destination, or the members have different destinations"
           description: "The field backup of GET /status reports the reason."
+
+      - alert: MetcdBackupRetentionFailing
+        expr: metcd_backup_retention_failing == 1
+        for: 3h
+        labels: { severity: warning }
+        annotations:
+          summary: "obsolete objects of the backup are not deleted"
+          description: "The field backup.retention_error of GET /status on {{ $labels.instance }} reports the reason. Object lock also causes this."
 
       - alert: MetcdBackupNotVerified
         # Assumes the default of backup.full_interval. Also fires if no verification has ever passed.

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::BackupError;
 use super::destination::{Destination, Listed, MISSING};
-use super::names::{self, ChangesName, CheckName, FullName, Point, format_time};
+use super::names::{self, ChangesName, CheckName, FullName, Object, Point, format_time};
 use super::records::Manifest;
+use super::{BackupError, history, owner};
+
+/// The problem of an object that another cluster has written.
+const STRAY: &str = "belongs to another cluster";
 
 /// The moment to restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,12 +60,18 @@ pub struct Catalog {
     pub(super) truncated: Vec<ChangesName>,
     /// Sorted by full backup, then oldest first.
     pub(super) checks: Vec<CheckName>,
-    /// Full backups that were excluded because no available key opens them.
+    /// Full backups that were excluded because no available key opens them, or because the store does not return them.
     pub(super) unreadable: Vec<FullName>,
+    /// Full backups of another cluster.
+    pub(super) strays: Vec<FullName>,
     /// The highest sequence number of a full backup, including excluded ones.
     pub(super) last_sequence: u64,
-    /// The newest moment that any name mentions, including the names of corrupted objects.
-    head: Option<Point>,
+    /// The parts of the current full backup, after [`load_recent`](Self::load_recent).
+    pub(super) current_parts: Vec<String>,
+    /// The cluster that owns the destination, if it is known.
+    cluster_id: Option<u64>,
+    /// The newest moment in the names of excluded objects.
+    lost_head: Option<Point>,
     full_bytes: BTreeMap<FullName, u64>,
     /// A description of each unusable object, by name.
     corrupted: BTreeMap<String, String>,
@@ -74,48 +83,68 @@ impl Catalog {
     /// # Errors
     /// The destination is unavailable.
     pub fn load(destination: &Destination) -> Result<Catalog, BackupError> {
-        let mut catalog = Catalog::load_fulls(destination)?;
+        Catalog::load_of(destination, owner::newest(destination)?.cluster_id())
+    }
+
+    /// Like [`load`](Self::load), for a known owner.
+    pub(super) fn load_of(destination: &Destination, cluster_id: Option<u64>) -> Result<Catalog, BackupError> {
+        let mut catalog = Catalog::load_fulls(destination, cluster_id)?;
         catalog.add(destination.list(names::CHANGES, None)?);
+        catalog.exclude_strays_at_head(destination)?;
         Ok(catalog)
     }
 
-    /// Like [`load`](Self::load), without the changes before the current full backup. The parts of that backup are inspected.
-    pub(super) fn load_recent(destination: &Destination) -> Result<Catalog, BackupError> {
-        let mut catalog = Catalog::load_fulls(destination)?;
+    /// Like [`load_of`](Self::load_of), without the changes before the current full backup. The parts of that backup are inspected.
+    pub(super) fn load_recent(destination: &Destination, cluster_id: Option<u64>) -> Result<Catalog, BackupError> {
+        let mut catalog = Catalog::load_fulls(destination, cluster_id)?;
         while let Some(full) = catalog.current_full() {
-            match inspect(destination, &full, &sizes(destination.list(&full.parts(), None)?)) {
+            let parts = sizes(destination.list(&full.parts(), None)?);
+            match catalog.inspect(destination, &full, &parts) {
                 Ok(_) => {
-                    catalog.add(destination.list(names::CHANGES, Some(&ChangesName::before(full.point.index)))?);
+                    catalog.current_parts = parts.into_keys().collect();
                     break;
                 }
                 Err(error) => catalog.exclude(error)?,
             }
         }
+        let start = catalog.current_full().map(|full| ChangesName::before(full.point.index));
+        catalog.add(destination.list(names::CHANGES, start.as_deref())?);
+        catalog.exclude_strays_at_head(destination)?;
         Ok(catalog)
     }
 
     /// Lists only the full backups and their verifications.
-    pub(super) fn load_fulls(destination: &Destination) -> Result<Catalog, BackupError> {
-        let mut catalog = Catalog::default();
+    fn load_fulls(destination: &Destination, cluster_id: Option<u64>) -> Result<Catalog, BackupError> {
+        let mut catalog = Catalog {
+            cluster_id,
+            ..Catalog::default()
+        };
         catalog.add(destination.list(names::FULL, None)?);
         catalog.add(destination.list(names::CHECKS, None)?);
+        // Deletions depend on this result, so its name is not sufficient.
+        while let Some(check) = catalog.last_verified() {
+            match destination.read(&check.name()) {
+                Ok(_) => break,
+                Err(error) if error.object().is_some() => catalog.checks.retain(|other| *other != check),
+                Err(error) => return Err(error),
+            }
+        }
         Ok(catalog)
     }
 
     pub(super) fn add(&mut self, objects: Vec<Listed>) {
         for Listed { name, bytes } in objects {
             if let Some(full) = FullName::parse(&name) {
-                self.head = self.head.max(Some(full.point));
                 self.last_sequence = self.last_sequence.max(full.sequence);
                 self.fulls.push(full);
             } else if let Some(changes) = ChangesName::parse(&name) {
-                self.head = self.head.max(Some(changes.end));
                 if bytes == changes.bytes {
                     self.changes.push(changes);
                 } else {
                     let problem = format!("the object {name} has {bytes} bytes instead of {}", changes.bytes);
                     self.corrupted.insert(name, problem);
                     self.truncated.push(changes);
+                    self.lost_head = self.lost_head.max(Some(changes.end));
                 }
             } else if let Some(check) = CheckName::parse(&name) {
                 self.checks.push(check);
@@ -126,46 +155,81 @@ impl Catalog {
         self.checks.sort_unstable();
     }
 
-    /// Reads the manifests, and excludes each full backup with a missing or truncated part.
+    /// An object of another cluster must not pass as the end of the backup.
+    fn exclude_strays_at_head(&mut self, destination: &Destination) -> Result<(), BackupError> {
+        while let Some(object) = self.newest_object() {
+            match history::tip(destination, object).map(|tip| self.ensure_own(&object.name(), tip.cluster_id)) {
+                Ok(Err(stray)) => self.exclude(stray)?,
+                Err(error) if error.object().is_none() => return Err(error),
+                Ok(Ok(())) | Err(_) => break,
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if an object with this cluster ID does not belong to the owner of the destination.
+    pub(super) fn ensure_own(&self, name: &str, cluster_id: u64) -> Result<(), BackupError> {
+        match self.cluster_id.is_none_or(|owner| owner == cluster_id) {
+            true => Ok(()),
+            false => Err(BackupError::corrupted(name, STRAY)),
+        }
+    }
+
+    /// Compares the manifest of a full backup with the listed sizes, and returns the total size.
+    fn inspect(&self, destination: &Destination, full: &FullName, parts: &BTreeMap<String, u64>) -> Result<u64, BackupError> {
+        let manifest: Manifest = destination.read_record(&full.manifest())?;
+        self.ensure_own(&full.manifest(), manifest.cluster_id)?;
+        let sizes = manifest.part_bytes.iter().enumerate().map(|(number, expected)| {
+            let name = full.part(number);
+            match parts.get(&name) {
+                Some(bytes) if bytes == expected => Ok(*bytes),
+                Some(bytes) => Err(BackupError::corrupted(&name, format!("has {bytes} bytes instead of {expected}"))),
+                None => Err(BackupError::corrupted(&name, MISSING)),
+            }
+        });
+        sizes.sum()
+    }
+
+    /// Reads the manifests, and excludes each full backup that is unreadable, or has a missing or truncated part.
     ///
     /// # Errors
     /// The destination is unavailable.
     pub fn inspect_parts(&mut self, destination: &Destination) -> Result<(), BackupError> {
         let parts = sizes(destination.list(names::PARTS, None)?);
         for full in self.fulls.clone() {
-            match inspect(destination, &full, &parts) {
+            match self.inspect(destination, &full, &parts) {
                 Ok(bytes) => _ = self.full_bytes.insert(full, bytes),
                 // The retention of a running cluster has deleted it since the listing.
                 Err(BackupError::Corrupted { name, problem }) if name == full.manifest() && problem == MISSING => {
                     self.fulls.retain(|other| *other != full);
                 }
-                Err(error) => {
-                    if matches!(error, BackupError::WrongKey { .. }) {
-                        self.unreadable.push(full);
-                    }
-                    self.exclude(error)?;
-                }
+                Err(error) => self.exclude(error)?,
             }
         }
         Ok(())
     }
 
-    /// Stops using the object that `error` reports as corrupted or unreadable. Returns other errors, and an object that is not in use.
+    /// Stops using the object that `error` concerns. Returns other errors, and an object that is not in use.
     pub(super) fn exclude(&mut self, error: BackupError) -> Result<(), BackupError> {
-        let (BackupError::Corrupted { name, .. } | BackupError::WrongKey { name, .. }) = &error else {
+        let Some(object) = error.object().and_then(Object::of) else {
             return Err(error);
         };
-        let (full, changes) = (
-            FullName::parse(name).or_else(|| FullName::parse_part(name)),
-            ChangesName::parse(name),
-        );
         let before = self.fulls.len() + self.changes.len();
-        self.fulls.retain(|other| Some(*other) != full);
-        self.changes.retain(|other| Some(*other) != changes);
+        self.fulls.retain(|full| Object::Full(*full) != object);
+        self.changes.retain(|changes| Object::Changes(*changes) != object);
         if self.fulls.len() + self.changes.len() == before {
             return Err(error);
         }
-        self.corrupted.insert(name.clone(), error.to_string());
+        let is_stray = matches!(&error, BackupError::Corrupted { problem, .. } if problem == STRAY);
+        if !is_stray {
+            self.lost_head = self.lost_head.max(Some(object.point()));
+        }
+        if let Object::Full(full) = object {
+            self.strays.extend(is_stray.then_some(full));
+            self.unreadable
+                .extend((!matches!(error, BackupError::Corrupted { .. })).then_some(full));
+        }
+        self.corrupted.insert(object.name(), error.to_string());
         Ok(())
     }
 
@@ -176,7 +240,15 @@ impl Catalog {
 
     /// Returns the newest moment that the destination mentions.
     pub fn head(&self) -> Option<Point> {
-        self.head
+        self.newest_object().map(|object| object.point()).max(self.lost_head)
+    }
+
+    /// Returns the usable object with the highest index.
+    pub(super) fn newest_object(&self) -> Option<Object> {
+        let fulls = self.fulls.iter().copied().map(Object::Full);
+        fulls
+            .chain(self.changes.last().copied().map(Object::Changes))
+            .max_by_key(|object| object.point().index)
     }
 
     /// Returns the size of a full backup after [`inspect_parts`](Self::inspect_parts).
@@ -217,9 +289,19 @@ impl Catalog {
         std::iter::successors(after(index), move |changes| after(changes.end.index))
     }
 
+    /// Returns the last object of the chain that starts with a full backup.
+    pub(super) fn last_of(&self, full: &FullName) -> Object {
+        self.chain(full.point.index).last().map_or(Object::Full(*full), Object::Changes)
+    }
+
     /// Returns the last moment that can be restored from a full backup.
     pub(super) fn end_of(&self, full: &FullName) -> Point {
-        self.chain(full.point.index).last().map_or(full.point, |changes| changes.end)
+        self.last_of(full).point()
+    }
+
+    /// Returns the moment that a complete verification restores.
+    pub fn end_of_newest_full(&self) -> Option<Point> {
+        self.fulls.last().map(|full| self.end_of(full))
     }
 
     fn fulls_by_index(&self) -> Vec<FullName> {
@@ -256,9 +338,21 @@ impl Catalog {
         self.plan(target).map(drop)
     }
 
-    /// Selects the newest full backup before the target, and the changes up to the target.
+    /// Returns the full backup that a restore of `target` uses, if it has failed its verification.
+    pub fn failed_full_in_use(&self, target: Target) -> Option<FullName> {
+        self.plan(target).ok().map(|plan| plan.full).filter(|full| self.has_failed(full))
+    }
+
+    /// Selects the newest full backup before the target, and the changes up to the target. A full backup whose verification failed is the last
+    /// resort.
     pub(super) fn plan(&self, target: Target) -> Result<Plan, BackupError> {
-        let mut fulls = self.fulls_by_index().into_iter();
+        let fulls = self.fulls_by_index();
+        let sound = fulls.iter().copied().filter(|full| !self.has_failed(full)).collect();
+        self.plan_among(sound, target).or_else(|_| self.plan_among(fulls, target))
+    }
+
+    fn plan_among(&self, fulls: Vec<FullName>, target: Target) -> Result<Plan, BackupError> {
+        let mut fulls = fulls.into_iter();
         let (nearest, exact) = match target {
             Target::Latest => (fulls.next_back(), None),
             // A full backup with the same revision can contain later changes of users and leases, so it is only a fallback.
@@ -279,7 +373,8 @@ impl Catalog {
     }
 
     fn plan_from(&self, full: FullName, target: Target) -> Result<Plan, BackupError> {
-        let is_head = |point: &Point| self.head.is_some_and(|head| point.index >= head.index);
+        let head = self.head();
+        let is_head = |point: &Point| head.is_some_and(|head| point.index >= head.index);
         let is_reached = |point: &Point| match target {
             Target::Latest => is_head(point),
             Target::Revision(revision) => point.revision >= revision,
@@ -322,20 +417,6 @@ impl Catalog {
 
 fn sizes(objects: Vec<Listed>) -> BTreeMap<String, u64> {
     objects.into_iter().map(|object| (object.name, object.bytes)).collect()
-}
-
-/// Compares the manifest of a full backup with the listed sizes, and returns the total size.
-fn inspect(destination: &Destination, full: &FullName, parts: &BTreeMap<String, u64>) -> Result<u64, BackupError> {
-    let manifest: Manifest = destination.read_record(&full.manifest())?;
-    let sizes = manifest.part_bytes.iter().enumerate().map(|(number, expected)| {
-        let name = full.part(number);
-        match parts.get(&name) {
-            Some(bytes) if bytes == expected => Ok(*bytes),
-            Some(bytes) => Err(BackupError::corrupted(&name, format!("has {bytes} bytes instead of {expected}"))),
-            None => Err(BackupError::corrupted(&name, MISSING)),
-        }
-    });
-    sizes.sum()
 }
 
 #[cfg(test)]
@@ -428,6 +509,21 @@ mod tests {
         assert_eq!(plan(&catalog, Target::Time(7_000)), Ok((5, vec![20])));
         catalog.changes.clear();
         assert_eq!(plan(&catalog, Target::Revision(200)), Ok((20, vec![])));
+    }
+
+    #[test]
+    fn a_full_backup_whose_verification_failed_is_the_last_resort() {
+        let mut catalog = catalog(&[5, 20], &[(6, 20), (21, 30)]);
+        catalog.checks.push(CheckName {
+            full: catalog.fulls[1],
+            sequence: 1,
+            revision: 200,
+            time_ms: 0,
+            has_passed: false,
+        });
+        assert_eq!(plan(&catalog, Target::Latest), Ok((5, vec![20, 30])));
+        catalog.changes.remove(0);
+        assert_eq!(plan(&catalog, Target::Latest), Ok((20, vec![30])));
     }
 
     #[test]

@@ -1,30 +1,38 @@
-//! Blocking access to the objects of a backup. The requests run on a runtime of their own, so that they never occupy a worker of the
-//! server.
+//! Blocking access to the objects of a backup.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode};
-use tokio::runtime::Runtime;
+use parking_lot::Mutex;
 
 use super::envelope::{Compressed, Keys, MAX_OBJECT_BYTES};
-use super::records::undecodable;
-use super::throttle::Throttle;
-use super::{BackupError, connect};
+use super::history::Tips;
+use super::member::sleep;
+use super::records::decode;
+use super::request::{Cause, Failure, block_on, within};
+use super::throttle::{Lane, Throttle};
+use super::{BackupError, connect, directory, names};
 use crate::config::{BackupLocation, BackupUrl};
-use crate::disk::create_dir_durably;
 
-/// Time limit of an operation with its retries. It also covers a directory on an unresponsive file server.
-const OPERATION_TIMEOUT: Duration = Duration::from_secs(300);
-/// Number of downloads before an object counts as corrupted, because a proxy or the network can also alter a response.
+/// Time limit of a small request with its retries, and of the wait for the next chunk of a response.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time limit of the listing of a directory, which can be on an unresponsive file server.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(300);
+/// The time limit of an upload assumes this rate. Each timeout halves it, at most [`MAX_SLOWNESS`] times.
+const UPLOAD_BYTES_PER_SECOND: u64 = 32 << 10;
+const MAX_SLOWNESS: u32 = 4;
+/// Number of downloads before an object counts as corrupted or unreadable, because a proxy or the network can also alter a response.
 const DOWNLOADS: usize = 3;
-/// Maximum length of an error message of the store, which can contain a whole response body.
-const MAX_ERROR_CHARS: usize = 400;
+/// Duration of an outage that a command waits for.
+const PATIENCE: Duration = Duration::from_secs(60);
 /// The problem of an object that does not exist.
 pub(super) const MISSING: &str = "is missing";
 
@@ -35,6 +43,13 @@ pub struct Destination {
     bucket: Option<Arc<dyn ObjectStore>>,
     keys: Keys,
     throttle: Throttle,
+    /// Number of uploads that have timed out, less those that were fast.
+    slowness: AtomicU32,
+    /// See [`waiting_for_outages`](Self::waiting_for_outages).
+    announce_wait: Option<fn(&str)>,
+    has_responded: AtomicBool,
+    failing_since: Mutex<Option<Instant>>,
+    pub(super) tips: Tips,
 }
 
 /// An object in a listing.
@@ -42,24 +57,6 @@ pub struct Destination {
 pub(super) struct Listed {
     pub(super) name: String,
     pub(super) bytes: u64,
-}
-
-/// Runs a future on the runtime of the backup.
-pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, BackupError> {
-    static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
-    let runtime = RUNTIME.get_or_init(|| {
-        let mut builder = tokio::runtime::Builder::new_multi_thread();
-        builder
-            .worker_threads(1)
-            .max_blocking_threads(8)
-            .thread_name("backup-io")
-            .enable_all()
-            .build()
-    });
-    let runtime = runtime
-        .as_ref()
-        .map_err(|error| BackupError::Local(format!("cannot start a thread: {error}")))?;
-    Ok(runtime.block_on(future))
 }
 
 impl Destination {
@@ -70,14 +67,26 @@ impl Destination {
     pub fn new(url: &BackupUrl, key_file: Option<&Path>, max_bandwidth: u64) -> Result<Destination, BackupError> {
         let bucket = match &url.location {
             BackupLocation::Directory(_) => None,
-            BackupLocation::Bucket(bucket) => Some(connect::bucket(bucket).map_err(|error| BackupError::Local(format!("{url}: {error}")))?),
+            BackupLocation::Bucket(bucket) => Some(connect::bucket(bucket, &Vec::from_iter(std::env::vars_os()))),
         };
         Ok(Destination {
             url: url.clone(),
-            bucket,
+            bucket: (bucket.transpose()).map_err(|problem| BackupError::Local(format!("cannot use the backup {url}: {problem}")))?,
             keys: key_file.map(Keys::read).transpose()?.unwrap_or_default(),
             throttle: Throttle::new(max_bandwidth),
+            slowness: AtomicU32::new(0),
+            announce_wait: None,
+            has_responded: AtomicBool::new(false),
+            failing_since: Mutex::default(),
+            tips: Tips::default(),
         })
+    }
+
+    /// Repeats requests during an outage of up to a minute, for a command that would otherwise start again. `announce` gets the first error.
+    #[must_use]
+    pub fn waiting_for_outages(self, announce: fn(&str)) -> Destination {
+        let announce_wait = self.bucket.is_some().then_some(announce);
+        Destination { announce_wait, ..self }
     }
 
     /// Returns the URL.
@@ -95,93 +104,94 @@ impl Destination {
     }
 
     /// Returns the client. `writes` is the name of an object that the caller creates.
-    fn store(&self, writes: Option<&str>) -> Result<Arc<dyn ObjectStore>, BackupError> {
-        if let Some(bucket) = &self.bucket {
-            return Ok(bucket.clone());
+    async fn store(&self, writes: Option<&str>) -> Result<Arc<dyn ObjectStore>, Failure> {
+        let writes = writes.map(str::to_owned);
+        match &self.bucket {
+            Some(bucket) => Ok(bucket.clone()),
+            None => self.in_directory(move |root| directory::open(root, writes.as_deref())).await,
         }
-        let directory = writes.and_then(|name| name.split('/').next()).map(str::to_owned);
-        let store = self.in_directory(move |root| {
-            // A missing root is not created, because it may be on a file system that is not mounted.
-            if !root.is_dir() {
-                return Ok(None);
-            }
-            // Mode 0700 protects the objects, which get the default mode.
-            directory
-                .iter()
-                .try_for_each(|directory| create_dir_durably(&root.join(directory)))?;
-            Ok(Some(connect::directory(root)?))
-        })?;
-        let url = &self.url;
-        let missing = || {
-            BackupError::Unavailable(format!(
-                "the backup directory {url} does not exist: create it, or mount its file system"
-            ))
-        };
-        store.flatten().ok_or_else(missing)
     }
 
-    /// Runs file operations with a time limit. Returns `None` if the destination is not a directory.
-    fn in_directory<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Path) -> std::io::Result<T> + Send + 'static,
-    ) -> Result<Option<T>, BackupError> {
+    /// Runs file operations with a time limit.
+    async fn in_directory<T: Send + 'static>(&self, work: impl FnOnce(&Path) -> std::io::Result<T> + Send + 'static) -> Result<T, Failure> {
         let BackupLocation::Directory(root) = self.url.location.clone() else {
-            return Ok(None);
+            return Err(std::io::Error::other("the destination is not a directory").into());
         };
-        let result = self.request("open", "the backup", 0, async {
-            Ok(tokio::task::spawn_blocking(move || work(&root)).await?)
-        })?;
-        result.map(Some).map_err(|error| self.unavailable("open", "the backup", &error))
+        let work = tokio::task::spawn_blocking(move || directory::ensure_exists(&root).and_then(|()| work(&root)));
+        Ok(within(DIRECTORY_TIMEOUT, work).await?.map_err(std::io::Error::other)??)
     }
 
-    fn unavailable(&self, verb: &str, name: &str, error: &dyn std::error::Error) -> BackupError {
-        let mut text = error.to_string();
-        if let Some(cause) = std::iter::successors(error.source(), |error| error.source()).last()
-            && !text.contains(&cause.to_string())
-        {
-            text = format!("{text}: {cause}");
-        }
-        let words: Vec<&str> = text
-            .split(|c: char| c.is_whitespace() || c.is_control())
-            .filter(|word| !word.is_empty())
-            .collect();
-        let text: String = words.join(" ").chars().take(MAX_ERROR_CHARS).collect();
-        BackupError::Unavailable(format!("cannot {verb} {name} in {}: {text}", self.url))
-    }
-
-    /// Runs one operation after the bandwidth limit admits `bytes`.
-    fn request<T>(
-        &self,
-        verb: &str,
-        name: &str,
-        bytes: u64,
-        operation: impl Future<Output = object_store::Result<T>>,
-    ) -> Result<T, BackupError> {
-        let wait = (bytes > 0).then(|| self.throttle.reserve(bytes, Instant::now()));
-        let limited = async {
-            if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
-                tokio::time::sleep(wait).await;
+    /// Runs one operation.
+    fn request<T>(&self, verb: &str, name: &str, operation: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
+        loop {
+            let result = block_on(operation()).unwrap_or_else(|error| Err(std::io::Error::other(error).into()));
+            let Failure { cause, message } = match result {
+                Ok(value) => {
+                    self.has_responded.store(true, Ordering::Relaxed);
+                    *self.failing_since.lock() = None;
+                    return Ok(value);
+                }
+                Err(failure) => failure,
+            };
+            let message = format!("cannot {verb} {name} in {}: {message}", self.url);
+            if !self.waits_for(verb, cause, &message) {
+                return Err(Failure { cause, message });
             }
-            tokio::time::timeout(OPERATION_TIMEOUT, operation).await
+            sleep(Duration::from_secs(1));
+        }
+    }
+
+    fn waits_for(&self, verb: &str, cause: Cause, message: &str) -> bool {
+        let is_outage = match cause {
+            Cause::Overload => true,
+            // The error can concern only one object. The listing in `read` waits instead.
+            Cause::ServerError => verb != "read",
+            // A wrong endpoint is reported at once.
+            Cause::Timeout | Cause::NoResponse => self.has_responded.load(Ordering::Relaxed),
+            Cause::Denied | Cause::Rejected => false,
         };
-        let result = block_on(limited)?.map_err(|elapsed| self.unavailable(verb, name, &elapsed))?;
-        result.map_err(|error| self.unavailable(verb, name, &error))
+        let Some(announce) = self.announce_wait.filter(|_| is_outage) else {
+            return false;
+        };
+        let since = *self.failing_since.lock().get_or_insert_with(|| {
+            announce(&format!("retrying for {} s: {message}", PATIENCE.as_secs()));
+            Instant::now()
+        });
+        since.elapsed() < PATIENCE
     }
 
     /// Lists the objects in a directory. With `after`, lists only the names that sort after it.
     pub(super) fn list(&self, directory: &str, after: Option<&str>) -> Result<Vec<Listed>, BackupError> {
-        let (store, prefix) = (self.store(None)?, ObjectPath::from(directory));
-        self.request("list", directory, 0, async {
-            let objects = match after {
-                Some(after) => store.list_with_offset(Some(&prefix), &ObjectPath::from(after)),
-                None => store.list(Some(&prefix)),
+        let mut listed = self.request("list", directory, async || {
+            let Some(bucket) = &self.bucket else {
+                let directory = directory.to_owned();
+                return self.in_directory(move |root| directory::list(root, &directory)).await;
             };
-            let listed = objects.map_ok(|object| Listed {
-                name: object.location.to_string(),
-                bytes: object.size,
-            });
-            listed.try_collect().await
-        })
+            let prefix = ObjectPath::from(directory);
+            let mut objects = match after {
+                Some(after) => bucket.list_with_offset(Some(&prefix), &ObjectPath::from(after)),
+                None => bucket.list(Some(&prefix)),
+            };
+            let mut listed = Vec::new();
+            while let Some(object) = within(IDLE_TIMEOUT, objects.try_next()).await?? {
+                let (name, bytes) = (object.location.to_string(), object.size);
+                listed.push(Listed { name, bytes });
+            }
+            Ok(listed)
+        })?;
+        listed.retain(|object| after.is_none_or(|after| *object.name > *after));
+        Ok(listed)
+    }
+
+    /// Returns whether an object exists. This request costs a fraction of a listing.
+    pub(super) fn exists(&self, name: &str) -> Result<bool, BackupError> {
+        Ok(self.request("read", name, async || {
+            match within(IDLE_TIMEOUT, self.store(None).await?.head(&ObjectPath::from(name))).await? {
+                Ok(_) => Ok(true),
+                Err(object_store::Error::NotFound { .. }) => Ok(false),
+                Err(error) => Err(error.into()),
+            }
+        })?)
     }
 
     pub(super) fn seal(&self, name: &str, content: &Compressed) -> Result<Bytes, BackupError> {
@@ -189,101 +199,172 @@ impl Destination {
     }
 
     /// Stores a sealed object, and confirms its size.
-    pub(super) fn upload(&self, name: &str, object: Bytes) -> Result<(), BackupError> {
-        let (store, path, bytes) = (self.store(Some(name))?, ObjectPath::from(name), object.len() as u64);
-        let stored = self.request("write", name, bytes, async {
-            store.put(&path, object.into()).await?;
-            Ok(store.head(&path).await?.size)
-        })?;
-        if stored != bytes {
-            let url = &self.url;
-            return Err(BackupError::Unavailable(format!(
-                "{url} stored {stored} of the {bytes} bytes of {name}"
-            )));
+    pub(super) fn upload(&self, name: &str, object: &Bytes, lane: Lane) -> Result<(), BackupError> {
+        let (path, bytes) = (ObjectPath::from(name), object.len() as u64);
+        sleep(self.throttle.reserve(lane, bytes, Instant::now()));
+        let slowness = self.slowness.load(Ordering::Relaxed);
+        let (limit, begun) = (
+            IDLE_TIMEOUT + Duration::from_secs((bytes << slowness) / UPLOAD_BYTES_PER_SECOND),
+            Instant::now(),
+        );
+        let stored = self.request("write", name, async || {
+            let store = self.store(Some(name)).await?;
+            within(limit, store.put(&path, object.clone().into())).await??;
+            Ok(within(IDLE_TIMEOUT, store.head(&path)).await??.size)
+        });
+        match stored {
+            Ok(stored) if stored != bytes => {
+                let url = &self.url;
+                Err(BackupError::Unavailable(format!(
+                    "{url} stored {stored} of the {bytes} bytes of {name}"
+                )))
+            }
+            Ok(_) => {
+                // Only a large object measures the rate.
+                if limit > 2 * IDLE_TIMEOUT && begun.elapsed() < limit / 4 {
+                    self.slowness.store(slowness.saturating_sub(1), Ordering::Relaxed);
+                }
+                Ok(())
+            }
+            Err(failure) if failure.cause == Cause::Timeout => {
+                self.slowness.store((slowness + 1).min(MAX_SLOWNESS), Ordering::Relaxed);
+                Err(failure.into())
+            }
+            // A locked bucket rejects the repetition of an upload whose response was lost.
+            Err(failure) if failure.cause != Cause::NoResponse && self.contains(name, object) => Ok(()),
+            Err(failure) => Err(failure.into()),
         }
-        Ok(())
+    }
+
+    fn contains(&self, name: &str, object: &Bytes) -> bool {
+        let stored = self.download(name).ok().and_then(Result::ok);
+        stored.is_some() && stored == self.keys.open(name, object).ok()
     }
 
     /// Seals and stores a small object.
     pub(super) fn write(&self, name: &str, content: &[u8]) -> Result<(), BackupError> {
-        self.upload(name, self.seal(name, &Compressed::new(content))?)
+        self.upload(name, &self.seal(name, &Compressed::new(content))?, Lane::Immediate)
     }
 
     /// Stores a small object unless its name exists. A store without conditional writes overwrites it, so the caller must read it back.
     pub(super) fn create(&self, name: &str, content: &[u8]) -> Result<(), BackupError> {
-        let (store, path, object) = (
-            self.store(Some(name))?,
-            ObjectPath::from(name),
-            self.seal(name, &Compressed::new(content))?,
-        );
-        self.request("write", name, 0, async {
-            match store.put_opts(&path, object.clone().into(), PutMode::Create.into()).await {
+        let object = self.seal(name, &Compressed::new(content))?;
+        match self.put_if_absent(name, &object) {
+            Err(_) if !self.exists(name)? => self.upload(name, &object, Lane::Immediate),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Tests the permission to write without creating an object. The object `name` must exist with this content.
+    pub(super) fn test_write(&self, name: &str, content: &[u8]) -> Result<(), BackupError> {
+        match self.put_if_absent(name, &self.seal(name, &Compressed::new(content))?) {
+            // A store without conditional writes rejects the request for another reason.
+            Err(failure) if !matches!(failure.cause, Cause::Rejected | Cause::ServerError) => Err(failure.into()),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    fn put_if_absent(&self, name: &str, object: &Bytes) -> Result<(), Failure> {
+        self.request("write", name, async || {
+            let (store, path) = (self.store(Some(name)).await?, ObjectPath::from(name));
+            match within(IDLE_TIMEOUT, store.put_opts(&path, object.clone().into(), PutMode::Create.into())).await? {
                 Ok(_) | Err(object_store::Error::AlreadyExists { .. }) => Ok(()),
-                Err(error) => match store.head(&path).await {
-                    Err(object_store::Error::NotFound { .. }) => store.put(&path, object.into()).await.map(drop),
-                    Ok(_) => Ok(()),
-                    Err(_) => Err(error),
-                },
+                Err(error) => Err(error.into()),
             }
         })
     }
 
     /// Returns the authenticated content of an object.
     pub(super) fn read(&self, name: &str) -> Result<Vec<u8>, BackupError> {
-        let mut content = self.download(name);
-        for _ in 1..DOWNLOADS {
-            if matches!(content, Err(BackupError::Corrupted { .. } | BackupError::Unavailable(_))) {
-                content = self.download(name);
-            }
-        }
-        content
+        let attempt = || {
+            self.download(name).unwrap_or_else(|failure| {
+                // Only a listing distinguishes the error of one object from an outage or from revoked credentials.
+                if failure.cause == Cause::Overload || self.list(names::OWNER, None).is_err() {
+                    return Err(failure.into());
+                }
+                let (name, problem) = (name.to_owned(), failure.message);
+                Err(BackupError::Unreadable { name, problem })
+            })
+        };
+        (1..DOWNLOADS).fold(attempt(), |content, _| match content {
+            Err(error) if error.is_defect() => attempt(),
+            content => content,
+        })
+    }
+
+    /// Like [`read`](Self::read), after the bandwidth limit admits it.
+    pub(super) fn read_in_turn(&self, name: &str) -> Result<Vec<u8>, BackupError> {
+        sleep(self.throttle.reserve(Lane::Bulk, 0, Instant::now()));
+        self.read(name)
     }
 
     pub(super) fn read_record<T: prost::Message + Default>(&self, name: &str) -> Result<T, BackupError> {
-        T::decode(Bytes::from(self.read(name)?)).map_err(|error| undecodable(name, error))
+        decode(name, self.read(name)?)
     }
 
-    fn download(&self, name: &str) -> Result<Vec<u8>, BackupError> {
-        let (store, path) = (self.store(None)?, ObjectPath::from(name));
-        let object = self.request("read", name, 1, async {
-            match store.get(&path).await {
-                Ok(found) if found.meta.size > 2 * MAX_OBJECT_BYTES as u64 => Ok(Err("is larger than any object of a backup")),
-                Ok(found) => found.bytes().await.map(Ok),
-                Err(object_store::Error::NotFound { .. }) => Ok(Err(MISSING)),
-                Err(error) => Err(error),
+    /// The inner error is a defect of the object.
+    fn download(&self, name: &str) -> Result<Result<Vec<u8>, BackupError>, Failure> {
+        let object = self.request("read", name, async || {
+            let found = match within(IDLE_TIMEOUT, self.store(None).await?.get(&ObjectPath::from(name))).await? {
+                Ok(found) if found.meta.size > 2 * MAX_OBJECT_BYTES as u64 => return Ok(Err("is larger than any object of a backup")),
+                Err(object_store::Error::NotFound { .. }) => return Ok(Err(MISSING)),
+                found => found?,
+            };
+            if self.bucket.is_none() {
+                return Ok(Ok(within(DIRECTORY_TIMEOUT, found.bytes()).await??));
             }
+            let mut object = Vec::with_capacity(found.meta.size as usize);
+            let mut chunks = found.into_stream();
+            while let Some(chunk) = within(IDLE_TIMEOUT, chunks.try_next()).await?? {
+                object.extend_from_slice(&chunk);
+            }
+            Ok(Ok(Bytes::from(object)))
         })?;
-        let object = object.map_err(|problem| BackupError::corrupted(name, problem))?;
-        // The size is known only now, so it delays the next transfer.
-        self.throttle.reserve(object.len() as u64, Instant::now());
-        self.keys.open(name, &object)
+        Ok(object.map_err(|problem| BackupError::corrupted(name, problem)).and_then(|object| {
+            // The size is known only now, so it delays the next transfer.
+            self.throttle.reserve(Lane::Immediate, object.len() as u64, Instant::now());
+            self.keys.open(name, &object)
+        }))
     }
 
-    /// Deletes objects. A missing object is not an error. After an error, the remaining objects are still attempted.
+    /// Deletes objects, which are sorted by age. A missing object is not an error. After a rejected group, the step to the next attempt
+    /// doubles, so that a locked bucket gets few requests and a single protected object blocks no others.
     pub(super) fn delete(&self, names: &[String]) -> Result<(), BackupError> {
-        const NAMES_PER_REQUEST: usize = 250;
-        let store = self.store(None)?;
-        let mut result = Ok(());
-        for names in names.chunks(NAMES_PER_REQUEST) {
-            let paths: Vec<_> = names.iter().map(|name| Ok(ObjectPath::from(name.as_str()))).collect();
-            let deleted = self.request("delete", names.first().map_or("", String::as_str), 0, async {
-                let results: Vec<_> = store.delete_stream(stream::iter(paths).boxed()).collect().await;
-                let mut errors = results.into_iter().filter_map(Result::err);
-                errors
-                    .find(|error| !matches!(error, object_store::Error::NotFound { .. }))
-                    .map_or(Ok(()), Err)
+        const FIRST_GROUP: usize = 8;
+        const LARGEST_GROUP: usize = 250;
+        let (mut result, mut rest, mut size, mut skip) = (Ok(()), names, FIRST_GROUP, 0);
+        while !rest.is_empty() {
+            let (group, later) = rest.split_at(size.min(rest.len()));
+            let has_deleted = Cell::new(false);
+            let deleted = self.request("delete", &group[0], async || {
+                let paths: Vec<_> = group.iter().map(|name| Ok(ObjectPath::from(name.as_str()))).collect();
+                let mut results = self.store(None).await?.delete_stream(stream::iter(paths).boxed());
+                let mut first = Ok(());
+                while let Some(result) = within(DIRECTORY_TIMEOUT, results.next()).await? {
+                    match result {
+                        Ok(_) | Err(object_store::Error::NotFound { .. }) => has_deleted.set(true),
+                        Err(error) => first = first.and(Err(error.into())),
+                    }
+                }
+                first
             });
-            result = result.and(deleted);
+            (size, skip) = match has_deleted.get() {
+                true => (LARGEST_GROUP, 0),
+                false => (FIRST_GROUP, 2 * skip + FIRST_GROUP),
+            };
+            rest = later.get(skip.saturating_sub(FIRST_GROUP)..).unwrap_or_default();
+            result = result.and(deleted.map_err(BackupError::from));
         }
         let directories = names.iter().filter_map(|name| Some(name.rsplit_once('/')?.0.to_owned()));
         let directories: BTreeSet<String> = directories.filter(|directory| directory.contains('/')).collect();
-        self.in_directory(move |root| {
+        if self.bucket.is_none() && !directories.is_empty() {
             // Fails while the directory of a full backup has parts.
-            directories
-                .iter()
-                .for_each(|directory| _ = std::fs::remove_dir(root.join(directory)));
-            Ok(())
-        })?;
+            let remove = move |root: &Path| directories.iter().for_each(|name| _ = directory::remove_if_unused(root, name));
+            drop(block_on(self.in_directory(move |root| {
+                remove(root);
+                Ok(())
+            })));
+        }
         result
     }
 }

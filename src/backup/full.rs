@@ -9,10 +9,11 @@ use prost::Message as _;
 
 use super::destination::Destination;
 use super::envelope::Compressed;
+use super::history::Tip;
 use super::names::{FullName, Point};
 use super::records::{Manifest, encode_hash};
 use super::{BackupError, Pace};
-use crate::runtime::now_ms;
+use crate::runtime::Link;
 use crate::snapshot::SnapshotWriter;
 use crate::state::SnapshotView;
 
@@ -22,6 +23,7 @@ pub(super) type Upload<'a> = dyn FnMut(&str, Bytes) -> Result<(), BackupError> +
 /// The sealed parts of a full backup in a file without a name, which disappears with the process.
 pub(super) struct Spooled {
     pub(super) name: FullName,
+    pub(super) tip: Tip,
     manifest: Manifest,
     file: File,
 }
@@ -29,7 +31,7 @@ pub(super) struct Spooled {
 impl Spooled {
     pub(super) fn write(
         view: SnapshotView,
-        sequence: u64,
+        (sequence, time_ms): (u64, u64),
         destination: &Destination,
         directory: &Path,
         pace: &mut Pace<'_>,
@@ -37,11 +39,17 @@ impl Spooled {
         let point = Point {
             index: view.applied.index,
             revision: view.revision,
-            time_ms: now_ms(),
+            time_ms,
         };
+        let link = Some(Link {
+            term: view.applied.term,
+            cluster_time_ms: view.cluster_time_ms(),
+        });
         let mut spooled = Spooled {
             name: FullName { sequence, point },
+            tip: Tip::own(view.cluster_id, point, view.hash()),
             manifest: Manifest {
+                link,
                 cluster_id: view.cluster_id,
                 hash: encode_hash(view.hash()),
                 part_bytes: Vec::new(),

@@ -9,17 +9,22 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::destination::{Destination, block_on};
-use super::owner::{self, Claimant};
-use super::{BackupError, retention};
+use super::catalog::Catalog;
+use super::destination::Destination;
+use super::names::{FullName, Point};
+use super::owner::{self, Claimant, Owner};
+use super::request::block_on;
+use super::throttle::Lane;
+use super::{BackupError, history, retention};
 use crate::config::BackupConfig;
 use crate::disk;
-use crate::runtime::{BackupShared, BackupStatus, CheckState, Event, NodeShared};
+use crate::runtime::{BackupShared, BackupStatus, CheckState, Event, NodeShared, PeerBackup};
 use crate::state::SnapshotView;
 
 /// Interval at which a waiting thread checks its condition.
 pub(super) const POLL: Duration = Duration::from_millis(50);
-const PRUNE_INTERVAL: Duration = Duration::from_secs(600);
+/// While uploads fail, obsolete objects are deleted at this multiple of `backup.max_lag`.
+const PRUNE_FACTOR: u32 = 60;
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 /// While clients write, a full backup or a verification pauses for this multiple of its processor time.
 const PAUSE_FACTOR: u32 = 15;
@@ -43,19 +48,40 @@ pub(super) struct Member {
     pub(super) min_free_disk: Option<u64>,
     /// Identifies this process in the owner record.
     pub(super) process: u64,
-    /// The time of the last deletion of obsolete objects.
+    /// The time at which a failed upload last caused a deletion of obsolete objects.
     pub(super) pruned_at: Mutex<Option<Instant>>,
+    /// The full backup that this member is uploading.
+    pub(super) in_flight: Mutex<Option<FullName>>,
+    /// The generation of an owner record that this member has written and could not read.
+    pub(super) unconfirmed: Mutex<Option<u64>>,
     /// A graceful shutdown has started. The uploader keeps its role until it has uploaded the last changes.
     pub(super) is_stopping: AtomicBool,
     /// The member applies no further entries.
     pub(super) is_stopped: AtomicBool,
 }
 
-/// The progress of the uploader during one Raft term.
+/// The reason why a member uploads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// It is the leader of this term.
+    Leader(u64),
+    /// The cluster has no leader, or the leader cannot upload.
+    Substitute,
+}
+
+/// The state of the destination, after it was compared with this member.
+pub(super) struct Survey {
+    pub(super) owner: Owner,
+    pub(super) catalog: Catalog,
+    /// The last restorable moment, if this member can continue from it.
+    pub(super) end: Option<Point>,
+}
+
+/// The progress of the uploader while it has one role.
 pub(super) struct Progress {
-    pub(super) term: u64,
+    pub(super) role: Role,
     pub(super) cursor: Mutex<Cursor>,
-    /// The destination turned out to belong to another cluster.
+    /// The role has ended, or the destination must be compared with this member again.
     pub(super) is_revoked: AtomicBool,
 }
 
@@ -64,7 +90,7 @@ pub(super) struct Progress {
 pub(super) struct Cursor {
     /// The next upload starts after this index.
     pub(super) index: u64,
-    /// The revision at `index`, if it was uploaded in this term.
+    /// The revision at `index`, if it is known to be in the backup.
     pub(super) revision: Option<u64>,
     /// A full backup and the uploaded changes reach `index` without a gap.
     pub(super) is_restorable: bool,
@@ -77,58 +103,154 @@ impl Member {
         change(&mut self.shared.status.lock());
     }
 
-    /// Returns the term if this member is the leader and serves requests.
-    pub(super) fn leading_term(&self) -> Option<u64> {
+    /// Publishes the index and the revision up to which the backup can be restored.
+    pub(super) fn set_restorable(&self, end: Option<(u64, u64)>) {
+        self.shared.backlog.set_restorable(end.map_or(0, |(index, _)| index));
+        self.update(|status| status.revision = end.map(|(_, revision)| revision));
+    }
+
+    /// Clears the status of a destination that does not contain the backup of this cluster.
+    pub(super) fn forget_backup(&self) {
+        *self.shared.owner.lock() = None;
+        self.set_restorable(None);
+        self.update(|status| status.verified = None);
+    }
+
+    /// Returns `None` if another member is responsible for the backup, or if the state of this member is not usable.
+    pub(super) fn role(&self) -> Option<Role> {
         let (term, leader) = *self.node.leaderships().borrow();
-        // A cluster that was created by mistake must not claim the destination.
-        let is_checked = self.node.cluster_check.report().state == CheckState::Serving;
-        (leader == self.node.id && is_checked && self.node.serving().is_ok()).then_some(term)
+        let check = self.node.cluster_check.report().state;
+        if check == CheckState::Blocked || self.node.serving().is_err() {
+            return None;
+        }
+        if leader == self.node.id {
+            // A cluster that was created by mistake must not claim the destination.
+            return (check == CheckState::Serving).then_some(Role::Leader(term));
+        }
+        // Without a leader, each survivor can have other committed entries.
+        (leader == 0 || !(self.can_upload(leader) || self.has_senior_uploader())).then_some(Role::Substitute)
+    }
+
+    /// A peer without a report is assumed to upload, as a leader of 0.2.0 does.
+    fn can_upload(&self, id: u64) -> bool {
+        match self.shared.peers.lock().get(&id) {
+            Some(PeerBackup::Enabled(report)) => !report.is_failing,
+            Some(PeerBackup::Disabled) => false,
+            Some(PeerBackup::Unknown) => true,
+            None => self.node.reader.member(id).is_none_or(|member| !member.witness),
+        }
+    }
+
+    /// Returns whether a peer with a lower ID uploads.
+    pub(super) fn has_senior_uploader(&self) -> bool {
+        self.shared.uploading_peer().is_some_and(|(id, _)| id < self.node.id)
     }
 
     pub(super) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Fails if full backups and verifications of this term must stop.
+    /// Fails if full backups and verifications of this role must stop.
     pub(super) fn ensure_uploader(&self, progress: &Progress) -> Result<(), BackupError> {
-        let is_uploader = self.leading_term() == Some(progress.term) && !progress.is_revoked.load(Ordering::Acquire);
+        let is_junior = progress.role == Role::Substitute && self.has_senior_uploader();
+        let is_uploader = self.role() == Some(progress.role) && !is_junior && !progress.is_revoked.load(Ordering::Acquire);
         (is_uploader && !self.is_stopping()).then_some(()).ok_or(BackupError::Cancelled)
     }
 
     /// Waits until this member has applied all committed entries.
     pub(super) fn catch_up(&self) -> Result<(), BackupError> {
+        if self.is_stopping() || self.node.leader().is_none() {
+            return Err(BackupError::Cancelled);
+        }
         let barrier = block_on(async { self.node.read_barrier(tokio::time::Instant::now() + BARRIER_TIMEOUT).await })?;
         barrier.map_err(|_| BackupError::Cancelled)
     }
 
-    /// Claims the destination as the leader of `term`. See [`owner::claim`].
-    pub(super) fn claim(&self, term: u64, is_renewal: bool) -> Result<(), BackupError> {
+    fn claimant(&self, role: Role) -> Claimant {
         let mut claimant = Claimant::of(&self.node.reader);
-        (claimant.record.term, claimant.record.process) = (term, self.process);
-        let result = owner::claim(&self.destination, &claimant, is_renewal);
-        if matches!(result, Err(BackupError::Foreign(_))) {
-            // A deposed leader can find the record of its successor.
-            self.catch_up()?;
-            if self.leading_term() != Some(term) {
-                return Err(BackupError::Cancelled);
-            }
+        claimant.record.process = self.process;
+        if let Role::Leader(term) = role {
+            claimant.record.term = term;
         }
-        result
+        claimant
     }
 
-    /// Deletes obsolete objects. A failure is not a failure of the backup, because object lock rejects deletions for a configured time.
-    pub(super) fn prune(&self) -> Result<usize, BackupError> {
-        let deleted = retention::prune(&self.destination, (&self.config).into())?;
-        *self.pruned_at.lock() = Some(Instant::now());
-        Ok(deleted)
+    /// A deposed leader can find the record of its successor, and a lagging member may not know the members in a record.
+    fn confirm<T>(&self, role: Role, attempt: impl Fn() -> Result<T, BackupError>) -> Result<T, BackupError> {
+        match attempt() {
+            Err(BackupError::Foreign(_)) if role == Role::Substitute => self.catch_up().and_then(|()| attempt()),
+            Err(foreign @ BackupError::Foreign(_)) => {
+                self.catch_up()?;
+                Err(if self.role() == Some(role) {
+                    foreign
+                } else {
+                    BackupError::Cancelled
+                })
+            }
+            result => result,
+        }
+    }
+
+    /// Lists the destination, and fails unless it is empty or contains the history of this member. Objects with changes up to the index
+    /// `after` were compared before.
+    pub(super) fn survey(&self, role: Role, after: u64) -> Result<Survey, BackupError> {
+        let owner = self.confirm(role, || owner::check(&self.destination, &self.claimant(role)))?;
+        let mut catalog = Catalog::load_recent(&self.destination, owner.cluster_id())?;
+        let end = history::check(self, &mut catalog, after, owner.cluster_id().is_some())?;
+        Ok(Survey { owner, catalog, end })
+    }
+
+    /// Claims a surveyed destination. See [`owner::claim`].
+    pub(super) fn claim(&self, role: Role, owner: &Owner, is_renewal: bool) -> Result<(), BackupError> {
+        // Credentials that cannot read must not create one record per attempt.
+        if let Some(error) = owner
+            .unreadable
+            .as_ref()
+            .filter(|_| *self.unconfirmed.lock() == Some(owner.highest))
+        {
+            return Err(BackupError::Unavailable(error.to_string()));
+        }
+        let claimed = self.confirm(role, || owner::claim(&self.destination, &self.claimant(role), owner, is_renewal));
+        if matches!(claimed, Err(BackupError::Unreadable { .. })) {
+            *self.unconfirmed.lock() = Some(owner.highest + 1);
+        }
+        *self.shared.owner.lock() = Some(claimed?);
+        Ok(())
+    }
+
+    /// Tests the permission to write, without creating an object.
+    pub(super) fn test_write(&self) -> Result<(), BackupError> {
+        let owner = (*self.shared.owner.lock()).ok_or(BackupError::Cancelled)?;
+        owner::test_write(&self.destination, owner.generation)
+    }
+
+    /// Deletes obsolete objects. A failure is reported separately, because object lock rejects deletions for a configured time.
+    pub(super) fn prune(&self) {
+        let is_in_flight = |full: &FullName| *self.in_flight.lock() == Some(*full) || self.shared.uploading_peer().is_some();
+        let result = retention::prune(
+            &self.destination,
+            self.node.reader.cluster_id(),
+            (&self.config).into(),
+            is_in_flight,
+        );
+        let error = result.as_ref().err().map(|error| format!("obsolete objects remain: {error}"));
+        match &error {
+            None => tracing::debug!(objects = result.ok(), "obsolete backup objects deleted"),
+            Some(error) => tracing::warn!(error, "backup retention failed and will be retried after the next full backup"),
+        }
+        self.update(|status| status.retention_error = error);
     }
 
     /// Frees space after a failed write, because a full destination cannot store the verification that normally precedes a deletion.
     pub(super) fn prune_after_failure(&self) {
-        let is_due = self.pruned_at.lock().is_none_or(|at| at.elapsed() >= PRUNE_INTERVAL);
-        if is_due && owner::check(&self.destination, &Claimant::of(&self.node.reader)).is_ok() {
-            // The caller reports the failed write.
-            let _ = self.prune();
+        let is_due = self
+            .pruned_at
+            .lock()
+            .is_none_or(|at| at.elapsed() >= PRUNE_FACTOR * self.config.max_lag);
+        let is_owner = || owner::check(&self.destination, &Claimant::of(&self.node.reader)).is_ok_and(|owner| owner.cluster_id().is_some());
+        if is_due && !self.is_stopping() && self.shared.uploading_peer().is_none() && is_owner() {
+            *self.pruned_at.lock() = Some(Instant::now());
+            self.prune();
         }
     }
 
@@ -138,10 +260,9 @@ impl Member {
         view.blocking_recv().map_err(|_| BackupError::Cancelled)
     }
 
-    pub(super) fn upload(&self, name: &str, object: Bytes) -> Result<(), BackupError> {
-        let bytes = object.len() as u64;
-        self.destination.upload(name, object)?;
-        self.update(|status| status.uploaded_bytes += bytes);
+    pub(super) fn upload(&self, name: &str, object: &Bytes, lane: Lane) -> Result<(), BackupError> {
+        self.destination.upload(name, object, lane)?;
+        self.update(|status| status.uploaded_bytes += object.len() as u64);
         Ok(())
     }
 
@@ -186,7 +307,7 @@ impl Member {
     /// Fails before temporary files would make the member reject writes.
     pub(super) fn ensure_disk_space(&self) -> Result<(), BackupError> {
         let space = disk::space(&self.scratch)?;
-        let needed = space.min_free(self.min_free_disk) + SPARE_BYTES.min(space.total / 16);
+        let needed = space.min_free(self.min_free_disk) + SPARE_BYTES.min(space.total / 4);
         if space.free >= needed {
             return Ok(());
         }

@@ -11,8 +11,11 @@
 //! ```
 //!
 //! *Invariants*
-//! - Objects contain only committed data and are never changed. Two uploaders during a leader change can only create overlapping objects.
+//! - Objects contain only committed data and are never changed. Any member can therefore upload, and two uploaders only create overlapping
+//!   objects.
 //! - Each object is authenticated together with its name (`envelope`), and records the hash that the live cluster had.
+//! - Each object with changes identifies the state before them, so objects of two histories never form a chain (`history`).
+//! - An unusable object affects only the revisions that need it.
 //! - The names are the only index. A listing shows what can be restored, so no separate record can become stale.
 //! - The order of objects never depends on a clock.
 //! - Apply never waits for the backup, and an upload never pins history.
@@ -20,17 +23,23 @@
 mod catalog;
 mod connect;
 mod destination;
+mod directory;
 mod envelope;
+mod environment;
 mod full;
 pub(crate) mod fuzzing;
+mod history;
+mod listing;
 mod member;
 mod names;
 mod owner;
 mod rebuild;
 mod records;
+mod request;
 mod retention;
 mod scheduler;
 mod service;
+mod standby;
 mod throttle;
 mod uploader;
 mod verify;
@@ -71,6 +80,14 @@ pub enum BackupError {
         /// A predicate with the remedy.
         problem: &'static str,
     },
+    /// The destination works, but does not return one object, such as an archived one.
+    #[error("the object {name} is unreadable: {problem}")]
+    Unreadable {
+        /// The name, relative to the URL.
+        name: String,
+        /// The error of the store.
+        problem: String,
+    },
     /// The destination belongs to another cluster.
     #[error("{0}")]
     Foreign(String),
@@ -96,7 +113,23 @@ impl BackupError {
 
     /// Returns whether the error shows that the stored backup is unusable, in contrast to a failure of the attempt.
     pub fn is_defect(&self) -> bool {
-        matches!(self, BackupError::Corrupted { .. } | BackupError::Mismatch(_))
+        matches!(
+            self,
+            BackupError::Corrupted { .. } | BackupError::Unreadable { .. } | BackupError::Mismatch(_)
+        )
+    }
+
+    /// Returns the name of the object if the error concerns only that object.
+    fn object(&self) -> Option<&str> {
+        match self {
+            BackupError::Corrupted { name, .. } | BackupError::WrongKey { name, .. } | BackupError::Unreadable { name, .. } => Some(name),
+            BackupError::Unavailable(_)
+            | BackupError::Foreign(_)
+            | BackupError::NotCovered(_)
+            | BackupError::Mismatch(_)
+            | BackupError::Local(_)
+            | BackupError::Cancelled => None,
+        }
     }
 }
 

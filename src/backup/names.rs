@@ -114,6 +114,36 @@ impl ChangesName {
     }
 }
 
+/// A full backup or an object with changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Object {
+    Full(FullName),
+    Changes(ChangesName),
+}
+
+impl Object {
+    /// A part counts as its full backup.
+    pub(super) fn of(name: &str) -> Option<Object> {
+        let full = FullName::parse(name).or_else(|| FullName::parse_part(name));
+        full.map(Object::Full).or_else(|| ChangesName::parse(name).map(Object::Changes))
+    }
+
+    pub(super) fn name(&self) -> String {
+        match self {
+            Object::Full(full) => full.manifest(),
+            Object::Changes(changes) => changes.name(),
+        }
+    }
+
+    /// Returns the moment of the state after the object.
+    pub(super) fn point(&self) -> Point {
+        match self {
+            Object::Full(full) => full.point,
+            Object::Changes(changes) => changes.end,
+        }
+    }
+}
+
 /// The name of a verification result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CheckName {

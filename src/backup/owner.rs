@@ -3,7 +3,7 @@
 //! The cluster ID is not sufficient, because releases before 0.3.0 derive it from the configuration: a cluster that is started again with
 //! empty data directories has the same ID. The owner record therefore also lists the incarnations of the members.
 //!
-//! A copy of the data directories has the same incarnations. The record therefore also names the uploader and its term. A cluster has one
+//! A copy of the data directories has the same incarnations. The record therefore also names the leader and its term. A cluster has one
 //! leader per term, so a confirmed leader that finds another uploader with the same or a higher term has found a copy.
 
 use prost::Message as _;
@@ -12,6 +12,7 @@ use super::BackupError;
 use super::destination::Destination;
 use super::names::{self, owner_name, parse_owner};
 use super::records::OwnerRecord;
+use crate::runtime::OwnerId;
 use crate::state::StateReader;
 
 /// The local cluster, as it appears in an owner record.
@@ -44,21 +45,50 @@ impl Claimant {
     }
 }
 
-/// Returns the highest generation and the newest intact owner record. Fails if there are records, but only for other keys.
-fn newest(destination: &Destination) -> Result<(u64, Option<OwnerRecord>), BackupError> {
+/// The owner records of a destination.
+#[derive(Debug, Default)]
+pub(super) struct Owner {
+    /// The highest generation, or 0.
+    pub(super) highest: u64,
+    /// The newest usable record and its generation.
+    newest: Option<(u64, OwnerRecord)>,
+    /// The store does not return the highest generation.
+    pub(super) unreadable: Option<BackupError>,
+}
+
+impl Owner {
+    pub(super) fn cluster_id(&self) -> Option<u64> {
+        self.newest.as_ref().map(|(_, record)| record.cluster_id)
+    }
+}
+
+pub(super) fn read(destination: &Destination, generation: u64) -> Result<OwnerRecord, BackupError> {
+    destination.read_record(&owner_name(generation))
+}
+
+/// Reads the owner records. Fails if there are records, but only for other keys.
+pub(super) fn newest(destination: &Destination) -> Result<Owner, BackupError> {
     let objects = destination.list(names::OWNER, None)?;
     let mut generations: Vec<u64> = objects.iter().filter_map(|object| parse_owner(&object.name)).collect();
     generations.sort_unstable();
-    let (highest, mut wrong_key) = (generations.last().copied().unwrap_or(0), None);
+    let mut owner = Owner {
+        highest: generations.last().copied().unwrap_or(0),
+        ..Owner::default()
+    };
+    let mut wrong_key = None;
     for generation in generations.into_iter().rev() {
-        match destination.read_record(&owner_name(generation)) {
-            Ok(owner) => return Ok((highest, Some(owner))),
+        match read(destination, generation) {
+            Ok(record) => {
+                owner.newest = Some((generation, record));
+                return Ok(owner);
+            }
             Err(error @ BackupError::WrongKey { .. }) => wrong_key = wrong_key.or(Some(error)),
+            Err(error @ BackupError::Unreadable { .. }) if generation == owner.highest => owner.unreadable = Some(error),
             Err(error) if error.is_defect() => {}
             Err(error) => return Err(error),
         }
     }
-    wrong_key.map_or(Ok((highest, None)), Err)
+    wrong_key.map_or(Ok(owner), Err)
 }
 
 /// Checks the key with the owner records. Afterwards, an object that the key does not open is treated like a corrupted one.
@@ -69,55 +99,55 @@ pub fn check_key(destination: &Destination) -> Result<(), BackupError> {
     newest(destination).map(drop)
 }
 
-/// Like [`newest`], but fails if the destination belongs to another cluster.
-pub(super) fn check(destination: &Destination, claimant: &Claimant) -> Result<(u64, Option<OwnerRecord>), BackupError> {
-    let (highest, owner) = newest(destination)?;
-    if let Some(owner) = owner {
+/// Like [`newest`], but fails if a record names another cluster. Without a record, the objects decide (`history::check`).
+pub(super) fn check(destination: &Destination, claimant: &Claimant) -> Result<Owner, BackupError> {
+    let owner = newest(destination)?;
+    if let Some((_, record)) = &owner.newest {
         let own = &claimant.record;
-        if !claimant.owns(&owner) {
-            let same = if owner.cluster_id == own.cluster_id {
+        if !claimant.owns(record) {
+            let same = if record.cluster_id == own.cluster_id {
                 " with the same configuration"
             } else {
                 ""
             };
-            return Err(foreign(destination, &format!("another cluster{same} ({:016x})", owner.cluster_id)));
+            return Err(foreign(destination, &format!("another cluster{same} ({:016x})", record.cluster_id)));
         }
-        // The term of a standby member is 0.
-        if (1..=owner.term).contains(&own.term) && owner.process != own.process {
+        // The term of all members except the leader is 0.
+        if (1..=record.term).contains(&own.term) && record.process != own.process {
             return Err(foreign(destination, "another copy of this cluster"));
         }
-        return Ok((highest, Some(owner)));
     }
-    match destination
-        .list(names::FULL, None)?
-        .iter()
-        .any(|object| names::FullName::parse(&object.name).is_some())
-    {
-        true => Err(foreign(
-            destination,
-            "an unknown cluster, because its owner records are missing or corrupted",
-        )),
-        false => Ok((highest, None)),
-    }
+    Ok(owner)
 }
 
-/// Becomes or remains the owner. A new record is written if the members or the uploader have changed, or if `is_renewal` is set. Renewals apply a new
-/// key, and keep the record younger than a lifecycle rule of the bucket.
-pub(super) fn claim(destination: &Destination, claimant: &Claimant, is_renewal: bool) -> Result<(), BackupError> {
-    let (generation, owner) = check(destination, claimant)?;
-    if owner.as_ref() == Some(&claimant.record) && !is_renewal {
-        return Ok(());
+/// Becomes or remains the owner, after [`check`] has returned `owner`. A new record is written if the members or the leader have changed, or if
+/// `is_renewal` is set. Renewals apply a new key, and keep the record younger than a lifecycle rule of the bucket.
+pub(super) fn claim(destination: &Destination, claimant: &Claimant, owner: &Owner, is_renewal: bool) -> Result<OwnerId, BackupError> {
+    let mut record = claimant.record.clone();
+    if let Some((generation, stored)) = &owner.newest {
+        // A substitute must not look like a copy to the leader.
+        if record.term == 0 {
+            (record.term, record.process) = (stored.term, stored.process);
+        }
+        if *stored == record && *generation == owner.highest && !is_renewal {
+            let (generation, process) = (*generation, record.process);
+            return Ok(OwnerId { generation, process });
+        }
     }
-    let name = owner_name(generation + 1);
-    destination.create(&name, &claimant.record.encode_to_vec())?;
-    // Another cluster may have created the same generation first.
-    match check(destination, claimant)? {
-        (_, Some(_)) => Ok(()),
-        (_, None) => Err(BackupError::Unavailable(format!(
-            "{} did not store {name} intact",
-            destination.url()
-        ))),
+    let (generation, process) = (owner.highest + 1, record.process);
+    destination.create(&owner_name(generation), &record.encode_to_vec())?;
+    if read(destination, generation)? == record {
+        return Ok(OwnerId { generation, process });
     }
+    // Another cluster or another member has created this generation first.
+    check(destination, claimant)?;
+    Err(BackupError::Cancelled)
+}
+
+/// Tests the permission to write with an existing record.
+pub(super) fn test_write(destination: &Destination, generation: u64) -> Result<(), BackupError> {
+    let name = owner_name(generation);
+    destination.test_write(&name, &destination.read(&name)?)
 }
 
 /// Returns the error for a destination that contains the backup of `owner`.

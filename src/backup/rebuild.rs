@@ -3,15 +3,20 @@
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use raft::eraftpb::{Entry, EntryType};
+
 use super::catalog::{Catalog, Plan, Target};
 use super::destination::Destination;
-use super::names::{ChangesName, FullName, Point};
-use super::records::{ChangesRecord, Manifest, decode_hash};
-use super::{BackupError, Pace};
+use super::names::{ChangesName, FullName, Object, Point};
+use super::records::{ChangesRecord, Manifest, decode, decode_hash};
+use super::verify::DIFFERS_FROM_CLUSTER;
+use super::{BackupError, Pace, history};
 use crate::recovery::replay;
+use crate::runtime::Link;
 use crate::snapshot::{SnapshotError, SnapshotReader};
 use crate::state::command::Stamp;
-use crate::state::{State, run_length};
+use crate::state::reader::ReadError;
+use crate::state::{State, StateError, run_length};
 use crate::store::{KvStore as _, Scratch};
 
 /// Records per step of the garbage collection in the scratch store.
@@ -52,22 +57,50 @@ pub fn rebuild(
     pace: &mut Pace<'_>,
 ) -> Result<Rebuilt, BackupError> {
     loop {
-        match execute(destination, &catalog.plan(target)?, target, scratch, pace) {
+        let plan = catalog.plan(target)?;
+        let rebuilt = ensure_trusted(destination, catalog, &plan.full).and_then(|()| {
+            // An object of 0.2.0 names no predecessor. Only the hash after its last entry shows that it continues this history.
+            if let Some(last) = plan.changes.last().filter(|_| target != Target::Latest)
+                && history::tip(destination, Object::Changes(*last))?.link.is_none()
+            {
+                execute(destination, catalog, &plan, Target::Latest, scratch, pace)?;
+            }
+            execute(destination, catalog, &plan, target, scratch, pace)
+        });
+        match rebuilt {
             Ok(rebuilt) => return Ok(rebuilt),
             Err(error) => catalog.exclude(error)?,
         }
     }
 }
 
-/// Reads the objects of a plan, and compares the state with the hash in each of them.
+/// Fails if a verification has found that the cluster had another state. A restore repeats all other checks of a verification.
+fn ensure_trusted(destination: &Destination, catalog: &Catalog, full: &FullName) -> Result<(), BackupError> {
+    let Some(check) = catalog.check_of(full).filter(|check| !check.has_passed) else {
+        return Ok(());
+    };
+    let defect = match destination.read(&check.name()) {
+        Ok(defect) if !defect.starts_with(DIFFERS_FROM_CLUSTER.as_bytes()) => return Ok(()),
+        Ok(defect) => String::from_utf8_lossy(&defect).into_owned(),
+        Err(error) if error.object().is_some() => error.to_string(),
+        Err(error) => return Err(error),
+    };
+    Err(BackupError::corrupted(
+        &full.manifest(),
+        format!("failed its verification ({defect})"),
+    ))
+}
+
+/// Reads the objects of a plan, and compares the state with the hash in each of them. Then computes the hash from the restored values.
 pub(super) fn execute(
     destination: &Destination,
+    catalog: &Catalog,
     plan: &Plan,
     target: Target,
     scratch: &Path,
     pace: &mut Pace<'_>,
 ) -> Result<Rebuilt, BackupError> {
-    let mut rebuilt = load(destination, plan.full, scratch, pace)?;
+    let mut rebuilt = load(destination, catalog, plan.full, scratch, pace)?;
     if let Target::Revision(revision) = target {
         rebuilt.state.stop_at_revision(revision);
     }
@@ -76,14 +109,41 @@ pub(super) fn execute(
         while rebuilt.state.collect_garbage(GARBAGE_STEP)? {
             pace()?;
         }
+        // After a clock was set back, later objects can have earlier times.
+        if rebuilt.point.index < changes.end.index {
+            break;
+        }
     }
+    recompute_hash(&rebuilt, &plan.full, pace)?;
     Ok(rebuilt)
 }
 
-fn load(destination: &Destination, full: FullName, scratch: &Path, pace: &mut Pace<'_>) -> Result<Rebuilt, BackupError> {
+/// The state maintains its hash incrementally, so only this pass reads the values of the full backup.
+fn recompute_hash(rebuilt: &Rebuilt, full: &FullName, pace: &mut Pace<'_>) -> Result<(), BackupError> {
+    let mut paused = Ok(());
+    let computed = rebuilt.state.reader().recompute_hash_paced(rebuilt.point.revision, &mut || {
+        paused = pace();
+        paused.is_ok()
+    });
+    paused?;
+    let problem = match computed {
+        Ok(hash) if hash == Some(rebuilt.hash) => return Ok(()),
+        Ok(_) => "that do not have the hash of the cluster".to_owned(),
+        Err(ReadError::State(StateError::Store(error))) => return Err(error.into()),
+        Err(error) => format!("that cannot be read ({error})"),
+    };
+    let point = rebuilt.point;
+    Err(BackupError::corrupted(
+        &full.manifest(),
+        format!("yields values at {point} {problem}"),
+    ))
+}
+
+fn load(destination: &Destination, catalog: &Catalog, full: FullName, scratch: &Path, pace: &mut Pace<'_>) -> Result<Rebuilt, BackupError> {
     let name = full.manifest();
     let manifest: Manifest = destination.read_record(&name)?;
-    let parts = (0..manifest.part_bytes.len()).map(|number| destination.read(&full.part(number)));
+    catalog.ensure_own(&name, manifest.cluster_id)?;
+    let parts = (0..manifest.part_bytes.len()).map(|number| destination.read_in_turn(&full.part(number)));
     let of_parts = |error| snapshot_error(&name, error);
     let mut reader = SnapshotReader::new(Concatenated {
         parts,
@@ -122,17 +182,18 @@ fn apply(
     pace: &mut Pace<'_>,
 ) -> Result<(), BackupError> {
     let name = changes.name();
-    let record: ChangesRecord = destination.read_record(&name)?;
+    let record: ChangesRecord = decode(&name, destination.read_in_turn(&name)?)?;
     let reader = rebuilt.state.reader();
     let mut entries = record.decode_entries(&name)?;
     if record.cluster_id != reader.cluster_id() || !entries.iter().map(|entry| entry.index).eq(changes.first..=changes.end.index) {
         return Err(BackupError::corrupted(&name, "belongs to another backup"));
     }
+    ensure_successor(rebuilt, changes, &record, &entries)?;
     entries.retain(|entry| entry.index > rebuilt.point.index);
-    let is_late = |time_ms: u64| matches!(target, Target::Time(limit) if time_ms > limit);
-    let late = entries
-        .iter()
-        .position(|entry| Stamp::time_of_day(&entry.context).is_some_and(is_late));
+    let late = match target {
+        Target::Time(limit) => first_late(&entries, limit, (rebuilt.point, changes.end))?,
+        Target::Latest | Target::Revision(_) => None,
+    };
     let mut rest = &entries[..late.unwrap_or(entries.len())];
     let is_stopped = || matches!(target, Target::Revision(revision) if reader.revision() >= revision);
     while !rest.is_empty() && !is_stopped() {
@@ -151,6 +212,43 @@ fn apply(
         compare(&rebuilt.state, &name, changes.end, decode_hash(&name, &record.hash)?)?;
     }
     Ok(())
+}
+
+/// Fails unless the object continues the history of the state. The object can start before the applied index.
+fn ensure_successor(rebuilt: &Rebuilt, changes: &ChangesName, record: &ChangesRecord, entries: &[Entry]) -> Result<(), BackupError> {
+    let Some(previous) = record.previous else { return Ok(()) };
+    let (name, point) = (changes.name(), rebuilt.point);
+    let has_hash = changes.first <= point.index || decode_hash(&name, &record.previous_hash)? == rebuilt.hash;
+    match has_hash && previous.at(entries, point.index) == Link::of(&rebuilt.state) {
+        true => Ok(()),
+        false => Err(BackupError::corrupted(
+            &name,
+            format!("continues another history than that of {point}"),
+        )),
+    }
+}
+
+/// Returns the position of the first entry after the time `limit`. The entries lead from the moment `start` to `end`.
+fn first_late(entries: &[Entry], limit: u64, (start, end): (Point, Point)) -> Result<Option<usize>, BackupError> {
+    let time_of = |entry: &Entry| Stamp::time_of_day(&entry.context);
+    let late = entries
+        .iter()
+        .position(|entry| time_of(entry).is_some_and(|time_ms| time_ms > limit));
+    // An entry without a time is known to be early only if an early time follows it.
+    let mut undated = entries[..late.unwrap_or(entries.len())]
+        .iter()
+        .rev()
+        .take_while(|entry| time_of(entry).is_none());
+    let has_commands = |entry: &Entry| entry.entry_type == EntryType::EntryNormal && !entry.data.is_empty();
+    if (late.is_some() || end.time_ms > limit) && undated.any(has_commands) {
+        return Err(BackupError::NotCovered(format!(
+            "{} cannot be restored: the changes between {start} and {end} have no times, because the cluster had feature level 1. Use \
+             --revision {} or a later revision",
+            Target::Time(limit),
+            start.revision
+        )));
+    }
+    Ok(late)
 }
 
 fn current_hash(state: &State) -> Result<(u64, u128), BackupError> {

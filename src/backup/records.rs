@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raft::eraftpb::Entry;
 
 use super::BackupError;
+use crate::runtime::Link;
 
 /// The cluster that writes to a destination.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -15,10 +16,10 @@ pub(super) struct OwnerRecord {
     /// The incarnation of each member by ID.
     #[prost(btree_map = "uint64, uint64", tag = "2")]
     pub(super) incarnations: BTreeMap<u64, u64>,
-    /// The Raft term of the uploader.
+    /// The Raft term of the last leader that has claimed the destination, or 0.
     #[prost(uint64, tag = "3")]
     pub(super) term: u64,
-    /// A random number that identifies the process of the uploader.
+    /// A random number that identifies the process of that leader, or of the first uploader.
     #[prost(uint64, tag = "4")]
     pub(super) process: u64,
 }
@@ -34,6 +35,9 @@ pub(super) struct Manifest {
     /// The size of each part.
     #[prost(uint64, repeated, tag = "3")]
     pub(super) part_bytes: Vec<u64>,
+    /// The history of the state. Missing before 0.3.0.
+    #[prost(message, optional, tag = "4")]
+    pub(super) link: Option<Link>,
 }
 
 /// Consecutive log entries.
@@ -44,6 +48,12 @@ pub(super) struct ChangesRecord {
     /// The hash of the live cluster after the last entry.
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) hash: Bytes,
+    /// The history of the state before the first entry. Missing before 0.3.0.
+    #[prost(message, optional, tag = "3")]
+    pub(super) previous: Option<Link>,
+    /// The hash of that state.
+    #[prost(bytes = "bytes", tag = "4")]
+    pub(super) previous_hash: Bytes,
     /// Encoded Raft entries. [`crate::runtime::AppliedBatch::encoded`] has the encoding of this field.
     #[prost(bytes = "bytes", repeated, tag = "15")]
     pub(super) entries: Vec<Bytes>,
@@ -56,6 +66,10 @@ impl ChangesRecord {
     }
 }
 
+pub(super) fn decode<T: prost::Message + Default>(name: &str, content: Vec<u8>) -> Result<T, BackupError> {
+    T::decode(Bytes::from(content)).map_err(|error| undecodable(name, error))
+}
+
 pub(super) fn encode_hash(hash: u128) -> Bytes {
     Bytes::copy_from_slice(&hash.to_be_bytes())
 }
@@ -64,6 +78,6 @@ pub(super) fn decode_hash(name: &str, hash: &[u8]) -> Result<u128, BackupError> 
     hash.try_into().map(u128::from_be_bytes).map_err(|error| undecodable(name, error))
 }
 
-pub(super) fn undecodable(name: &str, error: impl std::fmt::Display) -> BackupError {
+fn undecodable(name: &str, error: impl std::fmt::Display) -> BackupError {
     BackupError::corrupted(name, format!("cannot be decoded ({error})"))
 }

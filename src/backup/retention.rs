@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::BackupError;
 use super::catalog::Catalog;
 use super::destination::Destination;
-use super::names::{self, FullName};
+use super::names::{self, ChangesName, CheckName, FullName};
 use crate::config::BackupConfig;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -43,7 +43,7 @@ struct Retained {
     fulls: BTreeSet<FullName>,
     /// The changes after this index are kept.
     changes_after: u64,
-    /// The last verified full backup. Older parts without a manifest are abandoned uploads.
+    /// The last verified full backup.
     verified: FullName,
 }
 
@@ -107,46 +107,73 @@ fn one_per_period(catalog: &Catalog, count: usize, period_of: fn(u64) -> u64) ->
     chosen.into_values().collect()
 }
 
-/// Deletes the obsolete objects, and returns their number.
-pub(super) fn prune(destination: &Destination, policy: Policy) -> Result<usize, BackupError> {
-    let mut catalog = Catalog::load(destination)?;
-    let listed = catalog.fulls.clone();
-    catalog.inspect_parts(destination)?;
-    let Some(retained) = select(&catalog, policy) else { return Ok(0) };
-    // A full backup with an unknown key is kept with all changes, because the key file of this member may be incomplete.
-    let is_obsolete = |full: &FullName| *full < retained.verified && !retained.fulls.contains(full) && !catalog.unreadable.contains(full);
-    // Manifests are deleted first, so that an interruption leaves no full backup with missing parts.
-    let manifests: Vec<String> = listed.iter().filter(|full| is_obsolete(full)).map(FullName::manifest).collect();
-    let deleted = destination.delete(&manifests);
-    // Object lock can protect a manifest for longer than its parts, which are older.
-    let remaining = Catalog::load_fulls(destination)?.fulls;
-    let is_unused = |full: &FullName| is_obsolete(full) && remaining.binary_search(full).is_err();
+/// Like [`select`], and also keeps what a member would keep that can read all full backups. The key file of this member can be incomplete,
+/// and an archived backup can be retrieved.
+fn select_with_unreadable(catalog: &Catalog, policy: Policy) -> Option<Retained> {
+    let mut retained = select(catalog, policy)?;
+    let mut complete = catalog.clone();
+    complete.fulls.extend(&catalog.unreadable);
+    complete.fulls.sort_unstable();
+    let more = select(&complete, policy)?;
+    retained.fulls.extend(more.fulls);
+    retained.changes_after = retained.changes_after.min(more.changes_after);
+    Some(retained)
+}
 
+/// Deletes the obsolete objects of a cluster, and the parts of abandoned uploads. Returns their number. `is_in_flight` returns whether a
+/// member can still be uploading a full backup.
+pub(super) fn prune(
+    destination: &Destination,
+    cluster_id: u64,
+    policy: Policy,
+    is_in_flight: impl Fn(&FullName) -> bool,
+) -> Result<usize, BackupError> {
     let names_in = |directory: &str| Ok::<_, BackupError>(destination.list(directory, None)?.into_iter().map(|object| object.name));
-    let mut others: Vec<String> = names_in(names::PARTS)?
-        .filter(|name| FullName::parse_part(name).is_some_and(|full| is_unused(&full)))
-        .collect();
-    let is_replaced = |check: &names::CheckName| is_unused(&check.full) || catalog.check_of(&check.full) != Some(*check);
-    others.extend(catalog.checks.iter().filter(|check| is_replaced(check)).map(names::CheckName::name));
-    let changes = catalog
-        .changes
-        .iter()
-        .chain(&catalog.truncated)
-        .filter(|_| catalog.unreadable.is_empty());
-    others.extend(
-        changes
-            .filter(|changes| changes.end.index <= retained.changes_after)
-            .map(names::ChangesName::name),
-    );
+    // These uploads have ended before the next listing, so a missing manifest will not appear.
+    let parts = names_in(names::PARTS)?.filter_map(|name| Some((FullName::parse_part(&name)?, name)));
+    let parts: Vec<(FullName, String)> = parts.filter(|(full, _)| !is_in_flight(full)).collect();
+    let mut catalog = Catalog::load_of(destination, Some(cluster_id))?;
+    let mut remaining: BTreeSet<FullName> = catalog.fulls.iter().chain(&catalog.strays).copied().collect();
+    catalog.inspect_parts(destination)?;
+    let retained = select_with_unreadable(&catalog, policy);
+
+    let is_obsolete = |full: &FullName| {
+        let is_expired = |retained: &Retained| *full < retained.verified && !retained.fulls.contains(full);
+        retained.as_ref().is_some_and(is_expired) && !catalog.strays.contains(full)
+    };
+    // Manifests are deleted first, so that an interruption leaves no full backup with missing parts.
+    let manifests: Vec<String> = remaining.iter().filter(|full| is_obsolete(full)).map(FullName::manifest).collect();
+    let mut result = destination.delete(&manifests);
+    match result {
+        Ok(()) => remaining.retain(|full| !is_obsolete(full)),
+        // Object lock can protect a manifest for longer than its parts, which are older.
+        Err(_) => remaining = names_in(names::FULL)?.filter_map(|name| FullName::parse(&name)).collect(),
+    }
+
+    let parts = parts.into_iter().filter(|(full, _)| !remaining.contains(full));
+    let is_replaced = |check: &&CheckName| !remaining.contains(&check.full) || catalog.check_of(&check.full) != Some(**check);
+    let checks = catalog.checks.iter().filter(|check| retained.is_some() && is_replaced(check));
+    let changes_after = retained.as_ref().map_or(0, |retained| retained.changes_after);
+    let changes = catalog.changes.iter().chain(&catalog.truncated);
+    let changes = changes.filter(|changes| changes.end.index <= changes_after);
     let owners: BTreeSet<u64> = names_in(names::OWNER)?.filter_map(|name| names::parse_owner(&name)).collect();
-    others.extend(owners.into_iter().rev().skip(OWNER_RECORDS).map(names::owner_name));
-    deleted.and(destination.delete(&others)).map(|()| manifests.len() + others.len())
+    let owners = owners.iter().take(owners.len().saturating_sub(OWNER_RECORDS));
+    let groups: [Vec<String>; 4] = [
+        parts.map(|(_, name)| name).collect(),
+        checks.map(CheckName::name).collect(),
+        changes.map(ChangesName::name).collect(),
+        owners.copied().map(names::owner_name).collect(),
+    ];
+    for names in &groups {
+        result = result.and(destination.delete(names));
+    }
+    result.map(|()| manifests.len() + groups.iter().map(Vec::len).sum::<usize>())
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::destination::Listed;
-    use super::super::names::{ChangesName, CheckName, Point};
+    use super::super::names::Point;
     use super::*;
 
     /// A Monday.
@@ -221,6 +248,20 @@ mod tests {
         (fulls[3].1, fulls[4].1, fulls[5].1) = (Some(false), None, Some(false));
         assert_eq!(kept(&catalog(&fulls, &[]), none), Some((vec![3, 4, 5, 6], 30)));
         assert_eq!(kept(&catalog(&fulls[3..], &[]), none), None);
+    }
+
+    #[test]
+    fn an_unreadable_backup_displaces_no_other_and_expires_like_them() {
+        let policy = Policy {
+            hourly: 2,
+            daily: 0,
+            weekly: 0,
+        };
+        let mut catalog = catalog(&[0, 1, 2, 2, 2, 3].map(|hour| (START_MS + hour * HOUR_MS, Some(true))), &[]);
+        catalog.unreadable = catalog.fulls.drain(..3).collect();
+        let retained = select_with_unreadable(&catalog, policy).unwrap();
+        let fulls: Vec<u64> = retained.fulls.iter().map(|full| full.sequence).collect();
+        assert_eq!((fulls, retained.changes_after), (vec![3, 4, 6], 30));
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! Decides on full backups, verifications and deletions while this member is the leader.
+//! Decides on full backups, verifications and deletions while this member is the uploader.
 //!
-//! Each decision starts from a new listing. A gap, a lost object and the unfinished work of a previous leader therefore need no separate
-//! handling.
+//! Each decision starts from a new listing. A gap, a lost object and the unfinished work of a previous uploader therefore need no separate
+//! handling. Listings are billed like uploads, so an idle member only probes for a reason to list again.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -9,18 +9,27 @@ use std::time::{Duration, Instant};
 use super::BackupError;
 use super::catalog::Catalog;
 use super::full::Spooled;
-use super::member::{Backoff, Cursor, Member, Progress, sleep_unless};
-use super::names::{FullName, Point};
+use super::member::{Backoff, Cursor, Member, Progress, Role, Survey, sleep_unless};
+use super::names::{self, FullName, Object, Point, owner_name};
+use super::throttle::Lane;
 use super::verify;
 use crate::runtime::now_ms;
 
 /// Objects with changes in a scheduled verification. The limit bounds its duration on a busy cluster.
 const VERIFIED_OBJECTS: usize = 8;
+/// The longest wait of a verification for the first object with changes.
+const MAX_VERIFY_DELAY: Duration = Duration::from_secs(10);
 /// The longest delay after a failed attempt.
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
+/// An idle uploader lists the whole destination after this number of check intervals.
+pub(super) const SURVEY_INTERVALS: u32 = 60;
+/// Objects whose existence an idle uploader probes per check.
+const PROBED_OBJECTS: usize = 4;
+/// The largest difference between two clocks that counts as a skew, and not as a jump.
+const MAX_SKEW_MS: u64 = 60_000;
 
-/// Returns the interval at which every member lists the destination.
-pub(super) fn survey_interval(member: &Member) -> Duration {
+/// Returns the interval at which every member checks the destination.
+pub(super) fn check_interval(member: &Member) -> Duration {
     (6 * member.config.max_lag).min(Duration::from_secs(60))
 }
 
@@ -28,6 +37,8 @@ pub(super) fn survey_interval(member: &Member) -> Duration {
 enum Step {
     /// A full backup, for this reason.
     Full(&'static str),
+    /// A full backup that replaces an unusable one, for this reason.
+    Repair(&'static str),
     Verify,
     Wait(Duration),
 }
@@ -40,7 +51,14 @@ pub(super) fn run(member: &Member, progress: &Progress) {
         listing: Backoff::up_to(member.config.max_lag / 2),
         work: Backoff::up_to(MAX_RETRY_DELAY.min(member.config.full_interval)),
         work_error: None,
+        has_written: false,
+        compared: progress.cursor.lock().index,
+        idle: None,
     };
+    if progress.role == Role::Substitute {
+        // Most substitutions end with the next election.
+        sleep_unless(check_interval(member), || member.ensure_uploader(progress).is_err());
+    }
     while member.ensure_uploader(progress).is_ok() {
         let skips = progress.cursor.lock().skips;
         let delay = scheduler.advance();
@@ -57,56 +75,145 @@ struct Scheduler<'a> {
     work: Backoff,
     /// The error of the last full backup, verification or deletion. A successful listing does not clear it.
     work_error: Option<BackupError>,
+    /// The last step was a full backup.
+    has_written: bool,
+    /// The objects with changes up to this index belong to the history of this member.
+    compared: u64,
+    idle: Option<Idle>,
+}
+
+/// The result of the last listing, if no work was due.
+struct Idle {
+    catalog: Catalog,
+    cursor: Cursor,
+    incarnations: Vec<u64>,
+    /// The objects that a restore of the end needs.
+    needed: Vec<String>,
+    probes: u32,
 }
 
 impl Scheduler<'_> {
     /// Executes one step, and returns the delay before the next one.
     fn advance(&mut self) -> Duration {
-        let (catalog, step) = match self.survey() {
+        if let Some(remaining) = self.probe() {
+            return remaining.min(check_interval(self.member));
+        }
+        // All changes up to this position were stored before the listing.
+        let uploaded = *self.progress.cursor.lock();
+        let (survey, step) = match self.survey(uploaded) {
             Ok(surveyed) => surveyed,
             Err(error) => {
                 self.report(Some(&error));
-                self.progress
-                    .is_revoked
-                    .fetch_or(matches!(error, BackupError::Foreign(_)), Ordering::AcqRel);
+                let is_lagging = self.progress.role == Role::Substitute && matches!(error, BackupError::Cancelled);
+                let is_revoked = is_lagging || matches!(error, BackupError::Foreign(_));
+                self.progress.is_revoked.fetch_or(is_revoked, Ordering::AcqRel);
                 return self.listing.delay();
             }
         };
         self.listing.reset();
         self.report(self.work_error.as_ref());
+        let has_written = std::mem::take(&mut self.has_written);
         let result = match step {
-            Step::Wait(remaining) => return remaining.min(survey_interval(self.member)),
-            Step::Full(reason) => self.write_full(&catalog, reason),
-            Step::Verify => self.verify_and_prune(&catalog),
+            Step::Wait(remaining) => {
+                self.idle = self.work_error.is_none().then(|| self.idle_state(survey.catalog, uploaded));
+                return remaining.min(check_interval(self.member));
+            }
+            Step::Repair(reason) if has_written => {
+                let problems = survey.catalog.corrupted().join("; ");
+                Err(BackupError::Unavailable(format!(
+                    "the new full backup is unusable, because {reason}. {problems}"
+                )))
+            }
+            Step::Full(reason) | Step::Repair(reason) => self.write_full(&survey, reason).inspect(|()| self.has_written = true),
+            Step::Verify => self.verify_and_prune(&survey.catalog),
         };
-        self.work_error = result.err();
+        self.work_error = result.err().filter(|error| !matches!(error, BackupError::Cancelled));
         self.report(self.work_error.as_ref());
         match self.work_error {
-            None => Duration::ZERO,
+            None if self.has_written => Duration::ZERO,
+            None => self.listing.delay(),
             Some(_) => self.work.delay(),
         }
+    }
+
+    fn incarnations(&self) -> Vec<u64> {
+        let members = self.member.node.reader.members().into_iter();
+        members.map(|member| member.incarnation).collect()
+    }
+
+    fn idle_state(&self, catalog: Catalog, cursor: Cursor) -> Idle {
+        let mut needed = catalog.current_parts.clone();
+        if let Some(full) = catalog.current_full() {
+            needed.push(full.manifest());
+            needed.extend(catalog.chain(full.point.index).map(|changes| changes.name()));
+        }
+        Idle {
+            catalog,
+            cursor,
+            incarnations: self.incarnations(),
+            needed,
+            probes: 0,
+        }
+    }
+
+    /// Returns the time until the next full backup, or `None` if the destination must be listed. An error is left to that listing.
+    fn probe(&mut self) -> Option<Duration> {
+        let (mut idle, destination) = (self.idle.take()?, &self.member.destination);
+        let cursor = *self.progress.cursor.lock();
+        idle.probes += 1;
+        let is_idle =
+            (cursor.revision, cursor.skips) == (idle.cursor.revision, idle.cursor.skips) && idle.incarnations == self.incarnations();
+        let newest = idle.catalog.fulls.last().filter(|_| is_idle && idle.probes < SURVEY_INTERVALS)?;
+        let check = idle.catalog.check_of(newest)?;
+        let Step::Wait(remaining) = self.next_step(&idle.catalog, newest) else {
+            return None;
+        };
+        // A copy of this cluster writes the next owner record, and `metcd backup verify` writes a later result.
+        let generation = (*self.member.shared.owner.lock())?.generation;
+        let probed = idle.needed.iter().cycle().skip(idle.probes as usize * PROBED_OBJECTS);
+        let mut probed = probed
+            .take(PROBED_OBJECTS.min(idle.needed.len()))
+            .cloned()
+            .chain([owner_name(generation)]);
+        let is_intact = probed.all(|name| destination.exists(&name).is_ok_and(|exists| exists));
+        if !is_intact || destination.exists(&owner_name(generation + 1)).ok()? {
+            return None;
+        }
+        let listed = destination.list(names::CHECKS, None).ok()?;
+        let checks = listed.iter().filter_map(|object| names::CheckName::parse(&object.name));
+        (checks.filter(|other| other.full == check.full).max()? == check).then(|| {
+            self.idle = Some(idle);
+            remaining
+        })
     }
 
     fn report(&self, error: Option<&BackupError>) {
         self.member.report(|status| &mut status.maintenance_error, error);
     }
 
-    fn survey(&self) -> Result<(Catalog, Step), BackupError> {
-        let member = self.member;
-        // All changes up to this position were stored before the listing.
-        let uploaded = *self.progress.cursor.lock();
-        member.claim(self.progress.term, false)?;
-        let catalog = Catalog::load_recent(&member.destination)?;
-        publish_verification(member, &catalog);
-        let end = catalog.current_full().map(|full| catalog.end_of(&full));
-        let is_restorable = self.compare(uploaded, end);
+    fn survey(&mut self, uploaded: Cursor) -> Result<(Survey, Step), BackupError> {
+        let (member, role) = (self.member, self.progress.role);
+        let mut survey = member.survey(role, self.compared)?;
+        self.compared = self.compared.max(uploaded.index);
+        member.claim(role, &survey.owner, false)?;
+        if member
+            .shared
+            .owner
+            .lock()
+            .is_some_and(|claimed| claimed.generation != survey.owner.highest)
+        {
+            survey = member.survey(role, self.compared)?;
+        }
+        let catalog = &survey.catalog;
+        publish_verification(member, catalog);
+        let is_restorable = self.compare(uploaded, survey.end);
         let step = match catalog.fulls.last() {
-            None => Step::Full("the destination has no intact full backup"),
+            None => Step::Repair("the destination has no intact full backup"),
+            Some(newest) if newest.sequence < catalog.last_sequence => Step::Repair("the newest full backup is incomplete"),
             Some(_) if !is_restorable => Step::Full("the backup has a gap"),
-            Some(newest) if newest.sequence < catalog.last_sequence => Step::Full("the newest full backup is incomplete"),
-            Some(newest) => self.next_step(&catalog, newest),
+            Some(newest) => self.next_step(catalog, newest),
         };
-        Ok((catalog, step))
+        Ok((survey, step))
     }
 
     /// Updates the cursor with the end of the listed backup. Returns whether the backup contains all uploaded changes.
@@ -120,9 +227,7 @@ impl Scheduler<'_> {
         cursor.is_restorable = is_restorable;
         let listed = end.map(|end| (end.index, end.revision));
         let own = cursor.revision.filter(|_| is_restorable).map(|revision| (cursor.index, revision));
-        let newest = listed.max(own);
-        self.member.shared.backlog.set_restorable(newest.map_or(0, |(index, _)| index));
-        self.member.update(|status| status.revision = newest.map(|(_, revision)| revision));
+        self.member.set_restorable(listed.max(own));
         is_restorable
     }
 
@@ -130,7 +235,11 @@ impl Scheduler<'_> {
         // A time in the future counts as an age, so that a corrected clock does not postpone the next backup.
         let age = Duration::from_millis(now_ms().abs_diff(newest.point.time_ms));
         let remaining = self.member.config.full_interval.saturating_sub(age);
+        // The verification includes changes if they are about to be uploaded.
+        let is_busy = self.member.node.reader.revision() > newest.point.revision && catalog.chain(newest.point.index).next().is_none();
+        let delay = self.member.config.max_lag.min(MAX_VERIFY_DELAY).saturating_sub(age);
         match catalog.check_of(newest) {
+            None if is_busy && !delay.is_zero() => Step::Wait(delay),
             Some(check) if !check.has_passed => Step::Full("the verification failed"),
             // A verification that cannot run must not prevent full backups.
             None if !remaining.is_zero() || self.work_error.is_none() => Step::Verify,
@@ -139,21 +248,27 @@ impl Scheduler<'_> {
         }
     }
 
-    fn write_full(&self, catalog: &Catalog, reason: &str) -> Result<(), BackupError> {
+    fn write_full(&self, survey: &Survey, reason: &str) -> Result<(), BackupError> {
         let (member, begun) = (self.member, Instant::now());
         let destination = &member.destination;
         member.ensure_disk_space()?;
-        member.claim(self.progress.term, true)?;
-        let sequence = catalog.last_sequence + 1;
-        let spooled = Spooled::write(
-            member.snapshot_view()?,
-            sequence,
-            destination,
-            &member.scratch,
-            &mut member.pacer(self.progress),
-        )?;
+        member
+            .claim(self.progress.role, &survey.owner, true)
+            .inspect_err(|_| member.prune_after_failure())?;
+        let view = member.snapshot_view()?;
+        // The last change can have the time of a leader whose clock is ahead. `--at` must not select this backup for an earlier time.
+        let (now_ms, last) = (now_ms(), member.shared.backlog.batch_at(view.applied.index));
+        let time_ms = last
+            .map(|batch| batch.time_ms)
+            .filter(|time_ms| (now_ms..now_ms + MAX_SKEW_MS).contains(time_ms));
+        let name = (survey.catalog.last_sequence + 1, time_ms.unwrap_or(now_ms));
+        let spooled = Spooled::write(view, name, destination, &member.scratch, &mut member.pacer(self.progress))?;
         let (revision, bytes) = (spooled.name.point.revision, spooled.bytes());
-        spooled.upload(destination, &mut |name, object| self.upload_patiently(name, &object))?;
+        destination.tips.insert(Object::Full(spooled.name), spooled.tip);
+        *member.in_flight.lock() = Some(spooled.name);
+        let uploaded = spooled.upload(destination, &mut |name, object| self.upload_patiently(name, &object));
+        *member.in_flight.lock() = None;
+        uploaded?;
         tracing::info!(revision, bytes, seconds = begun.elapsed().as_secs(), reason, "full backup written");
         Ok(())
     }
@@ -163,7 +278,7 @@ impl Scheduler<'_> {
         let mut backoff = Backoff::up_to(self.member.config.max_lag / 2);
         loop {
             self.member.ensure_uploader(self.progress)?;
-            let result = self.member.upload(name, object.clone());
+            let result = self.member.upload(name, object, Lane::Bulk);
             self.report(result.as_ref().err());
             if result.is_ok() {
                 return Ok(());
@@ -204,10 +319,7 @@ impl Scheduler<'_> {
         tracing::info!(revision = point.revision, seconds = begun.elapsed().as_secs(), "backup verified");
         self.work.reset();
         member.ensure_uploader(self.progress)?;
-        match member.prune() {
-            Ok(objects) => tracing::debug!(objects, "obsolete backup objects deleted"),
-            Err(error) => tracing::warn!(%error, "obsolete backup objects remain until the next full backup"),
-        }
+        member.prune();
         Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! The backup threads of a member. The leader uploads. The other members read the destination, which also tests their credentials.
+//! The backup threads of a member. The leader uploads. If it cannot, or if the cluster has no leader, another member substitutes for it. At a
+//! graceful shutdown, every member uploads the changes that the backup lacks.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,17 +9,19 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::catalog::Catalog;
 use super::destination::Destination;
-use super::member::{Backoff, Member, Progress, sleep_unless};
-use super::owner::{self, Claimant};
+use super::member::{Backoff, Cursor, Member, Progress, Role, sleep, sleep_unless};
 use super::rebuild::scratch_directory;
+use super::standby::Standby;
 use super::{BackupError, scheduler, uploader};
 use crate::config::Config;
-use crate::runtime::{BackupShared, NodeShared};
+use crate::runtime::{BackupShared, CheckState, NodeShared};
 
-/// Time for the last upload of a graceful shutdown.
+/// Time for the last upload of a graceful shutdown while a peer continues the backup.
 const LAST_UPLOAD: Duration = Duration::from_secs(3);
+
+/// The progress, while this member is attached to the destination.
+type Current = Mutex<Option<Arc<Progress>>>;
 
 /// The running backup of one member.
 pub struct Service {
@@ -47,15 +50,18 @@ impl Service {
             min_free_disk: config.limits.min_free_disk,
             process: rand::random(),
             pruned_at: Mutex::default(),
+            in_flight: Mutex::default(),
+            unconfirmed: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
         });
         let (finishing, finished) = oneshot::channel();
         // The scheduler has a thread of its own, so that a full backup or a slow listing never delays the changes.
-        let current: Arc<Mutex<Option<Arc<Progress>>>> = Arc::default();
+        let current: Arc<Current> = Arc::default();
         let (uploading, scheduling) = ((member.clone(), current.clone()), (member.clone(), current));
         std::thread::Builder::new().name("backup-changes".into()).spawn(move || {
             upload(&uploading.0, &uploading.1);
+            upload_rest(&uploading.0, &uploading.1);
             drop(finishing);
         })?;
         std::thread::Builder::new()
@@ -71,81 +77,101 @@ impl Service {
 
     /// Uploads the remaining changes after the member has stopped.
     pub async fn finish(self, deadline: tokio::time::Instant) {
+        let shared = &self.member.shared;
         self.member.is_stopped.store(true, Ordering::Release);
-        if tokio::time::timeout_at(deadline.min(tokio::time::Instant::now() + LAST_UPLOAD), self.finished)
-            .await
-            .is_err()
-        {
-            tracing::warn!("backup of the last changes timed out, the next leader uploads them");
+        let deadline = match shared.uploading_peer() {
+            Some(_) => deadline.min(tokio::time::Instant::now() + LAST_UPLOAD),
+            None => deadline,
+        };
+        let is_in_time = tokio::time::timeout_at(deadline, self.finished).await.is_ok();
+        let (status, revision) = (shared.report(), self.member.node.reader.revision());
+        if status.revision.is_none_or(|stored| stored < revision) {
+            let result = if is_in_time { "failed" } else { "timed out" };
+            tracing::warn!(
+                revision,
+                backup_revision = status.revision,
+                error = status.error(),
+                "backup of the last changes {result}: unless another member uploads them, start the cluster again before a restore"
+            );
         }
     }
 }
 
-/// The thread for the changes. `current` has the progress while this member is attached to the destination.
-fn upload(member: &Member, current: &Mutex<Option<Arc<Progress>>>) {
+/// The thread for the changes, until the shutdown.
+fn upload(member: &Member, current: &Current) {
     let mut backoff = Backoff::up_to(member.config.max_lag / 2);
+    // A substitute starts only if changes are waiting, so that an election causes no requests.
+    let wanted = || {
+        let is_needed = |role: &Role| *role != Role::Substitute || uploader::is_due(member, member.shared.backlog.restorable());
+        member.role().filter(is_needed)
+    };
     while !member.is_stopping() {
-        let leading = member.leading_term();
-        member.update(|status| status.is_uploader = leading.is_some());
-        let has_changed = || member.is_stopping() || member.leading_term() != leading;
-        let Some(term) = leading else {
-            member.update(|status| status.upload_error = None);
+        let role = wanted();
+        member.update(|status| status.is_uploader = role.is_some());
+        let has_changed = || member.is_stopping() || wanted() != role;
+        let Some(role) = role else {
+            member.update(|status| (status.upload_error, status.retention_error) = (None, None));
             backoff.reset();
             sleep_unless(Duration::MAX, has_changed);
             continue;
         };
-        let attached = uploader::attach(member, term);
+        let attached = uploader::attach(member, role);
         member.report(|status| &mut status.upload_error, attached.as_ref().err());
-        let Ok(cursor) = attached else {
-            sleep_unless(backoff.delay(), has_changed);
-            continue;
-        };
-        tracing::info!(url = %member.destination.url(), after_index = cursor.index, "uploading the backup");
-        let progress = Arc::new(Progress {
-            term,
-            cursor: Mutex::new(cursor),
-            is_revoked: AtomicBool::new(false),
-        });
-        *current.lock() = Some(progress.clone());
-        uploader::run(member, &progress);
-        progress.is_revoked.store(true, Ordering::Release);
-        *current.lock() = None;
-    }
-}
-
-/// The thread for full backups on the leader, and for listings on the other members.
-fn schedule(member: &Member, current: &Mutex<Option<Arc<Progress>>>) {
-    let active = || current.lock().clone().filter(|progress| member.ensure_uploader(progress).is_ok());
-    while !member.is_stopping() {
-        if let Some(progress) = active() {
-            scheduler::run(member, &progress);
-            continue;
+        match attached {
+            Ok(cursor) => {
+                tracing::info!(url = %member.destination.url(), ?role, after_index = cursor.index, "uploading the backup");
+                run(member, role, cursor, current);
+                sleep_unless(backoff.delay(), has_changed);
+            }
+            // These errors need an operator.
+            Err(BackupError::Foreign(_) | BackupError::WrongKey { .. }) => {
+                member.forget_backup();
+                sleep_unless(scheduler::check_interval(member), has_changed);
+            }
+            Err(_) => sleep_unless(backoff.delay(), has_changed),
         }
-        let result = observe(member);
-        member.report(|status| &mut status.maintenance_error, result.as_ref().err());
-        let delay = match result {
-            Err(BackupError::Cancelled) => Duration::from_secs(1),
-            Ok(()) | Err(_) => scheduler::survey_interval(member),
-        };
-        sleep_unless(delay, || member.is_stopping() || active().is_some());
     }
 }
 
-/// Reads the status from the destination without writing to it.
-fn observe(member: &Member) -> Result<(), BackupError> {
-    // A lagging member may not know the members in the owner record.
-    member.catch_up()?;
-    let claimant = Claimant::of(&member.node.reader);
-    if member.leading_term().is_some() || !claimant.record.incarnations.contains_key(&member.node.id) {
-        return Err(BackupError::Cancelled);
+fn run(member: &Member, role: Role, cursor: Cursor, current: &Current) {
+    let progress = Arc::new(Progress {
+        role,
+        cursor: Mutex::new(cursor),
+        is_revoked: AtomicBool::new(false),
+    });
+    *current.lock() = Some(progress.clone());
+    uploader::run(member, &progress);
+    progress.is_revoked.store(true, Ordering::Release);
+    *current.lock() = None;
+}
+
+/// Uploads the changes that the backup lacks after this member has stopped, whatever its role was.
+fn upload_rest(member: &Member, current: &Current) {
+    sleep_unless(Duration::MAX, || member.is_stopped.load(Ordering::Acquire));
+    let (node, backlog) = (&member.node, &member.shared.backlog);
+    let is_sound = node.cluster_check.report().state != CheckState::Blocked && node.reader.divergence(node.id).is_none();
+    let mut backoff = Backoff::up_to(Duration::from_secs(1));
+    while is_sound && uploader::is_due(member, backlog.restorable()) {
+        let attached = uploader::attach(member, Role::Substitute);
+        member.report(|status| &mut status.upload_error, attached.as_ref().err());
+        match attached {
+            Ok(cursor) => return run(member, Role::Substitute, cursor, current),
+            Err(BackupError::Unavailable(_)) => sleep(backoff.delay()),
+            Err(_) => return,
+        }
     }
-    owner::check(&member.destination, &claimant)?;
-    let catalog = Catalog::load_recent(&member.destination)?;
-    scheduler::publish_verification(member, &catalog);
-    let end = catalog.current_full().map(|full| catalog.end_of(&full));
-    if member.leading_term().is_none() {
-        member.shared.backlog.set_restorable(end.map_or(0, |end| end.index));
-        member.update(|status| status.revision = end.map(|end| end.revision));
+}
+
+/// The thread for full backups on the uploader, and for the checks of the other members.
+fn schedule(member: &Member, current: &Current) {
+    let active = || current.lock().clone().filter(|progress| member.ensure_uploader(progress).is_ok());
+    let mut standby = Standby::new(member);
+    while !member.is_stopping() {
+        match active() {
+            Some(progress) => scheduler::run(member, &progress),
+            None => sleep_unless(standby.advance(), || {
+                member.is_stopping() || active().is_some() || standby.has_new_owner()
+            }),
+        }
     }
-    Ok(())
 }

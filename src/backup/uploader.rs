@@ -1,4 +1,4 @@
-//! Uploads the applied entries while this member is the leader.
+//! Uploads the applied entries.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -6,112 +6,119 @@ use std::time::Duration;
 use prost::Message as _;
 
 use super::BackupError;
-use super::catalog::Catalog;
-use super::destination::Destination;
 use super::envelope::Compressed;
-use super::member::{Backoff, Cursor, Member, POLL, Progress, sleep, sleep_unless};
-use super::names::{ChangesName, Point};
-use super::owner::{self, Claimant};
-use super::records::{ChangesRecord, Manifest, decode_hash, encode_hash};
-use crate::runtime::{AppliedBatch, Dropped};
+use super::history::Tip;
+use super::member::{Backoff, Cursor, Member, POLL, Progress, Role, sleep, sleep_unless};
+use super::names::{ChangesName, Object, Point};
+use super::records::{ChangesRecord, encode_hash};
+use super::throttle::Lane;
+use crate::runtime::{AppliedBatch, CheckState, Dropped};
 
 /// Claims the destination, and returns the position at which the upload continues.
-pub(super) fn attach(member: &Member, term: u64) -> Result<Cursor, BackupError> {
-    let (destination, reader) = (&member.destination, &member.node.reader);
-    // The listing precedes the barrier, so the backup of this cluster cannot be ahead of the applied index.
-    let mut catalog = Catalog::load_recent(destination)?;
-    member.catch_up()?;
-    let claimant = Claimant::of(reader);
-    if !claimant.record.incarnations.contains_key(&member.node.id) {
+pub(super) fn attach(member: &Member, role: Role) -> Result<Cursor, BackupError> {
+    let node = &member.node;
+    if matches!(role, Role::Leader(_)) {
+        member.catch_up()?;
+    }
+    if node.reader.member(node.id).is_none_or(|own| own.incarnation == 0) && !member.is_stopping() {
         // The member publishes its incarnation shortly after its first start.
         return Err(BackupError::Cancelled);
     }
-    owner::check(destination, &claimant)?;
-    let end = intact_end(destination, &mut catalog)?;
-    let is_other_history = |(point, hash): (Point, u128)| {
-        point.index > reader.applied_index()
-            || point.revision > reader.revision()
-            || reader.hash(Some(point.revision)).is_ok_and(|(_, own)| own != hash)
-    };
-    if end.is_some_and(is_other_history) {
-        return Err(owner::foreign(
-            destination,
-            "another copy of this cluster, with a different history",
-        ));
+    let survey = member.survey(role, u64::MAX)?;
+    // A cluster that was created by mistake must not claim the destination, and a stopping member can only continue a backup.
+    let can_begin = node.cluster_check.report().state == CheckState::Serving && !member.is_stopping();
+    if !can_begin && survey.end.is_none() {
+        return Err(BackupError::Cancelled);
     }
-    member.claim(term, false).inspect_err(|error| {
-        if matches!(error, BackupError::Unavailable(_)) {
-            member.prune_after_failure();
-        }
-    })?;
-    let end = end.map(|(point, _)| point);
-    member.shared.backlog.set_restorable(end.map_or(0, |end| end.index));
-    member.update(|status| status.revision = end.map(|end| end.revision));
+    if !member.is_stopping() {
+        member.claim(role, &survey.owner, false).inspect_err(|error| {
+            if matches!(error, BackupError::Unavailable(_)) {
+                member.prune_after_failure();
+            }
+        })?;
+    }
+    member.set_restorable(survey.end.map(|end| (end.index, end.revision)));
     Ok(Cursor {
-        index: end.map_or(reader.applied_index(), |end| end.index),
-        revision: end.map(|end| end.revision),
-        is_restorable: end.is_some(),
+        index: survey.end.map_or(node.reader.applied_index(), |end| end.index),
+        revision: survey.end.map(|end| end.revision),
+        is_restorable: survey.end.is_some(),
         skips: 0,
     })
 }
 
-/// Returns the last restorable moment and its recorded hash. The previous uploader may have left a corrupted object, which is skipped.
-fn intact_end(destination: &Destination, catalog: &mut Catalog) -> Result<Option<(Point, u128)>, BackupError> {
-    while let Some(full) = catalog.current_full() {
-        let last = catalog.chain(full.point.index).last();
-        let name = last.map_or(full.manifest(), |last| last.name());
-        let hash = match last {
-            Some(_) => destination.read_record(&name).map(|record: ChangesRecord| record.hash),
-            None => destination.read_record(&name).map(|manifest: Manifest| manifest.hash),
-        };
-        match hash.and_then(|hash| decode_hash(&name, &hash)) {
-            Ok(hash) => return Ok(Some((last.map_or(full.point, |last| last.end), hash))),
-            Err(error) => catalog.exclude(error)?,
-        }
-    }
-    Ok(None)
+/// Returns whether the entries after `index` must be uploaded now.
+pub(super) fn is_due(member: &Member, index: u64) -> bool {
+    // The rest of the allowed lag is for the upload.
+    let max_age = match member.is_stopped.load(Ordering::Acquire) {
+        true => Duration::ZERO,
+        false => member.config.max_lag * 3 / 4,
+    };
+    member.shared.backlog.is_due(index, max_bytes(member), max_age)
+}
+
+/// Several objects fit into the backlog, so that it accepts entries during an upload.
+fn max_bytes(member: &Member) -> u64 {
+    member.destination.object_bytes().min(member.shared.backlog.max_bytes() / 4)
 }
 
 /// Uploads changes until the role ends. During a graceful shutdown, it uploads the remaining changes first.
 pub(super) fn run(member: &Member, progress: &Progress) {
-    let backlog = &member.shared.backlog;
-    // Several objects fit into the backlog, so that it accepts entries during an upload.
-    let max_bytes = member.destination.object_bytes().min(backlog.max_bytes() / 4);
-    // The rest of the allowed lag is for the upload.
-    let max_age = member.config.max_lag * 3 / 4;
     let mut backoff = Backoff::up_to(member.config.max_lag / 2);
-    let is_over = || progress.is_revoked.load(Ordering::Acquire) || (member.leading_term() != Some(progress.term) && !member.is_stopping());
+    let is_over = || progress.is_revoked.load(Ordering::Acquire) || (member.role() != Some(progress.role) && !member.is_stopping());
+    let mut is_failing = false;
     while !is_over() {
         let is_stopped = member.is_stopped.load(Ordering::Acquire);
+        if is_failing {
+            follow_substitute(member, progress);
+        }
         let index = progress.cursor.lock().index;
-        if !backlog.is_due(index, max_bytes, if is_stopped { Duration::ZERO } else { max_age }) {
-            if is_stopped {
-                return;
+        let result = if is_due(member, index) {
+            match member.shared.backlog.read_after(index, max_bytes(member)) {
+                Ok(batches) => upload(member, progress, &batches),
+                Err(dropped) => {
+                    skip(member, progress, dropped);
+                    continue;
+                }
             }
+        } else if is_stopped {
+            return;
+        } else if is_failing {
+            // Another member has uploaded the changes, so only this test can show that the error has ended.
+            member.test_write()
+        } else {
             sleep(POLL);
             continue;
-        }
-        let result = match backlog.read_after(index, max_bytes) {
-            Ok(batches) => upload(member, progress, &batches),
-            Err(dropped) => {
-                skip(member, progress, dropped);
-                continue;
-            }
         };
         member.report(|status| &mut status.upload_error, result.as_ref().err());
+        is_failing = result.is_err();
         match result {
             Ok(()) => backoff.reset(),
-            Err(_) => sleep_unless(backoff.delay(), is_over),
+            // The owner record is lost.
+            Err(BackupError::Corrupted { .. }) => return,
+            Err(_) => sleep_unless(backoff.delay(), || {
+                is_over() || member.is_stopped.load(Ordering::Acquire) != is_stopped
+            }),
         }
     }
 }
 
+/// Skips the entries that a substitute has uploaded.
+fn follow_substitute(member: &Member, progress: &Progress) {
+    let mut cursor = progress.cursor.lock();
+    let index = member.shared.backlog.restorable();
+    if index > cursor.index {
+        (cursor.index, cursor.revision, cursor.is_restorable) = (index, member.shared.status.lock().revision, true);
+    }
+}
+
 /// Returns the name and the content of the object with `batches`.
-pub(super) fn pack(cluster_id: u64, batches: &[AppliedBatch]) -> Option<(ChangesName, Compressed)> {
+fn pack(cluster_id: u64, batches: &[AppliedBatch]) -> Option<(ChangesName, Compressed)> {
     let (first, last) = (batches.first()?, batches.last()?);
     let header = ChangesRecord {
         cluster_id,
         hash: encode_hash(last.hash),
+        previous: Some(first.before.link),
+        previous_hash: encode_hash(first.before.hash),
         entries: Vec::new(),
     };
     let mut content = header.encode_to_vec();
@@ -128,16 +135,20 @@ pub(super) fn pack(cluster_id: u64, batches: &[AppliedBatch]) -> Option<(Changes
 }
 
 fn upload(member: &Member, progress: &Progress, batches: &[AppliedBatch]) -> Result<(), BackupError> {
-    let Some((changes, content)) = pack(member.node.reader.cluster_id(), batches) else {
+    let cluster_id = member.node.reader.cluster_id();
+    let Some(((changes, content), last)) = pack(cluster_id, batches).zip(batches.last()) else {
         return Ok(());
     };
-    let name = changes.name();
-    member.upload(&name, member.destination.seal(&name, &content)?)?;
+    let (name, destination) = (changes.name(), &member.destination);
+    destination
+        .tips
+        .insert(Object::Changes(changes), Tip::own(cluster_id, changes.end, last.hash));
+    let lane = if member.is_stopping() { Lane::Immediate } else { Lane::Changes };
+    member.upload(&name, &destination.seal(&name, &content)?, lane)?;
     let mut cursor = progress.cursor.lock();
     (cursor.index, cursor.revision) = (changes.end.index, Some(changes.end.revision));
     if cursor.is_restorable {
-        member.shared.backlog.set_restorable(cursor.index);
-        member.update(|status| status.revision = cursor.revision);
+        member.set_restorable(Some((changes.end.index, changes.end.revision)));
     }
     Ok(())
 }

@@ -8,7 +8,9 @@ use super::names::{CheckName, FullName, Point};
 use super::rebuild::execute;
 use super::{BackupError, Pace};
 use crate::runtime::now_ms;
-use crate::state::reader::ReadError;
+
+/// The start of a stored defect that only the live cluster can reveal.
+pub(super) const DIFFERS_FROM_CLUSTER: &str = "the backup has the hash";
 
 /// The result of a restore into a scratch directory.
 #[derive(Debug)]
@@ -39,31 +41,13 @@ pub fn verify(
         )));
     };
     let changes = catalog.chain(full.point.index).take(max_objects).collect();
-    let result = execute(destination, &Plan { full, changes }, Target::Latest, scratch, pace).and_then(|rebuilt| {
-        let (point, reader) = (rebuilt.point, rebuilt.state.reader());
-        let mut paused = Ok(());
-        let computed = reader.recompute_hash_paced(point.revision, &mut || {
-            paused = pace();
-            paused.is_ok()
-        });
-        paused?;
-        match computed {
-            Ok(hash) if hash == Some(rebuilt.hash) => Ok((point, rebuilt.hash)),
-            Ok(_) => Err(BackupError::Mismatch(format!(
-                "the restored values at {point} do not have the hash of the cluster"
-            ))),
-            Err(error) => Err(unreadable(&error, point)),
-        }
-    });
+    let rebuilt = execute(destination, catalog, &Plan { full, changes }, Target::Latest, scratch, pace);
+    let result = rebuilt.map(|rebuilt| (rebuilt.point, rebuilt.hash));
     let sequence = catalog.checks.iter().map(|check| check.sequence + 1).max().unwrap_or(1);
     match result {
         Err(error) if !error.is_defect() => Err(error),
         result => Ok(Verification { full, result, sequence }),
     }
-}
-
-fn unreadable(error: &ReadError, point: Point) -> BackupError {
-    BackupError::Mismatch(format!("the restored values at {point} cannot be read: {error}"))
 }
 
 impl Verification {
@@ -72,7 +56,7 @@ impl Verification {
         if let Ok((point, hash)) = self.result
             && hash != live
         {
-            let message = format!("the backup has the hash {hash:032x} at {point}, but the cluster has {live:032x}");
+            let message = format!("{DIFFERS_FROM_CLUSTER} {hash:032x} at {point}, but the cluster has {live:032x}");
             self.result = Err(BackupError::Mismatch(message));
         }
     }

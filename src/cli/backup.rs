@@ -32,8 +32,8 @@ const NEW_DESTINATION: &str =
                         --member 1=http://127.0.0.1:3380 --member 2=http://127.0.0.1:4380 \\\n      \
                         --member 3=http://127.0.0.1:5380\n\n\
                         Run the command for each member with the same file and member list, then start the members. The result is a new \
-    cluster: the revision jumps by 1,000,000,000, and watches and paginated reads of the old cluster fail with 410. A file of \
-    etcd keeps its revisions and its history.")]
+    cluster: the revision jumps by at least 1,000,000,000, and watches and paginated reads of the old cluster fail with 410. A file of \
+    etcd keeps its revisions and its history. A continuous backup needs a new prefix in backup.url.")]
 pub struct RestoreArgs {
     /// A snapshot of metcd or etcd, the data directory of a stopped etcd, or - for standard input.
     file: PathBuf,
@@ -81,12 +81,13 @@ pub fn restore(args: &RestoreArgs) -> Result<(PathBuf, Restored), CliError> {
         }
         CliError::failed(error)
     })?;
-    report_effects(&restored, &config, !args.drop_tokens && !is_from_etcd);
+    report_effects(&restored, &config, !args.drop_tokens && !is_from_etcd, config.backup.url.is_some());
     Ok((config.node.data_dir, restored))
 }
 
-/// Prints the warnings and notes of a restore. `has_old_tokens` is set if the tokens of the backup were restored.
-pub fn report_effects(restored: &Restored, config: &config::Config, has_old_tokens: bool) {
+/// Prints the warnings and notes of a restore. `has_old_tokens` is set if the tokens of the backup were restored, and `has_backup` if
+/// the old cluster had a continuous backup.
+pub fn report_effects(restored: &Restored, config: &config::Config, has_old_tokens: bool, has_backup: bool) {
     restored.warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
     if restored.is_auth_enabled && has_old_tokens {
         warn(
@@ -99,7 +100,7 @@ pub fn report_effects(restored: &Restored, config: &config::Config, has_old_toke
             "note: authentication is disabled in this backup. The cluster enables it before serving, with the user root and the token in auth.root_token_file",
         );
     }
-    if config.backup.url.is_some() && !config.node.witness {
+    if has_backup && !config.node.witness {
         warn(NEW_DESTINATION);
     }
     if config.cluster.members.len() == 1 && restored.id != 1 {
@@ -141,6 +142,7 @@ pub fn recover(args: &RecoverArgs) -> Result<(), CliError> {
     let peer_url = args.peer_url.as_deref().map(config::parse_peer_url).transpose();
     let peer_url = peer_url.map_err(|why| CliError::Usage(format!("--peer-url: {why}")))?;
     let restored = recovery::force_new_cluster(&config, peer_url.as_deref()).map_err(CliError::failed)?;
+    restored.warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
     let kept = restored.kept.clone().unwrap_or_default();
     print(&format!(
         "{} is the only member, {}, of {}; the previous data is kept in {}; add members with --join\n",
@@ -163,7 +165,7 @@ pub fn described(restored: &Restored) -> String {
     match restored.is_single {
         true => format!("the new cluster {id:016x}, at revision {revision}"),
         false => {
-            format!("the new cluster with the fingerprint {id:016x}, at revision {revision}")
+            format!("the new cluster with the fingerprint {id:016x}, at revision {revision} or above")
         }
     }
 }

@@ -35,7 +35,7 @@ pub struct Founding {
     pub fingerprint: u64,
     /// The feature level of the first state. A restored cluster has the level of its backup instead.
     pub level: u32,
-    /// Wall-clock time. It only selects the cluster that stops serving if two clusters list one address.
+    /// Wall-clock time. It selects the first revision after a restore, and the cluster that stops serving if two clusters list one address.
     pub created_ms: u64,
     /// Whether a restore or a recovery provided the first state.
     pub is_restored: bool,

@@ -31,6 +31,9 @@ pub struct RestoredState {
     pub fingerprint: u64,
     /// The members in the state.
     pub members: Vec<InitialMember>,
+    /// The first start raises the revision, so that two restores of one backup have different revisions.
+    #[serde(default)]
+    pub jumps: bool,
 }
 
 /// The durable state of one member in the agreement on a new cluster.

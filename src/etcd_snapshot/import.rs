@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::accounts::{self, EtcdAccounts};
 use super::bbolt::{Cursor, Database};
-use super::schema::{self, LeaseRecord, RoleRecord, UserRecord};
+use super::schema::{self, AlarmRecord, LeaseRecord, RoleRecord, UserRecord};
 use super::sort::{Sorted, Sorter};
 use super::{EtcdFile, EtcdFileError, corrupt};
 use crate::snapshot::{RecordSource, SnapshotError};
@@ -80,6 +80,7 @@ impl Import {
         if !file.has_checksum {
             warnings.push(WITHOUT_LOG.to_owned());
         }
+        warnings.extend(corruption_alarm(database)?);
         let mut state = StateImport::new(compacted_revision, keeps_compacted, &accounts)?;
         let leases = read_leases(database, &mut state, &mut digest)?;
         let (by_key, last_revision) = sort_by_key(database, scratch)?;
@@ -118,6 +119,23 @@ impl Import {
     pub fn into_cluster(self, cluster_id: u64, members: &[MemberRecord]) -> Result<(State, KeyRecords), StateError> {
         Ok((self.state.finish(self.summary.revision, cluster_id, members)?, self.records))
     }
+}
+
+/// Returns a warning if etcd had found that its members have different data.
+fn corruption_alarm(database: &Database) -> Result<Option<String>, EtcdFileError> {
+    let mut members = Vec::new();
+    for_each(database, schema::ALARMS, |key, _| {
+        let alarm = AlarmRecord::decode(key).map_err(|error| corrupt(format!("an alarm cannot be decoded: {error}")))?;
+        members.extend((alarm.kind == schema::CORRUPT).then(|| format!("{:x}", alarm.member_id)));
+        Ok(())
+    })?;
+    Ok((!members.is_empty()).then(|| {
+        format!(
+            "etcd had an active CORRUPT alarm for the member {}, so this file can contain wrong data. Use a file from a member without \
+             the alarm, or from before the alarm",
+            members.join(", ")
+        )
+    }))
 }
 
 /// Returns the compacted revision, and whether the deletions of that revision are retained.
@@ -345,5 +363,26 @@ impl RecordSource for KeyRecords {
             records.push(record);
         }
         Ok((!records.is_empty()).then_some(records))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::bbolt::Writer;
+    use super::*;
+
+    #[test]
+    fn only_the_corruption_alarm_causes_a_warning() {
+        for (kind, has_warning) in [(1, false), (schema::CORRUPT, true)] {
+            let mut writer = Writer::new(4096);
+            writer.put(&AlarmRecord { member_id: 0xabc, kind }.encode_to_vec(), &[]);
+            for bucket in [schema::ALARMS, schema::KEYS, schema::META] {
+                writer.end_bucket(bucket);
+            }
+            let file = [writer.finish().meta_pages(), writer.take_pages()].concat();
+            let file = EtcdFile::from_source(std::sync::Arc::new(file)).unwrap();
+            let warnings = Import::read(file, &std::env::temp_dir()).unwrap().summary.warnings.concat();
+            assert_eq!(warnings.contains("CORRUPT alarm for the member abc"), has_warning, "{warnings}");
+        }
     }
 }

@@ -15,6 +15,19 @@ pub(super) const LEASES: &str = "lease";
 pub(super) const USERS: &str = "authUsers";
 /// Name → [`RoleRecord`].
 pub(super) const ROLES: &str = "authRoles";
+/// The keys are [`AlarmRecord`]s.
+pub(super) const ALARMS: &str = "alarm";
+/// The kind of alarm after a failed comparison of hashes.
+pub(super) const CORRUPT: i32 = 2;
+
+/// An active alarm.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct AlarmRecord {
+    #[prost(uint64, tag = "1")]
+    pub(super) member_id: u64,
+    #[prost(int32, tag = "2")]
+    pub(super) kind: i32,
+}
 
 pub(super) const AUTH: &str = "auth";
 /// One byte, 0 or 1.

@@ -476,8 +476,13 @@ fn backup_gauges(status: &BackupStatus) -> Vec<Row> {
         ),
         (
             "backup_failing",
-            "1 if the last access to the backup failed",
+            "1 if the last access to the backup failed, or the members have different destinations",
             Some(u64::from(status.error().is_some())),
+        ),
+        (
+            "backup_retention_failing",
+            "1 if the last deletion of obsolete objects failed",
+            Some(u64::from(status.retention_error.is_some())),
         ),
         ("backup_revision", "Newest revision that can be restored", status.revision),
         (

@@ -49,6 +49,7 @@ pub(super) fn status(status: &BackupStatus) -> Value {
     json!({
         "role": if status.is_uploader { "uploader" } else { "standby" },
         "error": status.error(),
+        "retention_error": status.retention_error,
         "revision": status.revision,
         "seconds_at_risk": status.time_at_risk.map(|time| time.as_millis() as f64 / 1000.0),
         "gaps": status.gaps,

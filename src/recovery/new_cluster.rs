@@ -5,7 +5,7 @@
 //! - A restore leaves the directory unbound. Its first start decides whether the cluster is created (`server::first_start`).
 //! - The fingerprint is derived from the file and the member list, so members can be restored independently.
 //! - The snapshot is durable before the identity is set. After a crash in between, the restore can be repeated.
-//! - The revision jumps by [`REVISION_JUMP`] and all history is compacted, so revisions of the old cluster are invalid.
+//! - The revision jumps to [`first_revision`] and all history is compacted, so revisions of the old cluster and of earlier restores are invalid.
 //!
 //! A restore reads the file three times (verify, select, copy). It keeps the small tables and about 24 bytes per key in memory. A recovery
 //! loads the complete state: in memory for the memory store, otherwise as a copy on disk.
@@ -14,21 +14,38 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::RecoveryError;
 use super::offline::latest_state;
 use crate::config::Config;
 use crate::datadir::DataDir;
-use crate::datadir::origin::{self, Origin};
+use crate::datadir::origin::{self, Founding, Origin};
 use crate::datadir::unbound::{self, RestoredState, Unbound};
 use crate::disk::create_dir_durably;
 use crate::snapshot::{self, RecordSource, SnapshotError, SnapshotReader, files};
 use crate::state::command::MemberRecord;
+use crate::state::reader::ReadError;
 use crate::state::{LiveVersions, Record, State};
 use crate::store::{KvStore as _, MemoryStore, Table, WriteBatch};
 
 /// Exceeds the number of revisions that a cluster can plausibly create after a backup.
 pub const REVISION_JUMP: u64 = 1_000_000_000;
+
+/// Returns the first revision of a cluster that is restored at the time `time_ms`. It is at least `minimum`.
+///
+/// A restore cannot know the earlier restores of its backup, so the result follows a clock that advances by 100,000 revisions per second.
+/// It stays below 10^14, which the JSON libraries of Lua still print exactly.
+fn first_revision(minimum: u64, time_ms: u64) -> u64 {
+    /// 2026-01-01T00:00:00Z
+    const EPOCH_MS: u64 = 1_767_225_600_000;
+    /// About 16 years.
+    const PERIOD_MS: u64 = 500_000_000_000;
+    /// If the clock is below the minimum, it is raised in steps that keep the results of two restores apart.
+    const STEP: u64 = 100_000_000_000;
+    let clock = time_ms.abs_diff(EPOCH_MS) % PERIOD_MS * 100;
+    clock + minimum.saturating_sub(clock).next_multiple_of(STEP)
+}
 
 /// The result of a restore or recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +56,7 @@ pub struct Restored {
     pub is_single: bool,
     /// The member ID.
     pub id: u64,
-    /// The new revision.
+    /// The new revision. Several members raise it at their first start, unless the file is from etcd.
     pub revision: u64,
     /// Whether authentication is enabled in the restored state.
     pub is_auth_enabled: bool,
@@ -50,11 +67,12 @@ pub struct Restored {
 }
 
 /// Writes the first snapshot of an initial member, which is identical on all of them. An empty cluster has index 1, term 1 and the feature
-/// level `level`. No log contains that index, so a joining member always receives a snapshot. A restored state gets the cluster ID.
+/// level of `founding`. No log contains that index, so a joining member always receives a snapshot. A restored state gets the cluster ID,
+/// and the revision for the time of `founding`, on which the members have agreed.
 ///
 /// # Errors
 /// See [`RecoveryError`].
-pub fn create(config: &Config, data_dir: &DataDir, cluster_id: u64, level: u32) -> Result<(), RecoveryError> {
+pub fn create(config: &Config, data_dir: &DataDir, cluster_id: u64, founding: Option<Founding>) -> Result<(), RecoveryError> {
     let snapshot_dir = data_dir.snapshot_dir();
     create_dir_durably(&snapshot_dir)?;
     if !data_dir.is_new() {
@@ -62,13 +80,27 @@ pub fn create(config: &Config, data_dir: &DataDir, cluster_id: u64, level: u32) 
         let (_, file) = files::newest(&snapshot_dir)?.ok_or_else(missing)?;
         // An offline command may have loaded the snapshot into the store.
         unbound::empty(&data_dir.store_dir())?;
-        return snapshot::set_cluster_id(&file, cluster_id).map_err(|source| RecoveryError::of_state_file(file, source));
+        let jumps = data_dir
+            .unbound()?
+            .and_then(|unbound| unbound.restored)
+            .is_some_and(|restored| restored.jumps);
+        let revision = |minimum| {
+            founding
+                .filter(|_| jumps)
+                .map_or(minimum, |founding| first_revision(minimum, founding.created_ms))
+        };
+        return snapshot::set_identity(&file, cluster_id, revision).map_err(|source| RecoveryError::of_state_file(file, source));
     }
+    // The members of a cluster of an older release publish their levels later.
+    write_empty(config, &snapshot_dir, cluster_id, founding.map_or(0, |founding| founding.level))
+}
+
+pub(super) fn write_empty(config: &Config, snapshot_dir: &Path, cluster_id: u64, level: u32) -> Result<(), RecoveryError> {
     let mut members = initial_members(config);
     members.iter_mut().for_each(|member| member.feature_level = level);
     let mut state = State::open(Arc::new(MemoryStore::new()))?;
     state.bootstrap(cluster_id, &members)?;
-    snapshot::write_file(state.snapshot_view(), &files::path_of(&snapshot_dir, state.applied().index))?;
+    snapshot::write_file(state.snapshot_view(), &files::path_of(snapshot_dir, state.applied().index))?;
     Ok(())
 }
 
@@ -78,10 +110,13 @@ pub fn create(config: &Config, data_dir: &DataDir, cluster_id: u64, level: u32) 
 /// # Errors
 /// See [`RecoveryError`].
 pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Restored, RecoveryError> {
-    let meta = snapshot::verify_file(file)?;
+    let (meta, content) = snapshot::tally_file(file)?;
     require_members(config)?;
-    let data_dir = new_directory(config)?;
     let (mut state, live) = read_small(file)?;
+    if let Some(problem) = wrong_hash(&state, Ok(content.hash())) {
+        return Err(RecoveryError::Refused(format!("{}: {problem}: use another backup", file.display())));
+    }
+    let data_dir = new_directory(config)?;
     if drops_tokens {
         state.forget_tokens();
     }
@@ -99,6 +134,17 @@ pub fn restore(file: &Path, config: &Config, drops_tokens: bool) -> Result<Resto
         new_cluster_id(&meta.digest, config, drops_tokens),
         config,
     )
+}
+
+/// Compares the hash that a state has maintained with the hash that was computed from its keys.
+fn wrong_hash(state: &State, computed: Result<u128, ReadError>) -> Option<String> {
+    match state.reader().hash(None).and_then(|(_, recorded)| Ok((recorded, computed?))) {
+        Ok((recorded, computed)) if recorded == computed => None,
+        Ok((recorded, computed)) => Some(format!(
+            "the keys have the hash {computed:032x}, but the cluster had {recorded:032x}"
+        )),
+        Err(error) => Some(format!("the hash of the keys cannot be computed ({error})")),
+    }
 }
 
 /// Reads the small tables and the last revision row, which has the totals. Also determines the key versions to keep.
@@ -214,8 +260,17 @@ pub fn random_cluster_id() -> u64 {
 
 /// `more` supplies the keys if `state` has only the small tables.
 fn begin(mut state: State, more: Option<Kept>, data_dir: DataDir, cluster_id: u64, config: &Config) -> Result<Restored, RecoveryError> {
-    state.force_new_cluster(cluster_id, &initial_members(config), REVISION_JUMP)?;
-    write_member(&state, more, data_dir, config)
+    let (revision, is_single) = (state.reader().revision(), config.cluster.members.len() == 1);
+    let now_ms = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .map_or(0, |since| since.as_millis() as u64);
+    // Several members are restored at different times.
+    let jump = match is_single {
+        true => first_revision(revision + REVISION_JUMP, now_ms) - revision,
+        false => REVISION_JUMP,
+    };
+    state.force_new_cluster(cluster_id, &initial_members(config), jump)?;
+    write_member(&state, more, data_dir, config, !is_single)
 }
 
 pub(super) fn initial_members(config: &Config) -> Vec<MemberRecord> {
@@ -227,12 +282,14 @@ pub(super) fn initial_members(config: &Config) -> Vec<MemberRecord> {
     members.collect()
 }
 
-/// Writes the first snapshot of the new cluster, then the identity. A witness gets no keys, leases or users.
+/// Writes the first snapshot of the new cluster, then the identity. A witness gets no keys, leases or users. With `jumps`, the first start
+/// raises the revision.
 pub(super) fn write_member(
     state: &State,
     more: Option<impl RecordSource + 'static>,
     mut data_dir: DataDir,
     config: &Config,
+    jumps: bool,
 ) -> Result<Restored, RecoveryError> {
     let id = data_dir
         .node_id()
@@ -250,6 +307,7 @@ pub(super) fn write_member(
     let restored = RestoredState {
         fingerprint: cluster_id,
         members: config.cluster.members.clone(),
+        jumps: jumps && !config.node.witness,
     };
     data_dir.write_unbound(&Unbound {
         restored: Some(restored),
@@ -302,5 +360,32 @@ fn recover_into(config: &Config, data_dir: &DataDir, mut begun: Config, peer_url
             peer_url.clone_into(&mut founder.peer_url);
         }
     }
-    begin(state, None, new_dir, random_cluster_id(), &begun)
+    // This member can have the only copy, so a defect does not prevent the recovery.
+    let problem = wrong_hash(&state, state.reader().recompute_hash(state.reader().revision()));
+    Ok(Restored {
+        warnings: Vec::from_iter(problem.map(|problem| format!("{problem}: prefer another member or a backup"))),
+        ..begin(state, None, new_dir, random_cluster_id(), &begun)?
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_restore_starts_above_the_revisions_of_an_earlier_one() {
+        let (now_ms, day_ms) = (1_800_000_000_000, 86_400_000);
+        let restored = first_revision(REVISION_JUMP, now_ms);
+        // A backup of a new cluster, of a cluster that was just restored, and of a cluster with a wrong clock.
+        for minimum in [0, restored, 3 * restored].map(|revision| revision + 7 + REVISION_JUMP) {
+            for time_ms in [0, now_ms, now_ms + day_ms] {
+                let (first, second) = (first_revision(minimum, time_ms), first_revision(minimum, time_ms + 1000));
+                assert!(
+                    first.min(second) >= minimum && first.abs_diff(second) >= 100_000,
+                    "{first} {second}"
+                );
+                assert!(first < 10u64.pow(14) && (second > first || time_ms == 0), "{first} {second}");
+            }
+        }
+    }
 }

@@ -61,17 +61,24 @@ pub fn check_formats(config: &Config, data_dir: &DataDir) -> Result<(), Recovery
     Ok(())
 }
 
-/// Opens the data of a member.
+/// Opens the data of a member. If `founds` is set and the directory has no data, it becomes that of a new cluster with this ID. The server
+/// decides that before, and calls [`create`](super::create).
 ///
 /// # Errors
 /// Data is corrupted, missing or belongs to another member.
-pub fn open(config: &Config, data_dir: &DataDir) -> Result<RecoveredMember, RecoveryError> {
+pub fn open(config: &Config, data_dir: &DataDir, founds: Option<u64>) -> Result<RecoveredMember, RecoveryError> {
     let snapshot_dir = data_dir.snapshot_dir();
     create_dir_durably(&snapshot_dir)?;
     let mut wal = wal::open(config.wal.engine, &data_dir.wal_dir(), config.wal.sync)?;
     let store = store::open(config.store.backend, &data_dir.store_dir())?;
 
     files::remove_incomplete(&snapshot_dir)?;
+    if let Some(cluster_id) = founds
+        && wal.recovered().last_index == 0
+        && files::newest(&snapshot_dir)?.is_none()
+    {
+        super::new_cluster::write_empty(config, &snapshot_dir, cluster_id, 0)?;
+    }
     let mut state = open_state(&store, &snapshot_dir)?;
     if config.node.witness {
         state.make_witness()?;

@@ -10,7 +10,7 @@ use std::task::{Poll, ready};
 
 use super::change::{PendingConfChange, conflict};
 use super::copies::Objection;
-use super::reconcile::{Unfit, check_fitness, sound_successor};
+use super::reconcile::{Unfit, check_learner, sound_successor};
 use super::transfer::{ANSWERS_WITHIN_MS, Transfer};
 use super::{LeaderError, LeaderReply, LeaderRequest, NewMember, Replica};
 use crate::config::MAX_MEMBER_ID;
@@ -345,7 +345,7 @@ impl<F> Replica<F> {
         if !self.leads() {
             return Poll::Ready(Err(LeaderError::NoLeader));
         }
-        let Err(unfit) = check_fitness(&self.progress(), id) else {
+        let Err(unfit) = check_learner(&self.progress(), id) else {
             return Poll::Ready(Ok(()));
         };
         let timeout_ms = match unfit {
@@ -650,7 +650,7 @@ impl<F> Replica<F> {
         }
         // A member that was added as a permanent learner needs an explicit promotion. The reconciler promotes other learners.
         let is_content = |member: &MemberRecord| member.id == id && member.wanted_role == MemberRole::Learner as i32;
-        if self.reader.members().iter().any(is_content) && check_fitness(&self.progress(), id).is_ok() {
+        if self.reader.members().iter().any(is_content) && check_learner(&self.progress(), id).is_ok() {
             return self.begin_promotion(id).map(|promotion| Some(Pair::Promotion(promotion)));
         }
         Ok(None)

@@ -50,7 +50,7 @@ impl Reconciler {
         self.caught_up.retain(|id, _| learners.iter().any(|learner| learner.id == *id));
         for learner in learners {
             let checks = self.caught_up.entry(learner.id).or_insert(0);
-            *checks = if check_fitness(peers, learner.id).is_ok() { *checks + 1 } else { 0 };
+            *checks = if check_learner(peers, learner.id).is_ok() { *checks + 1 } else { 0 };
             if *checks >= CHECKS_BEFORE_PROMOTION {
                 self.caught_up.remove(&learner.id);
                 return Some(advance(own_id, view, peers, learner));
@@ -157,8 +157,13 @@ pub enum Unfit {
     CutOff,
 }
 
+/// The released form of [`check_learner`]. The progress of a peer now states whether it lags, so the view is not needed.
+pub fn check_fitness(_view: &View, peers: &[PeerProgress], id: u64) -> Result<(), Unfit> {
+    check_learner(peers, id)
+}
+
 /// Checks that a learner is connected in both directions, does not lag and is not receiving a snapshot. `copies` has the last word.
-pub fn check_fitness(peers: &[PeerProgress], id: u64) -> Result<(), Unfit> {
+pub fn check_learner(peers: &[PeerProgress], id: u64) -> Result<(), Unfit> {
     let peer = peers.iter().find(|peer| peer.id == id && peer.active).ok_or(Unfit::Silent)?;
     if peer.snapshot || peer.match_index == 0 || (peer.lags && !mutant!(PromoteLagging)) {
         return Err(Unfit::Behind);
@@ -298,7 +303,7 @@ mod tests {
         for _ in 0..3 * CHECKS_BEFORE_PROMOTION {
             assert_eq!(reconciler.next_step(1, &view, &peers, &members), None);
         }
-        assert_eq!(check_fitness(&peers, 4), Err(Unfit::CutOff));
+        assert_eq!(check_learner(&peers, 4), Err(Unfit::CutOff));
         peers[0].reaches_leader = true;
         let done = (0..CHECKS_BEFORE_PROMOTION).find_map(|_| reconciler.next_step(1, &view, &peers, &members));
         assert!(matches!(done, Some(Step::Change(_))), "{done:?}");
@@ -355,9 +360,9 @@ mod tests {
             reaches_leader: true,
             witness: false,
         };
-        assert_eq!(check_fitness(&[peer(0, true, false)], 2), Err(Unfit::Behind));
-        assert_eq!(check_fitness(&[peer(5, false, false)], 2), Err(Unfit::Silent));
-        assert_eq!(check_fitness(&[peer(5, true, true)], 2), Err(Unfit::Behind));
-        assert_eq!(check_fitness(&[peer(5, true, false)], 2), Ok(()));
+        assert_eq!(check_learner(&[peer(0, true, false)], 2), Err(Unfit::Behind));
+        assert_eq!(check_learner(&[peer(5, false, false)], 2), Err(Unfit::Silent));
+        assert_eq!(check_learner(&[peer(5, true, true)], 2), Err(Unfit::Behind));
+        assert_eq!(check_learner(&[peer(5, true, false)], 2), Ok(()));
     }
 }

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 
 use super::garbage::GarbagePacer;
 use super::stages::{ApplyTimes, ProposalResult};
-use super::{AppliedBatch, Event, NodeShared};
+use super::{AppliedBatch, Event, NodeShared, Predecessor};
 use crate::disk;
 use crate::replica::applier::{Applier, ApplyResults};
 use crate::replica::{self, ApplyJob, Fatal};
@@ -214,9 +214,10 @@ impl ApplyThread {
         while let Some(first) = rest.first() {
             self.shared.metrics.apply_turns.begin();
             let run = run_length(rest);
+            let before = self.shared.backup.get().map(|_| Predecessor::of(&self.applier.state));
             if run == 0 {
                 self.apply_conf(first)?;
-                self.keep_for_backup(&rest[..1]);
+                self.keep_for_backup(before, &rest[..1]);
                 rest = &rest[1..];
                 continue;
             }
@@ -224,7 +225,7 @@ impl ApplyThread {
             let applied = Instant::now();
             self.pacer.note_applied(self.applier.state.last_change_count(), applied);
             self.answer(outcomes, ApplyTimes { committed, begun, applied });
-            self.keep_for_backup(&rest[..run]);
+            self.keep_for_backup(before, &rest[..run]);
             rest = &rest[run..];
         }
         self.shared.metrics.applies.observe(begun.elapsed());
@@ -233,11 +234,11 @@ impl ApplyThread {
         Ok(())
     }
 
-    fn keep_for_backup(&self, applied: &[Entry]) {
-        if let Some(backup) = self.shared.backup.get()
+    fn keep_for_backup(&self, before: Option<Predecessor>, applied: &[Entry]) {
+        if let Some((backup, before)) = self.shared.backup.get().zip(before)
             && let Some(batch) = AppliedBatch::of(applied, &self.shared.reader)
         {
-            backup.backlog.push(batch);
+            backup.backlog.push(AppliedBatch { before, ..batch });
         }
     }
 

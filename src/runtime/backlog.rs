@@ -1,5 +1,5 @@
-//! The most recently applied entries, kept in memory for the continuous backup. Every member keeps them, so that a new leader continues
-//! where the previous leader stopped.
+//! The most recently applied entries, kept in memory for the continuous backup. Every member keeps them, so that any member can continue
+//! where the previous uploader stopped.
 //!
 //! The size is bounded. A full backlog drops its oldest entries, and never delays apply.
 
@@ -12,17 +12,68 @@ use protobuf::{CodedOutputStream, ProtobufResult};
 use raft::eraftpb::Entry;
 
 use super::time_of_day;
-use crate::state::StateReader;
 use crate::state::command::Stamp;
+use crate::state::{State, StateReader};
 
 /// The protobuf field number of each entry in [`AppliedBatch::encoded`].
 const ENTRY_FIELD: u32 = 15;
 /// Memory of a batch in addition to its entries.
-const BATCH_OVERHEAD: u64 = 160;
+const BATCH_OVERHEAD: u64 = 208;
+
+/// Identifies the history that leads to an index. Copies of a data directory repeat indexes and terms, but not the times of their entries.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Link {
+    /// The term of the entry.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// The cluster time after the entry.
+    #[prost(uint64, tag = "2")]
+    pub cluster_time_ms: u64,
+}
+
+impl Link {
+    /// Returns the link at the applied index.
+    pub fn of(state: &State) -> Link {
+        Link {
+            term: state.applied().term,
+            cluster_time_ms: state.reader().cluster_time_ms(),
+        }
+    }
+
+    /// Returns the link after those of the following `entries` that do not exceed `index`.
+    pub fn at(self, entries: &[Entry], index: u64) -> Link {
+        let applied = entries.iter().take_while(|entry| entry.index <= index);
+        applied.fold(self, |link, entry| Link {
+            term: entry.term,
+            cluster_time_ms: link.cluster_time_ms.max(Stamp::decode(&entry.context).map_or(0, |stamp| stamp.0)),
+        })
+    }
+}
+
+/// The state before an entry.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Predecessor {
+    /// Its history.
+    pub link: Link,
+    /// The hash of its store.
+    pub hash: u128,
+}
+
+impl Predecessor {
+    /// Describes the state before its next entry.
+    pub fn of(state: &State) -> Predecessor {
+        Predecessor {
+            link: Link::of(state),
+            hash: state.reader().hash(None).map_or(0, |(_, hash)| hash),
+        }
+    }
+}
 
 /// Consecutive applied entries, and the state after the last of them.
 #[derive(Debug, Clone)]
 pub struct AppliedBatch {
+    /// The state before the first entry.
+    pub before: Predecessor,
     /// Index of the first entry.
     pub first: u64,
     /// Index of the last entry.
@@ -40,12 +91,13 @@ pub struct AppliedBatch {
 }
 
 impl AppliedBatch {
-    /// Describes `entries`, which `reader` has just applied. Returns `None` if there are none.
+    /// Describes `entries`, which `reader` has just applied. Returns `None` if there are none. The caller sets `before`.
     pub fn of(entries: &[Entry], reader: &StateReader) -> Option<AppliedBatch> {
         let (first, last) = (entries.first()?, entries.last()?);
         let (revision, hash) = reader.hash(None).ok()?;
         let time_ms = entries.iter().rev().find_map(|entry| Stamp::time_of_day(&entry.context));
         Some(AppliedBatch {
+            before: Predecessor::default(),
             first: first.index,
             last: last.index,
             revision,
@@ -144,6 +196,23 @@ impl Backlog {
         Ok(batches)
     }
 
+    /// Returns the batch that contains the entry `index`, or that starts directly after it.
+    pub fn batch_at(&self, index: u64) -> Option<AppliedBatch> {
+        let queue = self.queue.lock();
+        let batch = queue.after(index.saturating_sub(1)).next();
+        batch.filter(|batch| batch.first <= index + 1).cloned()
+    }
+
+    /// Returns the index of the newest entry, or 0.
+    pub fn newest(&self) -> u64 {
+        self.queue.lock().batches.back().map_or(0, |newest| newest.last)
+    }
+
+    /// Returns the index up to which the backup can be restored.
+    pub fn restorable(&self) -> u64 {
+        self.queue.lock().restorable
+    }
+
     /// Returns whether the entries after `index` have reached `max_bytes` or `max_age`, or were dropped.
     pub fn is_due(&self, index: u64, max_bytes: u64, max_age: Duration) -> bool {
         let mut oldest = None;
@@ -195,6 +264,7 @@ mod tests {
 
     fn batch(first: u64, last: u64, age_seconds: u64) -> AppliedBatch {
         AppliedBatch {
+            before: Predecessor::default(),
             first,
             last,
             revision: last,

@@ -59,8 +59,9 @@ use stall::StallDetector;
 use watchdog::Watchdog;
 
 pub use crate::telemetry::{Histogram, HistogramView};
-pub use backlog::{AppliedBatch, Backlog, Dropped};
+pub use backlog::{AppliedBatch, Backlog, Dropped, Link, Predecessor};
 pub use backup_status::{BackupShared, BackupStatus};
+pub(crate) use backup_status::{OwnerId, PeerBackup, PeerReport};
 pub(crate) use cluster_check::{CheckReport, CheckState};
 pub use error::{ProposeError, TimeoutCause, Unavailable};
 pub use event::{Event, Queued, Reply};

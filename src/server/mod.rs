@@ -1,6 +1,7 @@
 //! The lifecycle of a member. [`run`] opens the data, starts Raft, the listeners and the background tasks, and stops them in reverse order.
 
 mod addresses;
+mod backup_peers;
 mod certificate;
 mod clients;
 mod cluster_check;
@@ -257,7 +258,7 @@ async fn start(
     let name = config.node.name.clone().unwrap_or_else(|| crate::config::default_name(id));
     log.set_node(&name);
     data_dir.check_log()?;
-    let found = recovery::open(&config, data_dir)?;
+    let found = recovery::open(&config, data_dir, None)?;
     if found.state.applied().index == 0 {
         told(&config, &name).write_first(data_dir.path())?;
     }
@@ -307,6 +308,10 @@ async fn start(
         ));
     }
     spawn_while_running(&shared, peers::ask_who_departed(shared.clone(), transport.clone()));
+    spawn_while_running(
+        &shared,
+        backup_peers::follow(config.backup.max_lag, shared.clone(), transport.clone()),
+    );
     tokio::spawn(lost_files::watch(data_dir.path(), shared.clone()));
     tokio::spawn(free_space::watch(config.clone(), shared.clone()));
     spawn_while_running(&shared, keep_addresses(shared.clone(), transport.clone()));

@@ -231,6 +231,7 @@ impl PeerService for Service {
         table["check"] = serde_json::json!(shared.cluster_check.report());
         table["is_led"] = shared.is_led().into();
         table["is_current"] = is_current.into();
+        table["backup"] = serde_json::json!(shared.backup.get().map(|backup| backup.report_for_peers()));
         table
     }
 

@@ -27,7 +27,7 @@ use std::thread;
 
 pub use format::{CHUNK_BYTES, MAGIC, SnapshotMeta};
 pub use read::{SnapshotReader, open_reader, tally_file, verify, verify_file};
-pub use write::{RecordSource, SnapshotWriter, set_cluster_id, write_file, write_file_paced, write_file_with};
+pub use write::{RecordSource, SnapshotWriter, set_identity, write_file, write_file_paced, write_file_with};
 
 use crate::state::StateError;
 use crate::store::{KvStore, StoreError, WriteBatch};

@@ -115,18 +115,28 @@ pub fn write_file_with(view: SnapshotView, more: impl RecordSource + 'static, pa
     write_to(SnapshotWriter::of(header, Box::new(Chained { view, more })), path, &mut |_| {})
 }
 
-/// Replaces a snapshot file atomically with a copy that has another cluster ID.
-pub fn set_cluster_id(path: &Path, cluster_id: u64) -> Result<(), SnapshotError> {
+/// Replaces a snapshot file atomically with a copy that has another cluster ID. The file must be from a restore, without history.
+/// `raise` maps its revision to that of the copy. A file that already has this cluster ID is not changed.
+pub fn set_identity(path: &Path, cluster_id: u64, raise: impl Fn(u64) -> u64) -> Result<(), SnapshotError> {
     let reader = open_reader(path)?;
     if reader.meta().cluster_id == cluster_id {
         return Ok(());
     }
-    let header = HeaderRecord {
-        cluster_id,
-        ..reader.header.clone()
-    };
+    let mut header = reader.header.clone();
+    let jump_to = Some(raise(header.revision)).filter(|revision| *revision > header.revision);
+    header.cluster_id = cluster_id;
+    if let Some(revision) = jump_to {
+        (header.revision, header.compacted_revision) = (revision, revision);
+    }
     write_to(
-        SnapshotWriter::of(header, Box::new(Renamed { reader, cluster_id })),
+        SnapshotWriter::of(
+            header,
+            Box::new(Renamed {
+                reader,
+                cluster_id,
+                jump_to,
+            }),
+        ),
         path,
         &mut |_| {},
     )
@@ -136,13 +146,14 @@ pub fn set_cluster_id(path: &Path, cluster_id: u64) -> Result<(), SnapshotError>
 struct Renamed {
     reader: SnapshotReader<BufReader<File>>,
     cluster_id: u64,
+    jump_to: Option<u64>,
 }
 
 impl RecordSource for Renamed {
     fn next_records(&mut self, _: usize) -> Result<Option<Vec<Record>>, SnapshotError> {
         let mut records = self.reader.next_records()?;
         for record in records.iter_mut().flatten() {
-            record.set_cluster_id(self.cluster_id)?;
+            record.set_identity(self.cluster_id, self.jump_to)?;
         }
         Ok(records)
     }

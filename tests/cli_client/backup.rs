@@ -97,22 +97,23 @@ fn backup_is_restored_as_a_cluster_of_three() {
     assert_eq!(new.json(&["get", "a"])["mod_revision"], 4);
     new.fails(3, &["get", "gone"]);
     let list = new.json(&["ls", "--count"]);
-    assert_eq!((&list["revision"], &list["count"]), (&1_000_000_007u64.into(), &2.into()));
-    for old_revision in ["4", "7", "500000000"] {
+    let first = list["revision"].as_u64().unwrap();
+    assert!(first >= 1_000_000_007 && list["count"] == 2, "{list}");
+    for old_revision in ["4", "7", "500000000", &(first - 1).to_string()] {
         assert!(new.fails(1, &["get", "a", "--revision", old_revision]).contains("(compacted)"));
         assert!(
             new.fails(1, &["watch", "a", "--from-revision", old_revision])
                 .contains("(compacted)")
         );
     }
-    assert_eq!(new.ok(&["put", "b", "1"]), "revision 1000000008\n");
+    assert_eq!(new.ok(&["put", "b", "1"]), format!("revision {}\n", first + 1));
     assert_ne!(
         new.json(&["member", "list"])["cluster_id"],
         old.json(&["member", "list"])["cluster_id"]
     );
     let hashes: Vec<_> = servers
         .iter()
-        .map(|server| server.ok(&["hash", "--revision", "1000000008"]))
+        .map(|server| server.ok(&["hash", "--revision", &(first + 1).to_string()]))
         .collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
     let lease = new.ok(&["lease", "list"]).trim().to_owned();
@@ -128,6 +129,7 @@ fn backup_is_restored_as_a_single_member() {
     let data_dir = format!("--data-dir={}", dir.path().join("d").display());
     let restored = tool(&["snapshot", "restore", &file, &data_dir, &format!("--listen-peer=127.0.0.1:{peer}")]);
     assert_eq!((restored.code, restored.stderr.as_str()), (0, ""));
+    let first: u64 = restored.text().split_whitespace().last().unwrap().parse().unwrap();
     let new = Server::with(client, peer, &[&data_dir]);
     new.ready();
     assert_eq!(new.ok(&["ls", "--values"]), old.ok(&["ls", "--values"]));
@@ -136,7 +138,12 @@ fn backup_is_restored_as_a_single_member() {
         new.json(&["get", "leased"])["lease"].to_string(),
         format!("\"{}\"", new.ok(&["lease", "list"]).trim())
     );
-    assert_eq!(new.ok(&["put", "a", "4"]), "revision 1000000008\n");
+    assert_eq!(new.ok(&["put", "a", "4"]), format!("revision {}\n", first + 1));
+    let second = old.json(&["snapshot", "restore", &file, &format!("{data_dir}2")]);
+    assert!(
+        first >= 1_000_000_007 && second["revision"].as_u64() > Some(first + 1),
+        "{first} {second}"
+    );
     let members = new.json(&["member", "list"]);
     assert_eq!((members["members"].as_array().unwrap().len(), &members["leader"]), (1, &1.into()));
     assert_eq!(old.ok(&["get", "a"]), "3", "the original cluster is unaffected");
@@ -279,7 +286,8 @@ fn a_backup_taken_under_load_is_the_same_content_on_three_fresh_members() {
     };
     let then = hash(&old[0], saved);
     for server in &new {
-        assert_eq!(hash(server, saved + 1_000_000_000), then);
+        assert!(revision(server) >= saved + 1_000_000_000);
+        assert_eq!(hash(server, revision(server)), then);
         assert_eq!(server.ok(&["get", "before", "--serializable"]), "y");
         server.fails(3, &["get", "gone", "--serializable"]);
     }
@@ -373,7 +381,7 @@ fn recover_creates_a_new_cluster_and_keeps_the_old_files() {
         let alone = Server::with(client, peer, &["--id=3", "--data-dir", last_name, "--store", store]);
         alone.ready();
         assert_eq!(alone.ok(&["get", "a"]), "1");
-        assert_eq!(alone.ok(&["put", "a", "2"]), "revision 1000000003\n");
+        assert!(alone.json(&["put", "a", "2"])["revision"].as_u64() >= Some(1_000_000_003));
         let members = alone.json(&["member", "list"]);
         assert_eq!((members["members"].as_array().unwrap().len(), &members["leader"]), (1, &3.into()));
         // A former member can join again with its old ID.
@@ -660,5 +668,5 @@ fn commands_support_table_and_json_output() {
     let response = server.json(&["snapshot", "restore", &file, "--data-dir", restored]);
     assert_eq!(response["data_dir"], restored);
     assert_eq!(response["id"], 1);
-    assert_eq!(response["revision"], 1_000_000_007);
+    assert!(response["revision"].as_u64() >= Some(1_000_000_007));
 }

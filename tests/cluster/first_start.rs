@@ -323,6 +323,7 @@ async fn each_restore_of_one_backup_is_another_cluster_and_its_witness_has_no_va
     let mut ids = vec![cluster_id(&cluster, 1).await];
     let file = back_up(&mut cluster, "backup");
     cluster.node(3).add_args(&["--set", "node.witness=true"]);
+    let mut last_revision = 0;
     for is_witness_restored in [true, false] {
         restore(&mut cluster, 1, &file, &[1, 2, 3]);
         start_with(&mut cluster, 1, &[1, 2, 3]);
@@ -346,6 +347,11 @@ async fn each_restore_of_one_backup_is_another_cluster_and_its_witness_has_no_va
         cluster.node(2).start();
         cluster.all_ready().await;
         ids.push(cluster_id(&cluster, 1).await);
+        let first_revision = cluster.status(1).await["revision"].as_u64().unwrap();
+        assert!(first_revision > last_revision, "a second restore repeats revision {first_revision}");
+        assert!(cluster.put(2, "new", "v").await.unwrap().is_success());
+        cluster.same_content(&[1, 2]).await;
+        last_revision = first_revision + 1;
         cluster.node(1).kill();
         has_value(&cluster, 2, VALUE).await;
         (1..=3).for_each(|id| wipe(&mut cluster, id));

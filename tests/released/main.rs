@@ -325,6 +325,24 @@ async fn a_continuous_backup_is_restored_and_continued() {
     }
 }
 
+#[test]
+fn two_histories_that_a_release_has_chained_are_not_mixed() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path().join("backup");
+    extract("94e306c", "two-histories", &dir);
+    let restore = |revision: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_metcd"));
+        let args = ["backup", "restore", "backup", "--file", "snapshot", "--revision", revision];
+        command.current_dir(temporary.path()).args(args).output().unwrap()
+    };
+    assert!(restore("4").status.success());
+    let error = String::from_utf8(restore("12").stderr).unwrap();
+    assert!(
+        error.contains("revision 12 cannot be restored") && error.contains("--revision 6"),
+        "{error}"
+    );
+}
+
 #[tokio::test]
 async fn a_witness_is_opened_and_sends_the_writes_that_a_member_lacks() {
     for release in WITNESS_RELEASES {

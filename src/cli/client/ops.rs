@@ -310,7 +310,9 @@ fn note(status: &Value) -> String {
         (None, None) if status.get("leader").is_none_or(Value::is_null) => "no leader".to_owned(),
         (None, None) => {
             let backup = &status["backup"];
-            let error = backup["error"].as_str().or(backup["verification_error"].as_str());
+            let error = ["error", "verification_error", "retention_error"]
+                .iter()
+                .find_map(|field| backup[field].as_str());
             error.map_or_else(String::new, |error| format!("backup: {error}"))
         }
     }

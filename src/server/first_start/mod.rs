@@ -206,9 +206,7 @@ impl FirstStart<'_> {
 
     fn create(&mut self, cluster_id: u64, founding: Option<Founding>) -> Result<Settled, ServerError> {
         let id = self.data_dir.node_id().unwrap_or_default();
-        // The members of a cluster of an older release publish their levels later.
-        let level = founding.map_or(0, |founding| founding.level);
-        recovery::create(self.config, self.data_dir, cluster_id, level)?;
+        recovery::create(self.config, self.data_dir, cluster_id, founding)?;
         let path = self.data_dir.path();
         if self.directory.restored.is_none() {
             told(self.config, &self.config.name().unwrap_or_else(|| default_name(id))).write(path)?;

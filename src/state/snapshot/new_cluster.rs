@@ -11,6 +11,7 @@ use crate::state::apply::Gathered;
 use crate::state::error::StateError;
 use crate::state::log::command::MemberRecord;
 use crate::state::log::level::decode_whole;
+use crate::state::mvcc::gc::{CURSOR_KEY, Cursor};
 use crate::state::mvcc::key::{split_index_key, split_row_key};
 use crate::state::mvcc::row::Version;
 use crate::state::tables::member::Members;
@@ -63,15 +64,22 @@ impl State {
 }
 
 impl Record {
-    /// Replaces the cluster ID if this is the meta record.
+    /// Replaces the cluster ID if this is the meta record. With `jump_to`, also moves a state without history to that revision.
     ///
     /// # Errors
     /// Fails if the record cannot be decoded.
-    pub fn set_cluster_id(&mut self, cluster_id: u64) -> Result<(), StateError> {
+    pub fn set_identity(&mut self, cluster_id: u64, jump_to: Option<u64>) -> Result<(), StateError> {
+        if let Some(revision) = jump_to.filter(|_| self.table == Table::Meta && self.key == CURSOR_KEY) {
+            self.value = Cursor::clean_until(revision).encode().into();
+        }
         if self.table == Table::Meta && self.key == META_KEY {
             let mut meta: MetaRecord =
                 decode_whole(&self.value).ok_or_else(|| StateError::Corrupt("the meta record cannot be decoded".into()))?;
             meta.cluster_id = cluster_id;
+            if let Some(revision) = jump_to {
+                meta.revision = revision;
+                meta.compact(revision, true);
+            }
             self.value = meta.encode_to_vec().into();
         }
         Ok(())

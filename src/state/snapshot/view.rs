@@ -173,6 +173,11 @@ impl SnapshotView {
         Ok((!records.is_empty()).then_some(records))
     }
 
+    /// Returns the cluster time at the applied index.
+    pub fn cluster_time_ms(&self) -> u64 {
+        self.core.meta.cluster_time_ms
+    }
+
     fn read_meta(&self, records: &mut Vec<Record>) -> bool {
         let mut push = |key: &[u8], value: Vec<u8>| records.push(Record::new(Table::Meta, key, value));
         push(META_KEY, self.core.meta.encode_to_vec());

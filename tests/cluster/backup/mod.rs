@@ -1,8 +1,12 @@
-//! The continuous backup, with real members and real destinations. Each failure scenario runs against a directory and against S3.
+//! The continuous backup, with real members and real destinations. The failure scenarios run against a directory and against S3. A
+//! simulated bucket has the faults that a test server lacks.
 
+mod bucket;
+mod destinations;
 mod failures;
 mod restores;
 pub mod s3;
+mod simulation;
 pub mod store;
 
 use serde_json::Value;

@@ -167,7 +167,7 @@ async fn all_members_report_a_verification_on_demand() {
         .filter(|line| line.starts_with("metcd_backup_"))
         .filter_map(|line| line.split(' ').next())
         .collect();
-    assert_eq!(names.len(), 8, "{names:?}");
+    assert_eq!(names.len(), 9, "{names:?}");
     assert!(names.iter().all(|name| documented.contains(&format!("`{name}`"))), "{names:?}");
     let leftovers = std::fs::read_dir(store.dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(leftovers.collect::<Vec<_>>(), ["disk"]);
@@ -255,7 +255,7 @@ async fn low_disk_space_aborts_a_full_backup_before_writes_fail() {
     };
     cluster.node(1).start();
     caught_up(&cluster).await;
-    // Writes fail below 32 MiB, and temporary files need 48 MiB.
+    // Writes fail below 32 MiB, and temporary files need 96 MiB.
     disk.fill(44 << 20);
     status_where(&cluster, "an error", |status| {
         status["error"].as_str().is_some_and(|error| error.contains("free disk space"))

@@ -11,6 +11,7 @@ use object_store::prefix::PrefixStore;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 use serde_json::Value;
 
+use super::bucket::{Bucket, Content};
 use super::s3::{FaultProxy, KEY_ID, S3Server, SECRET};
 use crate::harness::{Setup, binary};
 use crate::program::program;
@@ -33,6 +34,7 @@ pub enum Fault {
 enum Backend {
     Directory { path: PathBuf, disk: Option<SmallDisk> },
     S3(FaultProxy),
+    Simulated(Bucket),
 }
 
 pub struct Store {
@@ -86,6 +88,48 @@ impl Store {
         }
     }
 
+    /// The objects are only accessible with [`bucket`](Self::bucket).
+    pub(super) async fn simulated(content: Content) -> Store {
+        let bucket = Bucket::start(content).await;
+        Store {
+            member_url: bucket.url.clone(),
+            url: bucket.url.clone(),
+            key_file: None,
+            objects: Arc::new(object_store::memory::InMemory::new()),
+            backend: Backend::Simulated(bucket),
+            fault: None,
+            dir: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    pub(super) fn bucket(&self) -> parking_lot::MutexGuard<'_, Content> {
+        let Backend::Simulated(bucket) = &self.backend else {
+            panic!("the store is not simulated")
+        };
+        bucket.content()
+    }
+
+    /// Returns a copy of a simulated store, which no member changes.
+    pub(super) async fn frozen(&self) -> Store {
+        let Content { objects, archived, .. } = self.bucket().clone();
+        let mut frozen = Store::simulated(Content {
+            objects,
+            archived,
+            ..Content::default()
+        })
+        .await;
+        frozen.key_file.clone_from(&self.key_file);
+        frozen
+    }
+
+    /// Returns whether a message names an archived part or an archived object with changes.
+    pub(super) fn is_archived_in(&self, message: &str) -> bool {
+        self.bucket()
+            .archived
+            .iter()
+            .any(|name| message.contains(name) && (name.starts_with("parts/") || name.starts_with("changes/")))
+    }
+
     pub fn encrypted(mut self) -> Store {
         let file = self.dir.path().join("backup.key");
         std::fs::write(&file, metcd::tls::PeerSecret::random().reveal()).unwrap();
@@ -110,6 +154,7 @@ impl Store {
             Backend::Directory { disk: None, .. } => &[Fault::Unavailable],
             Backend::Directory { disk: Some(_), .. } => &[Fault::Unavailable, Fault::Full],
             Backend::S3(_) => &[Fault::Unavailable, Fault::Full, Fault::Slow, Fault::Errors],
+            Backend::Simulated(_) => &[],
         }
     }
 
@@ -118,6 +163,7 @@ impl Store {
         let previous = std::mem::replace(&mut self.fault, fault);
         let (path, disk) = match &self.backend {
             Backend::S3(proxy) => return *proxy.fault.lock() = fault,
+            Backend::Simulated(_) => panic!("the faults of a simulated store are fields of its content"),
             Backend::Directory { path, disk } => (path, disk.as_ref()),
         };
         let away = path.with_extension("unmounted");
@@ -174,11 +220,16 @@ impl Store {
         tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap()
     }
 
-    /// Runs `metcd backup COMMAND URL` with the key and JSON output. Returns the output, or the error message.
-    pub async fn backup(&self, command: &str, args: &[&str]) -> Result<Value, String> {
+    /// Runs `metcd backup COMMAND URL` with the key and JSON output.
+    pub async fn output_of(&self, command: &str, args: &[&str]) -> Output {
         let mut all = vec!["backup", command, &self.url, "--output", "json"];
         all.extend(self.key_file.iter().flat_map(|file| ["--key-file", file.to_str().unwrap()]));
-        let output = self.metcd(&[&all, args].concat()).await;
+        self.metcd(&[&all, args].concat()).await
+    }
+
+    /// Like [`output_of`](Self::output_of). Returns the output, or the error message.
+    pub async fn backup(&self, command: &str, args: &[&str]) -> Result<Value, String> {
+        let output = self.output_of(command, args).await;
         match output.status.success() {
             true => Ok(serde_json::from_slice(&output.stdout).unwrap()),
             false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::{Value, json};
 
 use super::SourceArgs;
-use crate::backup::{Catalog, FullName, Point, Window, format_time};
+use crate::backup::{Catalog, FullName, Point, Target, Window, format_time};
 use crate::cli::client::ClientArgs;
 use crate::cli::client::output::{self, Format, Table};
 use crate::cli::{CliError, print};
@@ -15,7 +15,7 @@ use crate::cli::{CliError, print};
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:\n  metcd backup list s3://backups/metcd --key-file backup.key\n  \
                         metcd backup list --config /etc/metcd/metcd.toml\n\n\
-                        The exit code is 1 if an object is missing or truncated, or if nothing can be restored.")]
+                        The exit code is 1 if an object is unusable, or if the end of the backup cannot be restored.")]
 pub struct ListArgs {
     #[command(flatten)]
     source: SourceArgs,
@@ -45,7 +45,7 @@ pub(super) fn run(client: &ClientArgs, args: &ListArgs) -> Result<(), CliError> 
         Format::Table => table(&catalog, &windows).print()?,
     }
     match (corrupted.is_empty(), windows.is_empty()) {
-        (true, false) => Ok(()),
+        (true, false) => Ok(catalog.ensure_covers(Target::Latest)?),
         (true, true) => Err(CliError::Failed(format!(
             "{} contains no full backup: check the URL and `metcd status`",
             destination.url()

@@ -14,6 +14,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 use tempfile::TempDir;
 
 use super::ClientArgs;
+use super::output::warn;
 use crate::backup::{BackupError, Destination};
 use crate::cli::CliError;
 use crate::config::{BackupConfig, BackupUrl};
@@ -46,6 +47,7 @@ impl SourceArgs {
         let url = given.as_ref().or(config.url.as_ref());
         let url = url.ok_or_else(|| CliError::usage("specify the URL of the backup, or a --config file with backup.url"))?;
         let destination = Destination::new(url, self.key_file.as_deref().or(config.key_file.as_deref()), 0)?;
+        let destination = destination.waiting_for_outages(|text| warn(&format!("warning: {text}")));
         crate::backup::check_key(&destination)?;
         Ok(destination)
     }
@@ -105,6 +107,19 @@ fn temporary_directory() -> Result<TempDir, CliError> {
                 "cannot create a temporary directory: {error}: set TMPDIR to a directory with space for the store"
             ))
         })
+}
+
+/// Adds the location and the remedy to an error of the temporary files in `directory`.
+fn in_temporary_files(directory: &Path, error: BackupError) -> CliError {
+    let BackupError::Local(cause) = &error else { return error.into() };
+    let remedy = match directory.parent() == Some(&std::env::temp_dir()) {
+        true => "set TMPDIR to a directory with more space",
+        false => "free disk space",
+    };
+    let directory = directory.parent().unwrap_or(directory).display();
+    CliError::Failed(format!(
+        "cannot rebuild the store in {directory}: {cause}. It needs about four times the size of the store: if that disk is full, {remedy}"
+    ))
 }
 
 impl From<BackupError> for CliError {

@@ -9,7 +9,7 @@ use serde_json::json;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::{Interrupt, SourceArgs, temporary_directory, undo};
+use super::{Interrupt, SourceArgs, in_temporary_files, temporary_directory, undo};
 use crate::backup::{self, BackupError, Catalog, Destination, Rebuilt, Target, format_time};
 use crate::cli::CliError;
 use crate::cli::backup::{described, report_effects};
@@ -86,7 +86,14 @@ struct Source<'a> {
 impl Source<'_> {
     fn rebuild(&mut self, scratch: &Path) -> Result<Rebuilt, CliError> {
         let (store, pace) = (scratch.join("store"), &mut || self.interrupt.check());
-        let rebuilt = backup::rebuild(&self.destination, &mut self.catalog, self.target, &store, pace)?;
+        let rebuilt = backup::rebuild(&self.destination, &mut self.catalog, self.target, &store, pace);
+        let rebuilt = rebuilt.map_err(|error| in_temporary_files(scratch, error))?;
+        if let Some(full) = self.catalog.failed_full_in_use(self.target) {
+            let point = full.point;
+            warn(&format!(
+                "warning: the only usable full backup, at {point}, has failed a verification. The objects of this restore passed all checks"
+            ));
+        }
         for problem in self.catalog.corrupted() {
             warn(&format!("warning: {problem}. The restore did not need this object"));
         }
@@ -174,7 +181,7 @@ fn to_data_directory(source: &mut Source<'_>, config: &Config, drops_tokens: boo
     // If this fails, the next restore or start removes the directory.
     let _ = std::fs::remove_dir_all(&scratch);
     let (restored, point, hash) = restored?;
-    report_effects(&restored, config, !drops_tokens);
+    report_effects(&restored, config, !drops_tokens, true);
     let (dir, cluster) = (config.node.data_dir.display().to_string(), format!("{:016x}", restored.cluster_id));
     let (time, hash) = (format_time(point.time_ms), format!("{hash:032x}"));
     let (id, revision) = (restored.id, point.revision);

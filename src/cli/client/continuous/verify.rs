@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 
-use super::{Interrupt, SourceArgs, temporary_directory};
+use super::{Interrupt, SourceArgs, in_temporary_files, temporary_directory};
 use crate::backup::{self, Catalog, Point, Target, format_time};
 use crate::cli::CliError;
 use crate::cli::client::output::{Format, warn};
@@ -31,18 +31,14 @@ pub struct VerifyArgs {
 pub(super) fn run(client: &ClientArgs, args: &VerifyArgs, interrupt: &Interrupt) -> Result<(), CliError> {
     let destination = args.source.open_with_file(args.config.as_deref())?;
     let catalog = Catalog::load(&destination)?;
-    if !args.offline {
-        // An unreachable cluster is reported before the long restore.
-        live_hash(client, None)?;
-    }
+    // The revision can be compacted during the long restore.
+    let end = catalog.end_of_newest_full().filter(|_| !args.offline);
+    let live = end.map(|end| live_hash(client, end.revision)).transpose()?;
     let scratch = temporary_directory()?;
     let verification = backup::verify(&destination, &catalog, usize::MAX, &scratch.path().join("store"), &mut || {
         interrupt.check()
-    })?;
-    let live = match &verification.result {
-        Ok((point, _)) if !args.offline => live_hash(client, Some(point.revision))?,
-        Ok(_) | Err(_) => None,
-    };
+    });
+    let verification = verification.map_err(|error| in_temporary_files(scratch.path(), error))?;
     // This result is not stored, because the endpoints may belong to another cluster.
     if let (Ok((point, hash)), Some(live)) = (&verification.result, &live)
         && *live != format!("{hash:032x}")
@@ -64,19 +60,19 @@ pub(super) fn run(client: &ClientArgs, args: &VerifyArgs, interrupt: &Interrupt)
     show(client.format(), point, hash, live.is_some())
 }
 
-/// Returns the hash of the cluster, or `None` if the revision is compacted.
-fn live_hash(client: &ClientArgs, revision: Option<u64>) -> Result<Option<String>, CliError> {
+/// Returns the hash of the cluster.
+fn live_hash(client: &ClientArgs, revision: u64) -> Result<String, CliError> {
     let session = client.session()?;
-    match runtime()?.block_on(session.client.hash(revision)) {
-        Ok(response) => Ok(response["hash"].as_str().map(str::to_owned)),
-        Err(error) if error.code() == Some("compacted") => Ok(None),
-        Err(error) => {
-            let error = CliError::from(error);
-            Err(CliError::Failed(format!(
-                "cannot read the hash of the cluster (--offline skips this step): {error}"
-            )))
+    let problem = match runtime()?.block_on(session.client.hash(Some(revision))) {
+        Ok(response) => return Ok(response["hash"].as_str().unwrap_or_default().to_owned()),
+        Err(error) if error.code() == Some("compacted") => {
+            "the revision is compacted. Repeat the command, and run `metcd status` if the backup does not advance".to_owned()
         }
-    }
+        Err(error) => CliError::from(error).to_string(),
+    };
+    Err(CliError::Failed(format!(
+        "cannot read the hash of the cluster at revision {revision}, the end of the backup (--offline skips this step): {problem}"
+    )))
 }
 
 fn show(format: Format, point: Point, hash: u128, is_live: bool) -> Result<(), CliError> {

@@ -319,6 +319,7 @@ fn every_combination_of_directory_settings_and_responses_keeps_the_invariants() 
                 continue;
             }
             let restored = is_restored.then(|| RestoredState {
+                jumps: true,
                 fingerprint: BACKUP,
                 members: config.cluster.members.clone(),
             });

@@ -1,0 +1,117 @@
+//! Runs the requests of the backup on a runtime of their own, so that they never occupy a worker of the server, and classifies their errors.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use tokio::runtime::Runtime;
+
+use super::BackupError;
+
+/// Maximum length of an error message of the store, which can contain a whole response body.
+const MAX_ERROR_CHARS: usize = 400;
+
+/// Runs a future on the runtime of the backup.
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> Result<T, BackupError> {
+    static RUNTIME: OnceLock<std::io::Result<Runtime>> = OnceLock::new();
+    let runtime = RUNTIME.get_or_init(|| {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder
+            .worker_threads(1)
+            .max_blocking_threads(8)
+            .thread_name("backup-io")
+            .enable_all()
+            .build()
+    });
+    let runtime = runtime
+        .as_ref()
+        .map_err(|error| BackupError::Local(format!("cannot start a thread: {error}")))?;
+    Ok(runtime.block_on(future))
+}
+
+/// The kind of a failed request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The credentials or the file permissions do not allow it.
+    Denied,
+    /// Another error that a retry repeats.
+    Rejected,
+    /// The store asks for a later retry.
+    Overload,
+    ServerError,
+    Timeout,
+    /// An error of the network or the file system.
+    NoResponse,
+}
+
+/// A failed request.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub(super) cause: Cause,
+    pub(super) message: String,
+}
+
+impl Failure {
+    fn of(cause: Cause, error: &dyn std::error::Error) -> Failure {
+        let text = describe(error);
+        let words = text.split(|c: char| c.is_whitespace() || c.is_control());
+        let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+        let message = words.join(" ").chars().take(MAX_ERROR_CHARS).collect();
+        Failure { cause, message }
+    }
+}
+
+/// Returns the text of an error with its root cause.
+pub(super) fn describe(error: &dyn std::error::Error) -> String {
+    let text = error.to_string();
+    match std::iter::successors(error.source(), |error| error.source()).last() {
+        Some(cause) if !text.contains(&cause.to_string()) => format!("{text}: {cause}"),
+        Some(_) | None => text,
+    }
+}
+
+impl From<object_store::Error> for Failure {
+    fn from(error: object_store::Error) -> Failure {
+        // The library exposes most statuses only in its message.
+        let text = describe(&error);
+        let status = text
+            .split_once("status code: ")
+            .and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
+        let mut sources = std::iter::successors(std::error::Error::source(&error), |error| error.source());
+        let cause = match status {
+            Some(401 | 403) => Cause::Denied,
+            Some(408 | 429 | 502..=504) => Cause::Overload,
+            Some(500..) => Cause::ServerError,
+            Some(_) => Cause::Rejected,
+            None => sources.find_map(|source| source.downcast_ref()).map_or(Cause::NoResponse, cause_of),
+        };
+        Failure::of(cause, &error)
+    }
+}
+
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Failure {
+        Failure::of(cause_of(&error), &error)
+    }
+}
+
+fn cause_of(error: &std::io::Error) -> Cause {
+    use std::io::ErrorKind::{PermissionDenied, ReadOnlyFilesystem};
+    match matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem) {
+        true => Cause::Denied,
+        false => Cause::NoResponse,
+    }
+}
+
+impl From<Failure> for BackupError {
+    fn from(failure: Failure) -> BackupError {
+        BackupError::Unavailable(failure.message)
+    }
+}
+
+/// Limits the time of one step.
+pub(super) async fn within<T>(limit: Duration, step: impl Future<Output = T>) -> Result<T, Failure> {
+    tokio::time::timeout(limit, step).await.map_err(|_| Failure {
+        cause: Cause::Timeout,
+        message: format!("no response within {} s", limit.as_secs()),
+    })
+}

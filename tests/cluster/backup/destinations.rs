@@ -1,0 +1,241 @@
+//! Limited and misconfigured destinations, and the reports about them.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::bucket::Content;
+use super::store::Store;
+use super::{caught_up, check_revision, live_hash, put, status_where};
+use crate::harness::{Cluster, SOON, Setup, copy_dir, eventually};
+
+/// Waits until a field of the backup status of a member contains a text.
+async fn reports(cluster: &Cluster, id: u64, field: &str, text: &str) {
+    let has_text = |status: Value| status["backup"][field].as_str()?.contains(text).then_some(());
+    eventually(&format!("member {id} to report {text:?}"), SOON, async || {
+        has_text(cluster.status(id).await)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_with_another_or_no_destination_are_reported_and_a_follower_uploads() {
+    let (store, other) = (Store::directory(), Store::directory());
+    let mut cluster = Cluster::prepare(Setup::of(3).set("backup.max_lag=200ms")).await;
+    cluster.node(2).add_env("METCD__BACKUP__URL", &store.url);
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.all_ready().await;
+    cluster.have_lead(1, 1).await;
+    reports(&cluster, 2, "error", "backup.url is not set on member 1 and member 3").await;
+    assert!(cluster.get(2, "metrics").await.1.contains("metcd_backup_failing 1"));
+    let table = store.metcd(&["status", "--endpoints", &cluster.url(2)]).await;
+    assert!(
+        String::from_utf8_lossy(&table.stdout).contains("backup.url is not set"),
+        "{table:?}"
+    );
+
+    let revision = put(&cluster, "k", "v").await;
+    let is_uploaded = async || (cluster.status(2).await["backup"]["revision"] == revision).then_some(());
+    eventually("the upload by a follower", SOON, is_uploaded).await;
+    check_revision(&cluster, &store, revision).await;
+
+    cluster.node(3).kill();
+    cluster.node(3).add_env("METCD__BACKUP__URL", &other.url);
+    cluster.node(3).start();
+    reports(&cluster, 3, "error", "lacks the backup that member 2 writes").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_cluster_lists_once_per_check_and_reports_read_only_credentials() {
+    let read_only = ["member3".to_owned()].into();
+    let store = Store::simulated(Content {
+        read_only,
+        ..Content::default()
+    })
+    .await;
+    let mut cluster = Cluster::prepare(store.configure(Setup::of(3))).await;
+    cluster.node(3).add_env("AWS_ACCESS_KEY_ID", "member3");
+    cluster.nodes.iter_mut().for_each(|node| node.start());
+    cluster.all_ready().await;
+    cluster.have_lead(1, 1).await;
+    caught_up(&cluster).await;
+    reports(&cluster, 3, "error", "AccessDenied").await;
+    store.bucket().read_only.clear();
+    // A check of the uploader probes at least four objects. An election or a write starts the measurement again.
+    eventually("three checks with one listing each", SOON, async || {
+        store.bucket().requests.clear();
+        eventually("three checks", SOON, async || (store.bucket().count("head") >= 12).then_some(())).await;
+        (store.bucket().count("list") <= 3).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_member_uploads_the_rest_at_its_shutdown() {
+    let store = Store::directory();
+    let mut cluster = Cluster::start(store.configure(Setup::of(3)).set("backup.max_lag=1h")).await;
+    status_where(&cluster, "a verified backup", |status| status["verification"] == "passed").await;
+    put(&cluster, "k", "v").await;
+    let (expected, leader) = (live_hash(&cluster, None).await, cluster.leader().await);
+    let follower = leader % 3 + 1;
+    assert_eq!(cluster.get(follower, "k").await.1, "v");
+    for node in cluster.nodes.iter_mut().filter(|node| node.id != follower) {
+        node.kill();
+    }
+    cluster.node(follower).terminate();
+    assert!(cluster.node(follower).ended(SOON).await.success());
+    let is_in_time = !cluster.node(follower).log_text().contains("backup of the last changes timed out");
+    assert!(store.restore(&[]).await == Ok(expected) || !is_in_time);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failing_retention_is_reported_and_abandoned_parts_make_room() {
+    let content = Content {
+        is_locked: true,
+        rejects_checksums: true,
+        ..Content::default()
+    };
+    let store = Store::simulated(content).await;
+    let mut setup = store.configure(Setup::of(1)).set("backup.full_interval=1s");
+    setup.envs.push(("AWS_REQUEST_CHECKSUM_CALCULATION", "WHEN_REQUIRED"));
+    let mut cluster = Cluster::start(setup).await;
+    reports(&cluster, 1, "retention_error", "RetentionPolicyNotMet").await;
+    assert!(cluster.get(1, "metrics").await.1.contains("metcd_backup_retention_failing 1"));
+    caught_up(&cluster).await;
+
+    // An archived manifest does not stop the retention.
+    let first = store.bucket().names("full/")[..2].to_vec();
+    store.bucket().archived.insert(first[1].clone());
+    store.bucket().is_locked = false;
+    status_where(&cluster, "a deletion", |status| status["retention_error"].is_null()).await;
+    assert_eq!(
+        first
+            .iter()
+            .map(|name| store.bucket().objects.contains_key(name))
+            .collect::<Vec<_>>(),
+        [true, false]
+    );
+
+    cluster.node(1).kill();
+    let abandoned = "parts/0000009999-1-1-1/000000".to_owned();
+    store.bucket().objects.insert(abandoned.clone(), vec![0; 1 << 20].into());
+    store.bucket().capacity = Some(1 << 20);
+    cluster.node(1).start();
+    put(&cluster, "k", "v").await;
+    caught_up(&cluster).await;
+    assert!(!store.bucket().objects.contains_key(&abandoned));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn foreign_objects_and_a_short_outage_do_not_affect_a_restore() {
+    let (store, other) = (
+        Store::simulated(Content::default()).await,
+        Store::simulated(Content::default()).await,
+    );
+    {
+        let cluster = Cluster::start(other.configure(Setup::of(1))).await;
+        for _ in 0..2 {
+            for number in 0..10 {
+                put(&cluster, "other", &number.to_string()).await;
+            }
+            caught_up(&cluster).await;
+            other.bucket().objects.retain(|name, _| !name.starts_with("full/"));
+        }
+        eventually("a late full backup", SOON, async || other.bucket().names("full/").pop()).await;
+    }
+    let mut cluster = Cluster::start(store.configure(Setup::of(1))).await;
+    put(&cluster, "k", "v").await;
+    caught_up(&cluster).await;
+    cluster.node(1).kill();
+    let mut foreign = other.bucket().objects.clone();
+    foreign.retain(|name, _| !name.starts_with("owner/"));
+    foreign.extend(["changes//a", "full/../b", "owner/c"].map(|name| (name.to_owned(), "text".into())));
+    store.bucket().objects.extend(foreign.clone());
+    cluster.node(1).start();
+    put(&cluster, "k", "later").await;
+    caught_up(&cluster).await;
+    let expected = live_hash(&cluster, None).await;
+    cluster.node(1).kill();
+    // More than the retries of one request.
+    store.bucket().overloaded = 6;
+    assert_eq!(store.restore(&[]).await, Ok(expected));
+
+    // Changes of another cluster are sufficient to protect a destination.
+    foreign.retain(|name, _| name.starts_with("changes/"));
+    store.bucket().objects = foreign;
+    cluster.node(1).start();
+    reports(&cluster, 1, "error", "unused prefix").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn objects_of_two_histories_form_no_chain() {
+    let (store, clone) = (Store::directory(), Store::directory());
+    let mut cluster = Cluster::start(store.configure(Setup::of(1)).set("backup.max_lag=1h")).await;
+    status_where(&cluster, "a verified backup", |status| status["verification"] == "passed").await;
+    let (data_dir, volume) = (cluster.node(1).data_dir.clone(), cluster.dir().join("volume"));
+    // Each run of the member yields one object with changes.
+    let mut run = async |keys: &[&str]| {
+        if !cluster.node(1).is_running() {
+            cluster.node(1).start();
+        }
+        for key in keys {
+            match *key {
+                // An entry without a revision.
+                "lease" => drop(cluster.call(Method::POST, 1, "/v1/leases", Some(json!({"ttl": 600}))).await),
+                key => _ = put(&cluster, key, "v").await,
+            }
+        }
+        cluster.node(1).terminate();
+        assert!(cluster.node(1).ended(SOON).await.success());
+    };
+    run(&["base"]).await;
+    copy_dir(&data_dir, &volume);
+    copy_dir(store.url.as_ref(), clone.url.as_ref());
+    // The number of entries after a start varies. This object must end inside the last object of the other history.
+    run(&["lost", "lease", "lease"]).await;
+    let lost = store.names("changes").await.pop().unwrap();
+    let lost_content = store.read(&lost).await;
+    store.replace(&lost, None).await;
+    for name in store.names("owner").await.iter().skip(clone.names("owner").await.len()) {
+        store.replace(name, None).await;
+    }
+    std::fs::remove_dir_all(&data_dir).unwrap();
+    std::fs::rename(&volume, &data_dir).unwrap();
+    run(&["other"]).await;
+    let replaced = store.names("changes").await.pop().unwrap();
+    run(&["a", "b", "c", "d"]).await;
+    assert_eq!(store.restore(&["--revision", "4"]).await.unwrap().0, 4);
+
+    store.replace(&replaced, None).await;
+    let error = store.backup("list", &[]).await.unwrap_err();
+    assert!(error.contains("the end of the backup cannot be restored"), "{error}");
+    store.replace(&lost, Some(&lost_content)).await;
+    let error = store.restore(&["--revision", "4"]).await.unwrap_err();
+    assert!(error.contains("another history") && error.contains("--revision 3"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_comparison_without_history_and_a_time_without_timestamps_are_errors() {
+    let store = Store::directory();
+    let setup = store
+        .configure(Setup::of(1))
+        .set("cluster.feature_level=1")
+        .set("backup.max_lag=1h");
+    let mut cluster = Cluster::start(setup).await;
+    status_where(&cluster, "a verified backup", |status| status["verification"] == "passed").await;
+    put(&cluster, "k", "good").await;
+    let now = || metcd::backup::format_time(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
+    let moment = now();
+    eventually("a later millisecond", SOON, async || (now() != moment).then_some(())).await;
+    put(&cluster, "k", "bad").await;
+    assert_eq!(
+        cluster.call(Method::POST, 1, "/v1/compact", Some(json!({"revision": 3}))).await.0,
+        200
+    );
+    let error = store.backup("verify", &["--endpoints", &cluster.url(1)]).await.unwrap_err();
+    assert!(error.contains("compacted") && error.contains("--offline"), "{error}");
+    cluster.node(1).terminate();
+    assert!(cluster.node(1).ended(SOON).await.success());
+    let error = store.restore(&["--at", &moment]).await.unwrap_err();
+    assert!(error.contains("feature level 1") && error.contains("--revision 1"), "{error}");
+    assert_eq!(store.restore(&["--at", &now()]).await.unwrap().0, 3);
+}

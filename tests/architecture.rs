@@ -199,7 +199,7 @@ fn modules_import_only_lower_layers() {
 
 /// The groups of `src/state`, lowest layer first. `mod` stands for the items and re-exports of `state/mod.rs`.
 const STATE_GROUPS: &[&str] = &[
-    "error", "log", "auth", "tables", "mvcc", "core", "watch", "shared", "read", "apply", "snapshot", "mod", "fuzzing",
+    "work", "error", "log", "auth", "tables", "mvcc", "core", "watch", "shared", "read", "apply", "snapshot", "mod", "fuzzing",
 ];
 
 /// The files of `src/state` that import a higher group.

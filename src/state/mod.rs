@@ -4,6 +4,7 @@
 //! The apply thread owns [`State`]. [`StateReader`] is a cheap, shared read handle.
 //!
 //! The groups, lowest layer first. `tests/architecture.rs` lists the few imports from a higher layer.
+//! - [`work`]: a counter for the tests of costs
 //! - `error`: local failures
 //! - `log`: [commands](command), their [`facts`], [feature levels](level) and [results](outcome)
 //! - [`auth`]: users, roles and tokens
@@ -28,6 +29,7 @@ mod shared;
 mod snapshot;
 mod tables;
 pub mod watch;
+pub mod work;
 
 use std::sync::Arc;
 

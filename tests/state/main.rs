@@ -3,6 +3,8 @@
 mod backends;
 mod batches;
 mod browsing;
+#[cfg(debug_assertions)]
+mod costs;
 mod counts;
 mod etcd_format;
 mod formats;

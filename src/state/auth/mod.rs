@@ -38,6 +38,7 @@ pub use super::log::auth_outcome::{AuthDone, AuthError, Needed};
 use super::log::level::decode_whole;
 use super::log::needs::BuiltIn;
 pub use super::log::{auth_command as command, needs};
+use super::work;
 use crate::store::{KvStore, Table, WriteBatch};
 
 /// The user whose roles apply to requests without credentials.
@@ -155,6 +156,7 @@ struct User {
 
 impl User {
     fn has(&self, role: BuiltIn) -> bool {
+        work::step();
         self.built_in.contains(&role)
     }
 }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::state::log::auth_command::{Permission, PermissionType};
 use crate::state::log::command::KeySpan;
 use crate::state::log::needs::{End, Span};
+use crate::state::work;
 
 /// The smallest key. Keys are never empty, so an empty start is normalized to this key.
 const FIRST_KEY: &[u8] = b"\0";
@@ -72,6 +73,7 @@ impl Ranges {
         spans.sort_unstable_by_key(|span| begin(&span.start));
         let mut ranges: Vec<KeySpan> = Vec::new();
         for span in spans {
+            work::step();
             match ranges.last_mut() {
                 Some(KeySpan { end: None, .. }) => break,
                 Some(KeySpan { end: Some(end), .. }) if begin(&span.start) <= &end[..] => {

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use super::auth_command::{AuthCommand, CallerId};
+use crate::state::work;
 
 /// The highest feature level that this build understands.
 pub const FEATURE_LEVEL: u32 = 4;
@@ -256,6 +257,7 @@ impl KeySpan {
 
     /// Returns whether the range contains `key`.
     pub fn contains(&self, key: &[u8]) -> bool {
+        work::step();
         key >= &self.start[..] && self.end.as_ref().is_none_or(|end| key < &end[..])
     }
 }

@@ -31,7 +31,7 @@ use crate::state::auth::{AuthError, Credentials};
 use crate::state::command::{Body, Idempotency, KeySpan, Txn};
 use crate::state::outcome::{self, Success};
 use crate::state::reader::ReadError;
-use crate::state::{SnapshotView, StateReader, facts};
+use crate::state::{SnapshotView, StateReader, facts, level};
 
 /// The part of a request that determines the required permissions.
 #[derive(Debug, Clone, Copy)]
@@ -277,6 +277,23 @@ impl AuthorizedNode {
     /// Waits until this member has applied all entries that were committed before the call. Requires no permission.
     pub(super) async fn catch_up(&self, deadline: Instant) -> Result<(), FailedRequest> {
         Ok(self.node.read_barrier(deadline).await?)
+    }
+
+    /// Waits for the last step of a revocation that began at `revision`. Returns a revision at which all keys of the lease are deleted.
+    pub(super) async fn wait_for_lease_deletion(&self, id: u64, revision: u64, deadline: Instant) -> Result<u64, FailedRequest> {
+        let reader = self.node.reader();
+        if reader.feature_level() < level::FOURTH {
+            return Ok(revision);
+        }
+        let deleted = async {
+            reader.wait_until(|| reader.lease(id).is_none_or(|lease| lease.ttl_ms != 0)).await;
+            // The revision is published after the leases, but together with this applied index.
+            reader.wait_applied(reader.applied().index).await;
+        };
+        tokio::select! {
+            () = deleted => Ok(reader.revision()),
+            _ = timeout_at(deadline, self.node.shutting_down()) => Err(Unavailable::Timeout(TimeoutCause::Command).into()),
+        }
     }
 
     /// Resolves when graceful shutdown begins.

@@ -14,6 +14,7 @@ use crate::state::StateReader;
 use crate::state::auth::AuthError;
 use crate::state::auth::share::Tier;
 use crate::state::command::{Body, LeaseGrant, LeaseRevoke};
+use crate::state::lease::MAX_ATOMIC_KEYS;
 use crate::state::outcome::{LeaseGrantResult, Success};
 use crate::state::reader::LeaseInfo;
 
@@ -94,7 +95,16 @@ impl Api {
     /// Revokes a lease and returns the number of deleted keys.
     pub async fn revoke_lease(&self, context: &Context<'_>, id: u64, idempotency: Option<IdempotencyKey>) -> Written<u64> {
         let revoke = Body::LeaseRevoke(LeaseRevoke { id });
-        self.write(context, revoke, idempotency, Success::into_lease_revoke).await
+        let mut revoked = self.write(context, revoke, idempotency, Success::into_lease_revoke).await?;
+        if revoked.result > MAX_ATOMIC_KEYS as u64 {
+            // The leader deletes the remaining keys of a large lease, also if this request times out.
+            revoked.revision = self
+                .0
+                .access
+                .wait_for_lease_deletion(id, revoked.revision, context.deadline)
+                .await?;
+        }
+        Ok(revoked)
     }
 
     /// Renews a lease and returns its granted TTL in milliseconds. `left_ms` caps the new remaining TTL.

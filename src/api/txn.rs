@@ -147,7 +147,8 @@ fn changes_once(list: TxnList, ops: &[TxnOp]) -> Result<(), RequestError> {
     }
     for body in bodies() {
         let TxnOpBody::Delete(delete) = body else { continue };
-        if let Some(&key) = put_keys.iter().find(|key| delete.span.contains(key)) {
+        let first = put_keys.get(put_keys.partition_point(|key| **key < delete.span.start));
+        if let Some(&key) = first.filter(|key| delete.span.contains(key)) {
             return Err(RequestError::PutAndDeleted { list, key: key.clone() });
         }
     }

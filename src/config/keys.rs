@@ -221,7 +221,8 @@ configuration! {
         max_txn_ops: usize, default 128, Integer(1, 10_000);
         /// Maximum size of a JSON request body.
         max_request_bytes: u64, default "8MiB", Size(KIB, MAX_REQUEST_BYTES);
-        /// Maximum number of keys that one DELETE of a prefix or range can remove.
+        /// Maximum number of keys that one DELETE of a prefix or range can remove, or all range deletes of one transaction. Other requests
+        /// wait during the delete.
         max_range_delete: u64, default 100000, Integer(1, 10_000_000);
         /// Maximum time for which a streamed list protects its revision from compaction.
         max_stream: Duration, default "5m", Duration(secs(1), days(1));

@@ -67,7 +67,9 @@ pub(super) fn of(rejection: RequestError) -> Status {
         RequestError::State(CommandError::ResponseTooLarge { max }) => {
             exhausted(&format!("the gets of a transaction may answer {max} bytes"))
         }
-        RequestError::State(CommandError::TooManyKeys { max }) => exhausted(&format!("a transaction may look at {max} keys")),
+        RequestError::State(CommandError::TooManyKeys { max }) => exhausted(&format!(
+            "a transaction may look at {max} keys, and a key that is compared, sorted or filtered counts 10 times"
+        )),
         RequestError::TooManyLeases { max } => exhausted(&format!(
             "this user has reached its limit of {max} leases (limits.max_leases_per_user, lower for users without permissions)"
         )),

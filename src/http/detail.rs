@@ -64,7 +64,10 @@ fn of_rejection(rejection: &RequestError) -> String {
             format!("the response would exceed {max} bytes: use a lower `limit` or `keys_only`, or list the keys with GET /v1/kv")
         }
         RequestError::State(CommandError::TooManyKeys { max }) => {
-            format!("the ranges of this transaction contain more than {max} keys: use narrower ranges, or GET /v1/kv")
+            format!(
+                "the ranges of this transaction contain more than {max} keys, where a key that is compared, sorted or filtered \
+                 counts 10 times: use narrower ranges, or GET /v1/kv"
+            )
         }
         RequestError::State(CommandError::FutureRevision { current }) => {
             format!("the requested revision is in the future: the current revision is {current}")

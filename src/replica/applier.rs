@@ -40,8 +40,8 @@ impl Applier {
         }
     }
 
-    /// Applies a [run](crate::state::run_length) of entries. Calls `pulse` before each command to report progress, because an entry holds
-    /// many commands and a command can read a million keys.
+    /// Applies a [run](crate::state::run_length) of entries. Calls `pulse` to report progress, because an entry holds many commands and
+    /// a command can change millions of keys.
     ///
     /// # Errors
     /// A local failure, which is fatal for this member.

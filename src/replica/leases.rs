@@ -1,15 +1,17 @@
 //! Lease expiry and renewal on the leader.
 //!
 //! A renewal is acknowledged only after a quorum has confirmed the leadership since its arrival. [`Renewal`]s are batched for the next
-//! ReadIndex round and take effect when the round's index is applied locally.
+//! ReadIndex round and take effect when the round's index is applied locally. The time that a renewal spends in the server does not
+//! count against its lease.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::apply_delay::ApplyDelay;
 use super::lease_clock::{LeaseClock, RenewOutcome};
 use super::{LeaderError, LeaderReply, Replica};
 use crate::consensus::{Input, View};
 use crate::state::command::{Body, LeaseExpire};
-use crate::state::lease::LeaseChange;
+use crate::state::lease::{LeaseChange, STEP_KEYS};
 use crate::state::reader::LeaseInfo;
 
 /// Maximum number of expiries proposed per tick, so that a mass expiry does not flood the queue.
@@ -35,6 +37,7 @@ struct Renewal {
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     clock: LeaseClock,
+    pub(super) delay: ApplyDelay,
     /// Leases that are not loaded into the clock yet.
     unloaded: Vec<LeaseInfo>,
     last_token: u64,
@@ -71,6 +74,9 @@ impl<F> Replica<F> {
         for renewal in std::mem::take(&mut self.leases.ending) {
             self.renew(renewal);
         }
+        if self.leases.clock.can_continue() && self.leases.clock.term() == Some(self.core.leadership().0) && self.leads() {
+            self.expire_leases();
+        }
     }
 
     /// Proposes the expiry of leases whose TTL has elapsed.
@@ -78,6 +84,7 @@ impl<F> Replica<F> {
         if !leads && !mutant!(ExpireOnFollowers) {
             self.leases.clock.step_down();
             self.leases.unloaded.clear();
+            self.leases.delay = ApplyDelay::default();
             return;
         }
         if self.leases.clock.term() != Some(view.term) {
@@ -85,13 +92,25 @@ impl<F> Replica<F> {
             self.leases.unloaded = self.reader.leases();
         }
         self.load_leases();
+        self.expire_leases();
+    }
+
+    fn expire_leases(&mut self) {
+        let now_ms = self.now_ms;
+        let settled_ms = self.leases.delay.settled_ms(now_ms);
         // A diverged lease table can be wrong. The next leader resets each lease to its full TTL.
         if self.reader.divergence(self.options.id).is_some() {
             return;
         }
         let retry_ms = 2 * self.election_timeout_ms();
-        for id in self.leases.clock.take_expired(self.now_ms, MAX_EXPIRIES_PER_TICK, retry_ms) {
-            self.propose_duty(Body::LeaseExpire(LeaseExpire { id, term: view.term }));
+        let keys_of = |id| self.reader.count_lease_keys(id, STEP_KEYS);
+        let term = self.core.leadership().0;
+        for id in self
+            .leases
+            .clock
+            .take_expired((settled_ms, now_ms), MAX_EXPIRIES_PER_TICK, retry_ms, keys_of)
+        {
+            self.propose_duty(Body::LeaseExpire(LeaseExpire { id, term }));
         }
     }
 
@@ -119,6 +138,7 @@ impl<F> Replica<F> {
     // ---- renewals
 
     pub(super) fn begin_renewal(&mut self, ticket: u64, (lease, left_ms): (u64, Option<u64>), deadline_ms: u64) {
+        self.leases.clock.hold(lease, left_ms, deadline_ms);
         self.leases.waiting.push(Renewal {
             ticket,
             lease,

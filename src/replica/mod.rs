@@ -11,6 +11,7 @@
 
 pub mod admission;
 pub mod applier;
+mod apply_delay;
 mod auth_barrier;
 mod calls;
 mod change;
@@ -353,7 +354,8 @@ impl<F> Replica<F> {
         if self.options.applies_unsynced {
             apply.extend(self.core.take_unsynced(auth_barrier::needs_sync));
         }
-        if !apply.is_empty() {
+        if let Some(last) = apply.last() {
+            self.leases.delay.note_queued(last.index, self.now_ms);
             self.jobs.push(Job::Apply(ApplyJob::Entries(apply)));
         }
         for (token, index) in reads {
@@ -452,6 +454,7 @@ impl<F> Replica<F> {
             self.duties.hash_report = hash_report;
         }
         self.take_arrived_snapshot();
+        self.leases.delay.note_applied(index, self.now_ms);
         self.renew_applied(index);
         self.advance_tasks();
     }

@@ -265,7 +265,13 @@ impl Runtime {
                     },
                     None => return self.stop(),
                 },
-                () = &mut timer => self.replica.set_now(self.shared.clock.now_ms()),
+                // After a pause of this task, waiting renewals must precede the tick that expires their leases.
+                () = &mut timer => match self.events.try_recv() {
+                    Ok(event) => if self.take_events(event) {
+                        return self.stop();
+                    },
+                    Err(_) => self.replica.set_now(self.shared.clock.now_ms()),
+                },
             }
             self.make_ticks();
         }

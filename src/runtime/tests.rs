@@ -20,10 +20,10 @@ use crate::consensus::{self, Consensus};
 use crate::datadir::advertised::{Advertised, AdvertisedInfo};
 use crate::recovery;
 use crate::replica::admission::Admissions;
-use crate::replica::{self, Replica};
+use crate::replica::{self, LeaderRequest, Replica};
 use crate::snapshot::{self, files as snapshot_files};
 use crate::state::State;
-use crate::state::command::{Body, MemberRecord, Put};
+use crate::state::command::{Body, LeaseGrant, MemberRecord, Put};
 use crate::store::{KeyRange, KvStore, MemoryStore, Order, StoreError, Table, Visitor, WriteBatch};
 use crate::tls::Security;
 use crate::transport::{Identity, PeerEvents, SenderIdentity, Transport, TransportLimits};
@@ -537,6 +537,42 @@ async fn hung_log_is_fatal() {
 #[tokio::test]
 async fn hung_store_is_fatal() {
     ends_when_hung(|member| member.store_gate.clone(), "the store has not finished a write").await;
+}
+
+/// The first lease has a waiting renewal. The renewal of the second lease arrives after the slow write, as it does if its permission check
+/// waits for apply.
+#[tokio::test]
+async fn slow_apply_does_not_expire_renewed_leases() {
+    const TTL_MS: u64 = 1_000;
+    let member = begin();
+    member.settled().await;
+    let deadline = Instant::now() + TIMEOUT;
+    let renew = |lease| {
+        let node = member.node.clone();
+        tokio::spawn(async move { node.call_leader(LeaderRequest::KeepAlive { lease, left_ms: None }, deadline).await })
+    };
+    let grant = async |id| {
+        let grant = Body::LeaseGrant(LeaseGrant { ttl_ms: TTL_MS, id });
+        member
+            .node
+            .propose(grant, None, deadline, &Stages::default())
+            .await
+            .expect("granted");
+    };
+    tokio::join!(grant(1), grant(2), grant(3));
+    let held = hold(member.store_gate.clone());
+    let put = member.begin_put("v".into()).await;
+    let waiting = renew(1);
+    tokio::time::sleep(Duration::from_millis(2 * TTL_MS)).await;
+    drop(held);
+    put.await.expect("no panic").expect("a healthy disk");
+    for renewal in [renew(2), waiting] {
+        renewal.await.expect("no panic").expect("the lease exists");
+    }
+    let reader = member.node.reader();
+    let expired = tokio::time::timeout_at(deadline, reader.wait_until(|| reader.lease(3).is_none()));
+    expired.await.expect("a lease without renewals expires");
+    member.end().await;
 }
 
 /// Value size at which a put is proposed immediately. Smaller puts are batched while an entry is in flight.

@@ -62,7 +62,10 @@ pub use self::tables::lease::LeaseChange;
 use self::tables::member::conflict;
 use self::tables::meta::ConfRecord;
 pub use self::tables::{divergence, lease};
-use crate::store::KvStore;
+use crate::store::{KvStore, WriteBatch};
+
+/// Number of changed records above which a write reports progress.
+const MAX_WRITE_OPS: usize = 16_384;
 
 /// Result of validating a configuration entry.
 #[derive(Debug, Clone, PartialEq)]
@@ -198,7 +201,7 @@ impl State {
         self.apply_watched(entries, &|| {})
     }
 
-    /// Like [`apply`](Self::apply), but calls `pulse` before each command, so that a watchdog can see progress in a slow batch.
+    /// Like [`apply`](Self::apply), but calls `pulse` before each command and within large commands, so that a watchdog can see progress in a slow batch.
     pub fn apply_watched(&mut self, entries: &[Entry], pulse: &dyn Fn()) -> Result<Vec<(ProposalId, CommandResult)>, StateError> {
         let mut results = Vec::new();
         let mut due = None;
@@ -219,12 +222,16 @@ impl State {
         }
         let mut gathered = batch.finish();
         self.account_changes = std::mem::take(&mut gathered.accounts);
-        self.commit(gathered, due)?;
+        self.commit_watched(gathered, due, pulse)?;
         Ok(results)
     }
 
     /// Writes the batch together with all modified tables and publishes it. `due` is the new local hash report, if any.
     fn commit(&mut self, gathered: Gathered, due: Option<Due>) -> Result<(), StateError> {
+        self.commit_watched(gathered, due, &|| {})
+    }
+
+    fn commit_watched(&mut self, gathered: Gathered, due: Option<Due>, pulse: &dyn Fn()) -> Result<(), StateError> {
         let Gathered {
             mut write, events, lives, ..
         } = gathered;
@@ -243,7 +250,7 @@ impl State {
         core.auth.store(&mut write);
         let has_reports = core.reports.store(&mut write);
         core.meta.store(&mut write);
-        self.store.write(write)?;
+        write_watched(&*self.store, write, pulse)?;
         self.shared.counts.advance(&*self.store, core.meta.revision, &lives)?;
         self.lease_changes = core.leases.take_changes();
         self.shared.publish(
@@ -260,6 +267,9 @@ impl State {
                 }
                 if has_idempotency {
                     published.idempotency = core.idempotency.metrics();
+                }
+                if !core.auth.meta.enabled && (has_idempotency || published.auth.meta != core.auth.meta) {
+                    published.record_owners.clone_from(&core.idempotency.owners);
                 }
                 if has_members {
                     published.members.clone_from(&core.members);
@@ -404,6 +414,23 @@ impl State {
     }
 }
 
+/// Writes a batch, and calls `pulse` during a large write. A store that is discarded after a crash needs no atomic write, and readers ignore
+/// revisions that are not published.
+fn write_watched(store: &dyn KvStore, write: WriteBatch, pulse: &dyn Fn()) -> Result<(), StateError> {
+    if write.ops.len() <= MAX_WRITE_OPS {
+        return Ok(store.write(write)?);
+    }
+    let part = if store.survives_crashes() { usize::MAX } else { MAX_WRITE_OPS };
+    let mut ops = write.ops.into_iter();
+    while ops.len() > 0 {
+        pulse();
+        let ops = ops.by_ref().take(part).collect();
+        store.write(WriteBatch { ops })?;
+    }
+    pulse();
+    Ok(())
+}
+
 /// Builds the published view of a newly loaded state.
 fn published(core: &mut Core) -> Published {
     Published {
@@ -416,6 +443,7 @@ fn published(core: &mut Core) -> Published {
         samples: core.samples.clone(),
         reports: core.reports.clone(),
         idempotency: core.idempotency.metrics(),
+        record_owners: core.idempotency.owners.clone(),
     }
 }
 

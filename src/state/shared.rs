@@ -68,6 +68,8 @@ pub(super) struct Published {
     pub(super) reports: Reports,
     pub(super) samples: Samples,
     pub(super) idempotency: idempotency::IdempotencyStats,
+    /// Current only while authentication is disabled.
+    pub(super) record_owners: idempotency::Owners,
 }
 
 impl Progress {

@@ -144,3 +144,20 @@ fn leases_and_tokens_accept_a_duration_as_ttl() {
         28_800
     );
 }
+
+#[test]
+fn revocation_of_a_large_lease_responds_after_its_last_step() {
+    let server = Server::start_with(&["limits.max_txn_ops=10000"]);
+    server.reaches(4);
+    let id = server.post("/v1/leases", &json!({"ttl": 600})).json()["id"].clone();
+    for part in 0..6 {
+        let puts = (0..8400).map(|n| json!({"put": {"key": format!("{part}/{n}"), "value": "", "lease": id}}));
+        assert_eq!(server.post("/v1/txn", &json!({"then": Vec::from_iter(puts)})).status, 200);
+    }
+    let before = server.put("/other", "x").revision();
+    let lease = format!("/v1/leases/{}", id.as_str().unwrap());
+    let revoked = server.delete(&lease);
+    assert_eq!((&revoked.json()["deleted"], revoked.revision()), (&json!(50_400), before + 2));
+    assert_eq!(server.get("/v1/kv?count_only=true").json()["count"], 1);
+    server.get(&lease).refused(404, "lease_not_found");
+}

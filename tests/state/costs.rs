@@ -102,10 +102,10 @@ const JOBS: &[Job] = &[
         c.resume(KeySpan::single(b"hot"), c.start, 2 * c.size(Versions) + 1);
     }),
     ("first watch of a key in a large revision", &[Keys], |c| {
-        c.resume(KeySpan::single(b"key/00100"), 1, 1);
+        c.resume(KeySpan::single(b"key/00040"), 1, 1);
     }),
     ("further watch of a key in a large revision", &[], |c| {
-        c.resume(KeySpan::single(b"key/00200"), 1, 1);
+        c.resume(KeySpan::single(b"key/00080"), 1, 1);
     }),
     ("transaction of puts and deletes", &[Operations], |c| {
         c.txn(|n| [txn_put(&format!("new/{n:05}")), txn_delete(&format!("old/{n:05}"))]);
@@ -186,9 +186,6 @@ const JOBS: &[Job] = &[
         let revision = c.node.reader().revision();
         c.run(ROOT, Body::Compact(Compact { revision }));
     }),
-    ("garbage collection", &[Keys, Versions, Operations], |c| {
-        while c.node.state.collect_garbage(500).unwrap() {}
-    }),
     ("revision jump", &[], |c| {
         c.run(ROOT, Body::RevisionJump(RevisionJump { revision: 1 << 30 }))
     }),
@@ -235,7 +232,11 @@ impl Cluster {
     }
 
     fn size(&self, size: Size) -> usize {
-        let small = if matches!(size, Keys | Versions) { 300 } else { 30 };
+        let small = match size {
+            Keys | Versions => 100,
+            Watches => 10,
+            Leases | Users | Roles | Permissions | Operations => 30,
+        };
         if self.large.contains(&size) { 10 * small } else { small }
     }
 

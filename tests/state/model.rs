@@ -405,11 +405,15 @@ impl Model {
         if puts().any(|put| (put.keep_value || put.keep_lease) && !self.now.contains_key(&put.key[..])) {
             return Err(CommandError::NotFound);
         }
+        let mut in_ranges = 0;
         for op in &path.ops {
             if let TxnOpBody::Delete(delete) = op
                 && delete.max_keys != 0
             {
                 let keys = (self.keys_in(&delete.span).len() + puts().filter(|put| delete.span.contains(&put.key)).count()) as u64;
+                let is_summed = self.level >= 4 && !delete.span.is_single();
+                in_ranges += if is_summed { keys } else { 0 };
+                let keys = if is_summed { in_ranges } else { keys };
                 if keys > delete.max_keys {
                     return Err(CommandError::RangeTooLarge {
                         keys,

@@ -516,7 +516,24 @@ fn permissions_match_a_key_by_key_model() {
             permission(access, span)
         });
         let permissions: Vec<Permission> = permissions.collect();
-        assert!(run_as(&mut node, ROOT, put_role(permissions.clone())).result.is_ok());
+        // A range can need several roles. The small roles of a user with many roles are merged.
+        let mut roles = vec![Vec::new(); *[1, 3, 9].choose(&mut random.random).unwrap()];
+        let used = random.random.random_range(1..=roles.len());
+        for permission in &permissions {
+            roles[random.random.random_range(0..used)].push(permission.clone());
+        }
+        let names: Vec<String> = (0..roles.len()).map(|n| format!("part{n}")).collect();
+        let put_roles = names.iter().cloned().zip(roles).map(|(name, permissions)| {
+            let conditions = None;
+            auth(AuthChange::PutRole(PutRole {
+                name,
+                permissions,
+                conditions,
+            }))
+        });
+        for body in put_roles.chain([put_user("alice", &Vec::from_iter(names.iter().map(String::as_str)))]) {
+            assert!(run_as(&mut node, ROOT, body).result.is_ok());
+        }
         let reader = node.reader();
         for (body, touched) in &requests {
             let judged = reader.authorize(Some(&credentials), |need| facts::needs(body, need));

@@ -495,3 +495,74 @@ fn watchers_at_different_positions_converge() {
         "{ahead:?} {behind:?}"
     );
 }
+
+/// A watch that reads the index must find the same events as a scan, also if a revision changes a key several times.
+#[test]
+fn narrow_watches_equal_a_selection_from_all_events() {
+    use metcd::state::command::{DeleteRange, Txn, TxnOp, TxnOpBody};
+    use rand::{RngExt as _, SeedableRng as _};
+    let key = |n: u32| format!("{n:04}").into_bytes();
+    let range = |start, length| KeySpan {
+        start: key(start).into(),
+        end: Some(key(start + length).into()),
+    };
+    let mut random = rand::rngs::StdRng::seed_from_u64(45);
+    let mut node = Node::at_level(4);
+    let mut filters = vec![WatchFilter::of(KeySpan::single(b"rare")), WatchFilter::of(range(0, 9000))];
+    for n in 0..30 {
+        let start = random.random_range(0..200);
+        filters.push(WatchFilter {
+            span: [KeySpan::single(&key(start)), KeySpan::prefix(&key(start)[..3]), range(start, 60)][n % 3].clone(),
+            puts: n % 5 != 0,
+            deletes: n % 7 != 0,
+            want_prev: n % 2 == 0,
+        });
+    }
+    let open = |node: &Node, after| Vec::from_iter(filters.iter().map(|filter| node.reader().watch(filter.clone(), after).unwrap()));
+    // The wide range has too many keys, and `rare` too many versions, for one step of a search.
+    let puts = (1000..3500).map(|n| TxnOp {
+        body: Some(TxnOpBody::Put(put(&key(n), b""))),
+    });
+    node.run(Body::Txn(Txn {
+        then: puts.collect(),
+        ..Txn::default()
+    }));
+    let mut live = Vec::new();
+    for round in 0..60 {
+        if round == 30 {
+            live = open(&node, 1);
+        }
+        let operations = (0..[1, 5, 150][round % 3]).map(|_| match (random.random_range(0..200), random.random_range(0..8)) {
+            (start, 0) => TxnOpBody::Delete(DeleteRange {
+                span: range(start, 20),
+                ..DeleteRange::default()
+            }),
+            (n, value) => TxnOpBody::Put(put(&key(n), &[value])),
+        });
+        let then = operations.map(|body| TxnOp { body: Some(body) }).collect();
+        node.run(Body::Txn(Txn { then, ..Txn::default() }));
+        put_many(&mut node, b"rare", 20);
+        put_many(&mut node, b"other", 170);
+    }
+    let all = [false, true].map(|want_prev| drain(&mut node.reader().watch(everything(want_prev), 1).unwrap()));
+    let check = |watchers: Vec<Watcher>, after| {
+        for (mut watcher, filter) in watchers.into_iter().zip(&filters) {
+            let changes = all[usize::from(filter.want_prev)].iter().filter(|change| change.revision > after);
+            let mut expected = Vec::from_iter(changes.flat_map(|change| change.events.iter()));
+            expected.retain(|event| {
+                filter.span.contains(&event.kv.key) && [filter.deletes, filter.puts][usize::from(event.kind == EventKind::Put)]
+            });
+            let seen = drain(&mut watcher);
+            assert!(revisions(&seen).is_sorted_by(|a, b| a < b), "{filter:?}");
+            assert!(
+                seen.iter().flat_map(|change| change.events.iter()).eq(expected),
+                "{filter:?} after {after}"
+            );
+            assert_eq!(watcher.position(), node.reader().revision());
+        }
+    };
+    check(live, 1);
+    for after in [1, 3000, 9000] {
+        check(open(&node, after), after);
+    }
+}

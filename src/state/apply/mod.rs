@@ -19,7 +19,7 @@ use super::core::Core;
 use super::error::StateError;
 use super::log::auth_command::CallerId;
 use super::log::command::{Body, Command, Conditions, Delete, DeleteRange, EntryPayload, Idempotency, LeaseGrant, Put, Stamp, hold_at};
-use super::log::level::THIRD;
+use super::log::level::{FOURTH, THIRD};
 use super::log::needs::Need;
 use super::log::outcome::{CommandError, CommandResult, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, Success};
 use super::log::{ProposalId, facts};
@@ -28,6 +28,7 @@ use super::mvcc::key::{descending, push_escaped, row_key};
 use super::mvcc::keyspace::{Changed, Current, Keyspace, Pending};
 use super::mvcc::row::{Origin, RowEvent, Version};
 use super::mvcc::txn::{Stop, response_size};
+use super::tables::lease::{MAX_ATOMIC_KEYS, STEP_KEYS};
 use super::tables::session::SequenceStatus;
 use crate::store::{KvStore, Table, WriteBatch};
 
@@ -61,7 +62,7 @@ pub(super) struct Batch<'a> {
     time_ms: Option<u64>,
     escaped: Vec<u8>,
     scratch: Vec<u8>,
-    /// Called before each command.
+    /// Called before each command, and for each key of a large command.
     pulse: &'a dyn Fn(),
 }
 
@@ -249,9 +250,9 @@ impl<'a> Batch<'a> {
             Body::DeleteRange(delete) => self.delete_range(delete),
             Body::Txn(txn) => self.txn(txn),
             Body::LeaseGrant(grant) => Ok(self.lease_grant(grant)?),
-            Body::LeaseRevoke(revoke) => self.lease_end(revoke.id),
+            Body::LeaseRevoke(revoke) => self.lease_end(revoke.id, true),
             Body::LeaseExpire(expire) if expire.term != self.term && !mutant!(ExpireInAnyTerm) => Err(CommandError::Void.into()),
-            Body::LeaseExpire(expire) => self.lease_end(expire.id),
+            Body::LeaseExpire(expire) => self.lease_end(expire.id, false),
             Body::Compact(compact) => self.compact(compact.revision),
             Body::RevisionJump(leap) => self.leap(leap.revision),
             Body::Evict(evict) if evict.term != self.term => Err(CommandError::Void.into()),
@@ -281,7 +282,7 @@ impl<'a> Batch<'a> {
             counts: self.counts,
             at: u64::MAX,
             changed: &self.changed,
-            events: &self.gathered.events,
+            pulse: self.pulse,
         }
     }
 
@@ -322,6 +323,7 @@ impl<'a> Batch<'a> {
     }
 
     fn delete_key(&mut self, key: &Bytes, old: &Version) {
+        (self.pulse)();
         self.count_hash(key, Some(old), None);
         if old.lease != 0 {
             self.core.leases.detach(old.lease, key);
@@ -374,12 +376,17 @@ impl<'a> Batch<'a> {
         match self.changed.entry(key.clone()) {
             btree_map::Entry::Occupied(mut pending) => {
                 let pending = pending.get_mut();
-                (pending.version, pending.row) = (version, row);
+                let earlier = (
+                    std::mem::replace(&mut pending.version, version),
+                    std::mem::replace(&mut pending.row, row),
+                );
+                pending.earlier.push(earlier);
             }
             btree_map::Entry::Vacant(place) => {
                 place.insert(Pending {
                     version,
                     row,
+                    earlier: Vec::new(),
                     is_live_in_store: old.is_some(),
                 });
             }
@@ -490,20 +497,26 @@ impl<'a> Batch<'a> {
         Ok(Success::LeaseGrant(LeaseGrantResult { id, ttl_ms: grant.ttl_ms }))
     }
 
-    /// Deletes a revoked or expired lease and its keys in one revision.
-    fn lease_end(&mut self, id: u64) -> Result<Success, Stop> {
-        if self.core.leases.get(id).is_none() {
-            return Err(CommandError::LeaseNotFound { id }.into());
-        }
-        let keys = self.core.leases.keys(id);
+    /// Deletes a revoked or expired lease and its keys in one revision, or executes one step for a large lease. The leader proposes the
+    /// further steps. With `counts_all`, the result includes their keys.
+    fn lease_end(&mut self, id: u64, counts_all: bool) -> Result<Success, Stop> {
+        let leases = &self.core.leases;
+        leases.get(id).ok_or(CommandError::LeaseNotFound { id })?;
+        let is_in_steps = self.core.meta.feature_level >= FOURTH && leases.keys(id).nth(MAX_ATOMIC_KEYS).is_some();
+        let step = if is_in_steps { STEP_KEYS } else { usize::MAX };
+        let keys: Vec<Bytes> = leases.keys(id).take(step).cloned().collect();
         for key in &keys {
             let current = self.current(key)?.filter(|current| current.version.lease == id);
             let current = current.ok_or_else(|| StateError::Corrupt(format!("lease {id} lists a key that is not attached to it")))?;
             self.delete_key(key, &current.version);
         }
-        self.core.leases.remove(id);
+        let left = self.core.leases.keys(id).take(if counts_all { usize::MAX } else { 1 }).count();
+        match left {
+            0 => self.core.leases.remove(id),
+            _ => self.core.leases.keep_for_next_step(id),
+        }
         Ok(Success::LeaseRevoke {
-            deleted: keys.len() as u64,
+            deleted: (keys.len() + if counts_all { left } else { 0 }) as u64,
         })
     }
 }

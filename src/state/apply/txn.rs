@@ -2,10 +2,11 @@
 
 use super::Batch;
 use crate::state::error::StateError;
-use crate::state::log::command::{Body, Command, DeleteRange, Put, Txn};
+use crate::state::log::command::{Body, Command, DeleteRange, KeySpan, Put, Txn};
+use crate::state::log::level::FOURTH;
 use crate::state::log::outcome::{CommandError, CommandResult, Success, TxnResponse, TxnResult};
 use crate::state::mvcc::keyspace::Keyspace;
-use crate::state::mvcc::txn::{self, Bounds, Path, Step, Stop};
+use crate::state::mvcc::txn::{self, Bounds, Path, Puts, Step, Stop};
 
 impl Batch<'_> {
     pub(super) fn txn(&mut self, txn: &Txn) -> Result<Success, Stop> {
@@ -19,17 +20,21 @@ impl Batch<'_> {
     /// Evaluates the comparisons and validates the selected operations.
     fn plan_txn<'a>(&mut self, txn: &'a Txn) -> Result<Path<'a>, Stop> {
         let mut bounds = Bounds::of(txn);
+        if self.core.meta.feature_level >= FOURTH {
+            bounds.limit_effort();
+        }
         let path = txn::decide(self.keys(), txn, &mut bounds)?;
         let operations = path.operations();
         txn::check_revisions(&operations, self.core.meta.compacted_revision, self.core.meta.revision)?;
-        txn::check_reads(self.keys(), &operations, &mut bounds)?;
-        self.check_writes(&operations)?;
+        let puts = Puts::of(&operations);
+        txn::check_reads(self.keys(), &operations, &puts, &mut bounds)?;
+        self.check_writes(&operations, &puts)?;
         Ok(path)
     }
 
     /// Validates the writes. A range delete is charged for the existing keys plus the transaction's puts into the range, an upper bound
-    /// that is known in advance.
-    fn check_writes(&mut self, operations: &[&Step<'_>]) -> Result<(), Stop> {
+    /// that is known in advance. From feature level 4, the limit applies to the sum of all range deletes.
+    fn check_writes(&mut self, operations: &[&Step<'_>], sorted_puts: &Puts<'_>) -> Result<(), Stop> {
         let puts = || {
             operations
                 .iter()
@@ -43,11 +48,16 @@ impl Batch<'_> {
                 return Err(CommandError::NotFound.into());
             }
         }
+        let mut in_ranges = 0;
         for step in operations {
             if let Step::Delete(delete) = step
                 && delete.max_keys != 0
             {
-                let keys = self.keys().count(&delete.span)? + puts().filter(|put| delete.span.contains(&put.key)).count() as u64;
+                let mut keys = self.keys().count(&delete.span)? + sorted_puts.count(&delete.span);
+                if self.core.meta.feature_level >= FOURTH && !delete.span.is_single() {
+                    in_ranges += keys;
+                    keys = in_ranges;
+                }
                 if keys > delete.max_keys {
                     let max = delete.max_keys;
                     return Err(CommandError::RangeTooLarge { keys, max }.into());
@@ -70,7 +80,9 @@ impl Batch<'_> {
         };
         let result = match &command.body {
             Some(Body::Txn(txn)) if revision >= compacted_revision => {
-                let result = self.keys().at(Some(revision), |keys| Stop::split(read(keys, txn)))?;
+                let result = self
+                    .keys()
+                    .at(Some(revision), &KeySpan::prefix(b""), |keys| Stop::split(read(keys, txn)))?;
                 result.or(Err(CommandError::AlreadyApplied))
             }
             _ => Err(CommandError::AlreadyApplied),
@@ -85,6 +97,7 @@ impl Batch<'_> {
     fn run(&mut self, path: &Path<'_>) -> Result<Vec<TxnResponse>, StateError> {
         let mut responses = Vec::with_capacity(path.steps.len());
         for step in &path.steps {
+            (self.pulse)();
             responses.push(match step {
                 Step::Put(put) => self.txn_put(put)?,
                 Step::Get(get) => txn::get(self.keys(), get)?,

@@ -67,7 +67,10 @@ impl Auth {
                 None => Password::Other,
             },
         });
-        let roles = self.roles.iter().map(|(name, role)| (name.clone(), role.permissions.clone()));
+        let roles = self
+            .roles
+            .iter()
+            .map(|(name, role)| (name.clone(), role.record.permissions.clone()));
         Accounts {
             is_enabled: self.meta.enabled,
             revision: self.meta.revision(),

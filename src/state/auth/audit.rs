@@ -71,7 +71,10 @@ impl Auth {
                 ("user", text, now)
             }
             ROLE => {
-                let now = self.roles.get(&text).map(|role| format!("{} permissions", role.permissions.len()));
+                let now = self
+                    .roles
+                    .get(&text)
+                    .map(|role| format!("{} permissions", role.record.permissions.len()));
                 ("role", text, now)
             }
             // A token.

@@ -146,10 +146,16 @@ impl Auth {
         leases: &Leases,
         needs: impl FnOnce(&mut dyn FnMut(Need<'_>) -> Result<(), CommandError>) -> Result<(), CommandError>,
     ) -> Result<(), CommandError> {
-        let (mut first, mut is_hidden) = (None, false);
+        let (mut first, mut is_hidden, mut last) = (None, false, None);
         needs(&mut |need| {
+            let Need::Lease(access, id) = need else {
+                return self.check(who, need, leases);
+            };
+            // The puts of a transaction often share a lease.
+            if last.replace((access, id)) == Some((access, id)) {
+                return Ok(());
+            }
             let checked = self.check(who, need, leases);
-            let Need::Lease(_, id) = need else { return checked };
             if checked.is_err() || leases.get(id).is_none() {
                 first.get_or_insert(id);
             }
@@ -173,14 +179,15 @@ impl Auth {
         }
         let may = match need {
             Need::Authenticated => true,
-            Need::Keys(access, span) => user.rights.allow(access, &span),
+            Need::Keys(access, span) => self.rights(user).allow(access, &span),
             Need::Role(role) => user.has(role),
             Need::Account(name) => self.name(user.record.id) == Some(name) && name != ANONYMOUS,
             Need::Token(id) => self.owned.contains(&(user.record.id, id)),
             Need::Lease(access, id) => {
                 // The command itself reports a missing lease, so that a retry can still get its stored result.
                 let is_there = leases.get(id).is_some();
-                let may = !is_there || leases.allow(id, user.record.id, |key| user.rights.reach(access, key));
+                let rights = self.rights(user);
+                let may = !is_there || leases.allow(id, user.record.id, |key| rights.reach(access, key));
                 // An inaccessible lease is reported as missing.
                 return if may { Ok(()) } else { Err(CommandError::LeaseNotFound { id }) };
             }

@@ -1,6 +1,6 @@
 //! Execution of the commands in [`crate::state::log::auth_command`].
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -90,9 +90,7 @@ impl Auth {
 
     /// Returns whether an administrator has a password, a token without expiry or the attribute `certificate`.
     fn has_admin(&self, level: u32) -> bool {
-        let mut admins = self.users.values().filter(|user| user.has(BuiltIn::Root));
-        let has_token = |user: u64| self.tokens_of(user).any(|(_, token)| token.ends_ms == 0);
-        admins.any(|user| user.record.password_id != 0 || level >= THIRD && user.record.certificate || has_token(user.record.id))
+        !self.admins_with_secret.is_empty() || level >= THIRD && !self.admins_with_certificate.is_empty()
     }
 
     // ---- users
@@ -185,8 +183,7 @@ impl Auth {
         let tokens: Vec<u64> = self.tokens_of(user.record.id).map(|(id, _)| id).collect();
         tokens.into_iter().for_each(|id| self.revoke(id));
         self.revoke(user.record.password_id);
-        self.names.remove(&user.record.id);
-        self.users.remove(&delete.name);
+        self.forget_user(&delete.name);
         self.keep(record_key(USER, delete.name.as_bytes()), None);
         self.meta.changes += 1;
         Ok(())
@@ -199,8 +196,8 @@ impl Auth {
             return Err(AuthError::Invalid("the permissions of a built-in role cannot be changed"));
         }
         let known = self.roles.get(&put.name).cloned();
-        check(put.conditions.as_ref(), known.as_ref().map(|role| role.revision))?;
-        if known.as_ref().is_some_and(|role| role.permissions == put.permissions) {
+        check(put.conditions.as_ref(), known.as_ref().map(|role| role.record.revision))?;
+        if known.as_ref().is_some_and(|role| role.record.permissions == put.permissions) {
             return Ok(false);
         }
         self.meta.changes += 1;
@@ -209,8 +206,7 @@ impl Auth {
             revision: self.meta.revision(),
         };
         self.keep(record_key(ROLE, put.name.as_bytes()), encoded(&record));
-        self.roles.insert(put.name.clone(), Arc::new(record));
-        self.know_users_of(&put.name);
+        self.know_role(put.name.clone(), record);
         Ok(known.is_none())
     }
 
@@ -218,7 +214,7 @@ impl Auth {
         let Some(role) = self.roles.get(&delete.name).cloned() else {
             return Err(AuthError::NoSuchRole(delete.name.clone()));
         };
-        check(delete.conditions.as_ref(), Some(role.revision))?;
+        check(delete.conditions.as_ref(), Some(role.record.revision))?;
         self.meta.changes += 1;
         self.roles.remove(&delete.name);
         self.keep(record_key(ROLE, delete.name.as_bytes()), None);
@@ -232,19 +228,11 @@ impl Auth {
         Ok(())
     }
 
-    fn users_of(&self, role: &str) -> Vec<(String, UserRecord)> {
-        let users = self
-            .users
-            .iter()
-            .filter(|(_, user)| user.record.roles.iter().any(|has| has == role));
+    /// Returns the users with this role, sorted by name.
+    fn users_of(&self, role: &str) -> BTreeMap<String, UserRecord> {
+        let holders = self.holders.range((role.to_owned(), 0)..=(role.to_owned(), u64::MAX));
+        let users = holders.filter_map(|(_, id)| self.users.get_key_value(self.name(*id)?));
         users.map(|(name, user)| (name.clone(), user.record.clone())).collect()
-    }
-
-    /// Recomputes the permissions of all users with this role.
-    fn know_users_of(&mut self, role: &str) {
-        for (name, record) in self.users_of(role) {
-            self.know_user(name, record);
-        }
     }
 
     // ---- tokens
@@ -259,7 +247,7 @@ impl Auth {
             return Err(AuthError::NoSuchUser(create.user.clone()));
         };
         let parent = self.parent_for(create, at)?;
-        if self.tokens_of(user).count() >= MAX_TOKENS && !self.evict_oldest_login(user, parent) {
+        if self.token_count(user).all >= MAX_TOKENS && !self.evict_oldest_login(user, parent) {
             return Err(AuthError::Invalid(
                 "this user already has 1000 tokens: revoke unused tokens with `metcd token remove`",
             ));
@@ -340,7 +328,6 @@ impl Auth {
         if !record.is_renewed || now_ms < record.begun_ms() + RENEWED_AFTER_MS {
             return Ok(0);
         }
-        self.ends.remove(&(record.ends_ms, id));
         record.ends_ms = now_ms + self.capped_ttl(record.ttl_ms, record.parent, now_ms);
         self.keep(record_key(TOKEN, &id.to_be_bytes()), encoded(&record));
         // Renewals are not audited.
@@ -359,8 +346,11 @@ impl Auth {
 
     /// Revokes the logins of one user, or of all users.
     fn revoke_logins(&mut self, of: Option<u64>) {
-        let is_one = |token: &TokenRecord| token.is_login && of.is_none_or(|user| token.user == user);
-        let logins: Vec<u64> = self.tokens.iter().filter(|(_, token)| is_one(token)).map(|(id, _)| *id).collect();
+        let login = |(id, token): (u64, &Arc<TokenRecord>)| token.is_login.then_some(id);
+        let logins: Vec<u64> = match of {
+            Some(user) => self.tokens_of(user).filter_map(login).collect(),
+            None => self.tokens.iter().filter_map(|(id, token)| login((*id, token))).collect(),
+        };
         logins.into_iter().for_each(|id| self.revoke(id));
     }
 
@@ -375,10 +365,7 @@ impl Auth {
                     .take_while(|(parent, _)| *parent == id)
                     .map(|(_, child)| *child),
             );
-            if let Some(token) = self.tokens.remove(&id) {
-                self.owned.remove(&(token.user, id));
-                self.derived.remove(&(token.parent, id));
-                self.ends.remove(&(token.ends_ms, id));
+            if self.forget_token(id) {
                 self.keep(record_key(TOKEN, &id.to_be_bytes()), None);
             }
         }

@@ -1,6 +1,6 @@
 //! Users, roles and tokens. As in etcd, a user has the union of the permissions of its roles, and there are no deny rules.
 //!
-//! Reading order: [`command`] (log format), [`needs`] (required permissions), `rights` (granted permissions), `authorize` (authentication and
+//! Reading order: [`command`] (log format), [`needs`] (required permissions), `permissions` (granted permissions), `authorize` (authentication and
 //! authorization), `change` (execution).
 //!
 //! *Invariants*
@@ -19,19 +19,19 @@ mod permissions;
 pub mod reader;
 pub mod share;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
+use parking_lot::Mutex;
 use prost::Message;
 
 pub use self::accounts::{Account, Accounts, Password, is_bcrypt};
 pub use self::audit::AccountChange;
 pub(super) use self::change::Moment;
 pub use self::credentials::{Credentials, first_token, hash_of, hash_of_first_token, local_token_text, new_secret, token_text};
-use self::permissions::PermissionSet;
 pub(super) use self::permissions::Reach;
+use self::permissions::{PermissionSet, Rights};
 use super::error::StateError;
 use super::log::auth_command::Permission;
 pub use super::log::auth_outcome::{AuthDone, AuthError, Needed};
@@ -146,12 +146,27 @@ impl TokenRecord {
     }
 }
 
-/// A user with the merged permissions of its roles.
-#[derive(Debug, PartialEq)]
+/// A role. All its users share the merged permissions.
+#[derive(Debug)]
+struct Role {
+    record: RoleRecord,
+    set: Arc<PermissionSet>,
+}
+
+/// A user.
+#[derive(Debug)]
 struct User {
     record: UserRecord,
     built_in: Vec<BuiltIn>,
-    rights: PermissionSet,
+    /// Collected at the first check after a change of any role, and valid for this [`Auth::roles_digest`].
+    rights: Mutex<Option<(u128, Rights)>>,
+}
+
+/// The number of a user's tokens.
+#[derive(Debug, Clone, Copy, Default)]
+struct TokenCount {
+    all: usize,
+    without_expiry: usize,
 }
 
 impl User {
@@ -169,7 +184,15 @@ pub(super) struct Auth {
     records: OrdMap<Vec<u8>, Arc<[u8]>>,
     users: OrdMap<String, Arc<User>>,
     names: OrdMap<u64, String>,
-    roles: OrdMap<String, Arc<RoleRecord>>,
+    roles: OrdMap<String, Arc<Role>>,
+    /// Sum of the digests of all role records.
+    roles_digest: u128,
+    /// (role, user)
+    holders: OrdSet<(String, u64)>,
+    /// The administrators that have a password or a token without expiry.
+    admins_with_secret: OrdSet<u64>,
+    admins_with_certificate: OrdSet<u64>,
+    token_counts: OrdMap<u64, TokenCount>,
     tokens: OrdMap<u64, Arc<TokenRecord>>,
     /// (user, token)
     owned: OrdSet<(u64, u64)>,
@@ -177,7 +200,7 @@ pub(super) struct Auth {
     derived: OrdSet<(u64, u64)>,
     /// (cluster time in ms, token)
     ends: OrdSet<(u64, u64)>,
-    dirty: BTreeSet<Vec<u8>>,
+    dirty: OrdSet<Vec<u8>>,
     /// Keys of the records that the current command changed. An empty key means that `enabled` changed.
     touched: Vec<Vec<u8>>,
 }
@@ -193,10 +216,10 @@ impl Auth {
             let (kind, name) = key.split_first()?;
             match *kind {
                 USER => users.push((String::from_utf8(name.to_vec()).ok()?, decode_whole(record)?)),
-                ROLE => drop(
-                    auth.roles
-                        .insert(String::from_utf8(name.to_vec()).ok()?, Arc::new(decode_whole(record)?)),
-                ),
+                ROLE => {
+                    auth.know_role(String::from_utf8(name.to_vec()).ok()?, decode_whole(record)?);
+                    auth.roles_digest = auth.roles_digest.wrapping_add(digest_of(key, record));
+                }
                 TOKEN => auth.know_token(u64::from_be_bytes(name.try_into().ok()?), decode_whole(record)?),
                 _ => return None,
             }
@@ -212,7 +235,7 @@ impl Auth {
     /// Writes the changes since the last call. Returns whether there were any.
     pub(super) fn store(&mut self, batch: &mut WriteBatch) -> bool {
         let was_dirty = !self.dirty.is_empty();
-        while let Some(key) = self.dirty.pop_first() {
+        while let Some(key) = self.dirty.remove_min() {
             match self.records.get(&key) {
                 Some(record) => batch.put(Table::Auth, key, record.clone()),
                 None => batch.delete(Table::Auth, key),
@@ -229,32 +252,85 @@ impl Auth {
 
     /// Stores or deletes a record and updates the digest.
     fn keep(&mut self, key: Vec<u8>, record: Option<Vec<u8>>) {
-        let mut digest = u128::from(self.meta.digest_high) << 64 | u128::from(self.meta.digest_low);
         let old = match &record {
             Some(record) => self.records.insert(key.clone(), record.as_slice().into()),
             None => self.records.remove(&key),
         };
-        if let Some(old) = old {
-            digest = digest.wrapping_sub(digest_of(&key, &old));
+        let digest = |record: Option<&[u8]>| record.map_or(0, |record| digest_of(&key, record));
+        let change = digest(record.as_deref()).wrapping_sub(digest(old.as_deref()));
+        if key.first() == Some(&ROLE) {
+            self.roles_digest = self.roles_digest.wrapping_add(change);
         }
-        if let Some(record) = record {
-            digest = digest.wrapping_add(digest_of(&key, &record));
-        }
+        let digest = (u128::from(self.meta.digest_high) << 64 | u128::from(self.meta.digest_low)).wrapping_add(change);
         (self.meta.digest_high, self.meta.digest_low) = ((digest >> 64) as u64, digest as u64);
         self.touched.push(key.clone());
         self.dirty.insert(key);
     }
 
+    fn know_role(&mut self, name: String, record: RoleRecord) {
+        let set = Arc::new(PermissionSet::of(record.permissions.iter()));
+        self.roles.insert(name, Arc::new(Role { record, set }));
+    }
+
     fn know_user(&mut self, name: String, record: UserRecord) {
-        let built_in = record.roles.iter().filter_map(|role| BuiltIn::named(role)).collect();
-        let roles = record.roles.iter().filter_map(|role| self.roles.get(role));
-        let rights = PermissionSet::of(roles.flat_map(|role| &role.permissions));
-        self.names.insert(record.id, name.clone());
-        let user = User { record, built_in, rights };
+        let (id, old) = (record.id, self.users.get(&name).cloned());
+        let old_roles = old.as_ref().map_or(&[][..], |old| &old.record.roles);
+        for role in old_roles.iter().filter(|role| record.roles.binary_search(role).is_err()) {
+            self.holders.remove(&(role.clone(), id));
+        }
+        for role in record.roles.iter().filter(|role| old_roles.binary_search(role).is_err()) {
+            self.holders.insert((role.clone(), id));
+        }
+        let user = User {
+            built_in: record.roles.iter().filter_map(|role| BuiltIn::named(role)).collect(),
+            record,
+            rights: Mutex::new(None),
+        };
+        self.names.insert(id, name.clone());
         self.users.insert(name, Arc::new(user));
+        self.note_admin(id);
+    }
+
+    fn forget_user(&mut self, name: &str) {
+        let Some(user) = self.users.remove(name) else { return };
+        for role in &user.record.roles {
+            self.holders.remove(&(role.clone(), user.record.id));
+        }
+        self.names.remove(&user.record.id);
+        self.note_admin(user.record.id);
+    }
+
+    /// Updates the sets of administrators after a change of a user or its tokens.
+    fn note_admin(&mut self, id: u64) {
+        let user = self.name(id).and_then(|name| self.users.get(name));
+        let admin = user.filter(|user| user.has(BuiltIn::Root)).map(|user| &user.record);
+        let has_secret = admin.is_some_and(|admin| admin.password_id != 0 || self.token_count(id).without_expiry > 0);
+        let has_certificate = admin.is_some_and(|admin| admin.certificate);
+        for (admins, is_one) in [
+            (&mut self.admins_with_secret, has_secret),
+            (&mut self.admins_with_certificate, has_certificate),
+        ] {
+            match is_one {
+                true => admins.insert(id),
+                false => admins.remove(&id),
+            };
+        }
+    }
+
+    /// Returns the permissions of a user's roles.
+    fn rights(&self, user: &User) -> Rights {
+        let mut cached = user.rights.lock();
+        cached.take_if(|(digest, _)| *digest != self.roles_digest);
+        let collect = || {
+            let roles = user.record.roles.iter().filter_map(|role| self.roles.get(role));
+            let rights = Rights::of(roles.map(|role| (&role.record.permissions[..], &role.set)).collect());
+            (self.roles_digest, rights)
+        };
+        cached.get_or_insert_with(collect).1.clone()
     }
 
     fn know_token(&mut self, id: u64, record: TokenRecord) {
+        self.forget_token(id);
         self.owned.insert((record.user, id));
         if record.parent != 0 {
             self.derived.insert((record.parent, id));
@@ -262,12 +338,37 @@ impl Auth {
         if record.ends_ms != 0 {
             self.ends.insert((record.ends_ms, id));
         }
+        let count = self.token_counts.entry(record.user).or_default();
+        count.all += 1;
+        count.without_expiry += usize::from(record.ends_ms == 0);
+        self.note_admin(record.user);
         self.tokens.insert(id, Arc::new(record));
+    }
+
+    /// Returns whether the token existed.
+    fn forget_token(&mut self, id: u64) -> bool {
+        let Some(token) = self.tokens.remove(&id) else { return false };
+        self.owned.remove(&(token.user, id));
+        self.derived.remove(&(token.parent, id));
+        self.ends.remove(&(token.ends_ms, id));
+        if let Some(mut count) = self.token_counts.remove(&token.user).filter(|count| count.all > 1) {
+            count.all -= 1;
+            count.without_expiry -= usize::from(token.ends_ms == 0);
+            self.token_counts.insert(token.user, count);
+        }
+        self.note_admin(token.user);
+        true
+    }
+
+    fn token_count(&self, user: u64) -> TokenCount {
+        self.token_counts.get(&user).copied().unwrap_or_default()
     }
 
     fn tokens_of(&self, user: u64) -> impl Iterator<Item = (u64, &Arc<TokenRecord>)> {
         let owned = self.owned.range((user, 0)..).take_while(move |(owner, _)| *owner == user);
-        owned.filter_map(|(_, id)| Some((*id, self.tokens.get(id)?)))
+        owned
+            .inspect(|_| work::step())
+            .filter_map(|(_, id)| Some((*id, self.tokens.get(id)?)))
     }
 
     /// Returns the name of a user that exists.

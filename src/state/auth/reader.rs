@@ -1,8 +1,10 @@
 //! Read access to the authentication state: permission checks and listings.
 
+use std::sync::Arc;
+
 use super::authorize::Principal;
 use super::credentials::Proof;
-use super::{Credentials, RoleRecord, User};
+use super::{Credentials, RoleRecord, TokenRecord, User};
 use crate::state::log::auth_command::{CallerId, Permission, PermissionType};
 use crate::state::log::auth_outcome::AuthError;
 use crate::state::log::command::KeySpan;
@@ -10,6 +12,7 @@ use crate::state::log::needs::{BuiltIn, Need};
 use crate::state::log::outcome::CommandError;
 use crate::state::read::reader::StateReader;
 use crate::state::tables::idempotency::{is_answer_to, own_key};
+use crate::state::work;
 use crate::store::Table;
 
 /// A user, without its password hash.
@@ -136,7 +139,7 @@ impl StateReader {
     pub fn may(&self, user: &str, access: PermissionType, span: &KeySpan) -> Option<bool> {
         self.shared.with(|published| {
             let user = published.auth.users.get(user)?;
-            Some(user.has(BuiltIn::Root) || user.rights.allow(access, &span.into()))
+            Some(user.has(BuiltIn::Root) || published.auth.rights(user).allow(access, &span.into()))
         })
     }
 
@@ -156,7 +159,7 @@ impl StateReader {
     pub fn roles(&self) -> Vec<RoleInfo> {
         let auth = self.shared.with(|published| published.auth.clone());
         let made = auth.roles.iter().filter(|(name, _)| BuiltIn::named(name).is_none());
-        let made = made.map(|(name, role)| describe_role(name, role));
+        let made = made.map(|(name, role)| describe_role(name, &role.record));
         BuiltIn::ALL.into_iter().map(built_in).chain(made).collect()
     }
 
@@ -166,7 +169,7 @@ impl StateReader {
             return Some(built_in(role));
         }
         let role = self.shared.with(|published| published.auth.roles.get(name).cloned())?;
-        Some(describe_role(name, &role))
+        Some(describe_role(name, &role.record))
     }
 
     /// Returns the granted TTL of a token in milliseconds, or 0 if the token does not expire.
@@ -178,29 +181,30 @@ impl StateReader {
     /// Lists the tokens of one user or of all users, sorted by ID.
     pub fn tokens(&self, of: Option<&str>) -> Vec<TokenInfo> {
         let auth = self.shared.with(|published| published.auth.clone());
-        let tokens = auth.tokens.iter().map(|(id, token)| TokenInfo {
-            id: *id,
-            user: auth.name(token.user).unwrap_or_default().to_owned(),
-            label: token.label.clone(),
-            ttl_ms: token.ttl_ms,
-            ends_ms: token.ends_ms,
-        });
-        tokens.filter(|token| of.is_none_or(|name| token.user == name)).collect()
+        let describe = |(id, token): (u64, &Arc<TokenRecord>)| {
+            work::step();
+            TokenInfo {
+                id,
+                user: auth.name(token.user).unwrap_or_default().to_owned(),
+                label: token.label.clone(),
+                ttl_ms: token.ttl_ms,
+                ends_ms: token.ends_ms,
+            }
+        };
+        match of.map(|name| auth.users.get(name)) {
+            None => auth.tokens.iter().map(|(id, token)| describe((*id, token))).collect(),
+            Some(user) => user.iter().flat_map(|user| auth.tokens_of(user.record.id)).map(describe).collect(),
+        }
     }
 
     /// After authentication was disabled, returns the per-user key under which this request's result was stored before.
     pub fn stored_result_key(&self, key: &str, fingerprint: &[u8]) -> Option<String> {
-        let last_user = self.shared.with(|published| {
-            let is_possible = !published.auth.meta.enabled && published.idempotency.of_users > 0;
-            is_possible.then_some(published.auth.meta.last_user)
-        })?;
-        // Try all users: disabling authentication may have revoked the caller's credentials.
-        let users = (0..=last_user).map(|user| CallerId {
-            user,
-            ..CallerId::default()
+        // Try all owners of the key: disabling authentication may have revoked the caller's credentials.
+        let owners: Vec<CallerId> = self.shared.with(|published| match published.auth.meta.enabled {
+            true => Vec::new(),
+            false => published.record_owners.of(key).collect(),
         });
-        let owners = users.chain([CallerId::local()]);
-        let mut keys = owners.map(|owner| own_key(key, Some(owner)).into_owned());
+        let mut keys = owners.into_iter().map(|owner| own_key(key, Some(owner)).into_owned());
         let is_answered = |key: &String| {
             let record = self.shared.store.get(Table::Idempotency, key.as_bytes());
             record.is_ok_and(|record| record.is_some_and(|record| is_answer_to(fingerprint, &record)))

@@ -59,7 +59,7 @@ impl Auth {
         let (user, tier) = match self.who(caller, now_ms) {
             Ok(Principal::Member) => (0, Tier::Admin),
             Ok(Principal::User(user)) if user.has(BuiltIn::Root) => (user.record.id, Tier::Admin),
-            Ok(Principal::User(user)) if user.rights.is_empty() => (user.record.id, Tier::Unprivileged),
+            Ok(Principal::User(user)) if self.rights(user).is_empty() => (user.record.id, Tier::Unprivileged),
             Ok(Principal::User(user)) => (user.record.id, Tier::Regular),
             Err(_) => return Consumer::UNKNOWN,
         };
@@ -78,7 +78,7 @@ impl StateReader {
     pub fn anonymous_can_write(&self) -> bool {
         self.shared.with(|published| {
             let anonymous = published.auth.users.get(super::ANONYMOUS);
-            anonymous.is_some_and(|user| user.rights.can_write())
+            anonymous.is_some_and(|user| published.auth.rights(user).can_write())
         })
     }
 

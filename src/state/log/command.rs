@@ -118,7 +118,7 @@ pub enum Body {
     /// Grants a lease.
     #[prost(message, tag = "14")]
     LeaseGrant(LeaseGrant),
-    /// Revokes a lease and deletes its keys in one revision.
+    /// Revokes a lease and deletes its keys.
     #[prost(message, tag = "15")]
     LeaseRevoke(LeaseRevoke),
     /// Expires a lease. Proposed by the leader, and void unless the entry's term is `term`.

@@ -10,10 +10,11 @@ use bytes::Bytes;
 use super::counts::Counts;
 use super::key::IndexSpan;
 use super::kv::{self, AsOf, Hit};
-use super::row::{Row, RowEvent, Version, key_value, missing_row, share};
+use super::row::{Row, Version, key_value, missing_row, share};
 use crate::state::error::StateError;
 use crate::state::log::command::{KeySpan, RevisionFilter, SortBy};
 use crate::state::log::outcome::KeyValue;
+use crate::state::work;
 use crate::store::KvStore;
 
 /// Keys per step of a full scan.
@@ -23,6 +24,8 @@ const STEP: usize = 1000;
 pub(in crate::state) struct Pending {
     pub(in crate::state) version: Version,
     pub(in crate::state) row: Arc<[u8]>,
+    /// The earlier versions of the same batch and their rows, oldest first.
+    pub(in crate::state) earlier: Vec<(Version, Arc<[u8]>)>,
     /// Whether the key was live before this batch.
     pub(in crate::state) is_live_in_store: bool,
 }
@@ -47,8 +50,8 @@ pub(in crate::state) struct Keyspace<'a> {
     pub(in crate::state) at: u64,
     /// Pending changes by key.
     pub(in crate::state) changed: &'a Changed,
-    /// Pending changes in revision order, for reads at earlier revisions.
-    pub(in crate::state) events: &'a [RowEvent],
+    /// Reports progress during a long scan.
+    pub(in crate::state) pulse: &'a dyn Fn(),
 }
 
 /// Filter, order and limit of a range read.
@@ -81,6 +84,7 @@ impl<'a> Keyspace<'a> {
     }
 
     pub(in crate::state) fn load(&self, current: &Current) -> Result<KeyValue, StateError> {
+        (self.pulse)();
         key_value(current.version.revision, &share(self.row(current)?))
     }
 
@@ -104,7 +108,7 @@ impl<'a> Keyspace<'a> {
         let changed = self.changed;
         let end = span.end.as_ref().map_or(Bound::Unbounded, |end| Bound::Excluded(&end[..]));
         let range = (!span.is_empty()).then(|| changed.range::<[u8], _>((Bound::Included(&span.start[..]), end)));
-        range.into_iter().flatten()
+        range.into_iter().flatten().inspect(|_| work::step())
     }
 
     /// Counts the live keys in `span`.
@@ -115,6 +119,7 @@ impl<'a> Keyspace<'a> {
     /// Counts the live keys, and may stop once the count exceeds `max`. For determinism, whether the result exceeds `max` must not depend
     /// on batch boundaries.
     pub(in crate::state) fn count_within(&self, span: &KeySpan, max: u64) -> Result<u64, StateError> {
+        (self.pulse)();
         let replaced = self.changed_in(span).filter(|(_, pending)| pending.is_live_in_store).count() as u64;
         let pending = self.changed_in(span).filter(|(_, pending)| !pending.version.is_tombstone).count() as u64;
         let in_store = self.counts.count_within(self.store, span, self.at, max.saturating_add(replaced))?;
@@ -130,7 +135,13 @@ impl<'a> Keyspace<'a> {
             at: self.at,
             counts: Some(self.counts),
         };
-        let hits = kv::list(index, IndexSpan::new(span, None, is_descending), is_descending, from_store)?;
+        let hits = kv::list_watched(
+            index,
+            IndexSpan::new(span, None, is_descending),
+            is_descending,
+            from_store,
+            self.pulse,
+        )?;
         let untouched = hits.into_iter().filter(|hit| !self.changed.contains_key(&hit.key[..]));
         let mut keys: Vec<(Bytes, Current)> = untouched
             .map(|Hit { key, version }| (Bytes::from(key), Current { version, row: None }))
@@ -201,6 +212,7 @@ impl<'a> Keyspace<'a> {
 
     fn sort_by_value(&self, keys: &mut [(Bytes, Current)], is_descending: bool) -> Result<(), StateError> {
         for (_, current) in keys.iter_mut() {
+            (self.pulse)();
             current.row = Some(self.row(current)?);
         }
         // Decoding errors are reported later, when the response is built.
@@ -217,51 +229,46 @@ impl<'a> Keyspace<'a> {
     }
 
     /// Calls `look` with the keys at `revision`, or with the current keys for `None`. The revision must not be compacted or in the future.
+    /// `look` must read only within `span`.
     pub(in crate::state) fn at<T>(
         &self,
         revision: Option<u64>,
+        span: &KeySpan,
         look: impl FnOnce(Keyspace<'_>) -> Result<T, StateError>,
     ) -> Result<T, StateError> {
         let Some(at) = revision else { return look(*self) };
-        let changed = changed_until(self.events, at)?;
+        let until = |(key, pending): (&Bytes, &Pending)| Some((key.clone(), pending.until(at)?));
         look(Keyspace {
             at,
-            changed: &changed,
+            changed: &self.changed_in(span).filter_map(until).collect(),
             ..*self
         })
     }
 }
 
 impl Pending {
+    /// Returns the newest change up to revision `at`, if the batch has one.
+    fn until(&self, at: u64) -> Option<Pending> {
+        let (version, row) = match self.version.revision <= at {
+            true => (self.version, self.row.clone()),
+            false => self.earlier[..self.earlier.partition_point(|(version, _)| version.revision <= at)]
+                .last()?
+                .clone(),
+        };
+        Some(Pending {
+            version,
+            row,
+            earlier: Vec::new(),
+            is_live_in_store: self.is_live_in_store,
+        })
+    }
+
     fn current(&self) -> Current {
         Current {
             version: self.version,
             row: Some(self.row.clone()),
         }
     }
-}
-
-/// Returns the pending changes up to revision `at`.
-fn changed_until(events: &[RowEvent], at: u64) -> Result<Changed, StateError> {
-    let mut changed = Changed::new();
-    for (revision, row) in events.iter().take_while(|(revision, _)| *revision <= at) {
-        let record = share(row.clone());
-        let decoded = Row::checked(*revision, &record)?;
-        let version = decoded.version_at(*revision);
-        match changed.get_mut(decoded.key) {
-            Some(pending) => (pending.version, pending.row) = (version, row.clone()),
-            None => {
-                let pending = Pending {
-                    version,
-                    row: row.clone(),
-                    // A deletion or an update implies that the key was live.
-                    is_live_in_store: version.is_tombstone || version.version > 1,
-                };
-                changed.insert(Bytes::copy_from_slice(decoded.key), pending);
-            }
-        }
-    }
-    Ok(changed)
 }
 
 impl RevisionFilter {

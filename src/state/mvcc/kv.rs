@@ -242,12 +242,24 @@ impl Walk {
 
 /// The first `limit` live keys of the span, in order.
 pub(in crate::state) fn list(index: AsOf<'_>, span: IndexSpan, is_descending: bool, limit: usize) -> Result<Vec<Hit>, StateError> {
+    list_watched(index, span, is_descending, limit, &|| {})
+}
+
+/// Like [`list`], but calls `pulse` for each key.
+pub(in crate::state) fn list_watched(
+    index: AsOf<'_>,
+    span: IndexSpan,
+    is_descending: bool,
+    limit: usize,
+    pulse: &dyn Fn(),
+) -> Result<Vec<Hit>, StateError> {
     let mut hits = Vec::new();
     let mut is_corrupted = false;
     if limit == 0 {
         return Ok(hits);
     }
     walk(index, span, is_descending, &mut |user, version| {
+        pulse();
         match unescape(user) {
             Some(key) => hits.push(Hit { key, version }),
             None => is_corrupted = true,

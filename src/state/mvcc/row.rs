@@ -265,20 +265,6 @@ impl<'a> Row<'a> {
         }
     }
 
-    /// Returns the row's metadata, with the position and digest set to 0.
-    pub(in crate::state) fn version_at(&self, revision: u64) -> Version {
-        Version {
-            revision,
-            position: 0,
-            create_revision: self.create_revision,
-            version: self.version,
-            lease: self.lease,
-            value_len: self.value.len() as u64,
-            value_digest: 0,
-            is_tombstone: self.is_tombstone,
-        }
-    }
-
     /// Like [`decode`](Self::decode), but returns a corruption error.
     pub(in crate::state) fn checked(revision: u64, record: &'a [u8]) -> Result<Row<'a>, StateError> {
         Row::decode(revision, record).ok_or_else(|| StateError::Corrupt(format!("a row of revision {revision} cannot be decoded")))

@@ -2,6 +2,9 @@
 //! selected operations are then checked against the scan and response limits. `apply::txn` executes them.
 
 use std::cmp::Ordering;
+use std::ops::Range;
+
+use bytes::Bytes;
 
 use super::keyspace::{Choice, Current, Keyspace};
 use super::row::Version;
@@ -13,6 +16,13 @@ use crate::state::log::outcome::{CommandError, TxnResponse};
 const DEFAULT_GET_LIMIT: u64 = 1000;
 /// Estimated response overhead per key, for metadata and framing.
 const RESPONSE_OVERHEAD: u64 = 64;
+/// Minimum effort that a transaction may take in apply. The unit is the effort to count one key. Apply enforces these three constants, so a
+/// change needs a new feature level.
+const MIN_EFFORT: u64 = 1_000_000;
+/// Effort for a key that is compared, filtered or sorted, and for a put of the same transaction within a range.
+const EXAMINED_KEY: u64 = 10;
+/// Bytes of compared or sorted values per unit of effort.
+const VALUE_BYTES_PER_EFFORT: u64 = 128;
 
 /// Reason for not executing a transaction.
 pub(in crate::state) enum Stop {
@@ -65,6 +75,8 @@ pub(in crate::state) struct Bounds {
     keys: u64,
     max_bytes: u64,
     bytes: u64,
+    max_effort: u64,
+    effort: u64,
 }
 
 impl Bounds {
@@ -75,7 +87,39 @@ impl Bounds {
             keys: 0,
             max_bytes: bound(txn.max_response_bytes),
             bytes: 0,
+            max_effort: u64::MAX,
+            effort: 0,
         }
+    }
+
+    /// Also limits the reads that cost more than a count. A transaction in apply needs this limit, because it blocks all other commands.
+    pub(in crate::state) fn limit_effort(&mut self) {
+        self.max_effort = self.max_keys.max(MIN_EFFORT);
+    }
+
+    fn is_effort_limited(&self) -> bool {
+        self.max_effort != u64::MAX
+    }
+
+    fn charge_effort(&mut self, effort: u64) -> Result<(), CommandError> {
+        self.effort = self.effort.saturating_add(effort);
+        if self.effort > self.max_effort {
+            return Err(CommandError::TooManyKeys { max: self.max_effort });
+        }
+        Ok(())
+    }
+
+    fn charge_values(&mut self, keys: &[(Bytes, Current)]) -> Result<(), CommandError> {
+        self.charge_effort(
+            keys.iter()
+                .map(|(_, current)| current.version.value_len / VALUE_BYTES_PER_EFFORT)
+                .sum(),
+        )
+    }
+
+    /// Returns a number of key-values that exceeds the size limit of the response.
+    fn too_many_results(&self) -> usize {
+        usize::try_from(self.max_bytes / RESPONSE_OVERHEAD + 1).unwrap_or(usize::MAX)
     }
 
     fn keys_left(&self) -> u64 {
@@ -136,9 +180,14 @@ fn holds(keys: Keyspace<'_>, compare: &Compare, bounds: &mut Bounds) -> Result<b
         let current = keys.current(&compare.key, &mut Vec::new())?;
         return Ok(holds_for(keys, compare, current.as_ref())?);
     };
-    let limit = usize::try_from(bounds.keys_left()).unwrap_or(usize::MAX).saturating_add(1);
+    let limit = bounds.keys_left().min(bounds.max_effort / EXAMINED_KEY);
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1);
     let found = keys.list(span, false, limit)?;
     bounds.charge_keys(found.len() as u64)?;
+    bounds.charge_effort(found.len() as u64 * EXAMINED_KEY)?;
+    if compare.target() == CompareTarget::Value {
+        bounds.charge_values(&found)?;
+    }
     if found.is_empty() {
         return Ok(holds_for(keys, compare, None)?);
     }
@@ -208,27 +257,64 @@ pub(in crate::state) fn check_revisions(operations: &[&Step<'_>], compacted_revi
     Ok(())
 }
 
+/// The puts of a transaction, sorted by key.
+pub(in crate::state) struct Puts<'a> {
+    keys: Vec<&'a [u8]>,
+    /// For each index, the response size of all earlier puts, without and with their values.
+    sizes: Vec<[u64; 2]>,
+}
+
+impl<'a> Puts<'a> {
+    pub(in crate::state) fn of(operations: &[&Step<'a>]) -> Puts<'a> {
+        let put = |step: &&Step<'a>| if let Step::Put(put) = step { Some(*put) } else { None };
+        // Only gets and deletes ask for the puts in a range.
+        let has_ranges = operations.iter().any(|step| put(step).is_none());
+        let mut puts: Vec<&Put> = operations.iter().filter(|_| has_ranges).filter_map(put).collect();
+        puts.sort_unstable_by_key(|put| &put.key);
+        let sizes = puts.iter().scan([0, 0], |sums, put| {
+            *sums = [sums[0] + size(&put.key, 0), sums[1] + size(&put.key, put.value.len() as u64)];
+            Some(*sums)
+        });
+        Puts {
+            sizes: std::iter::once([0, 0]).chain(sizes).collect(),
+            keys: puts.iter().map(|put| &put.key[..]).collect(),
+        }
+    }
+
+    fn within(&self, span: &KeySpan) -> Range<usize> {
+        let start = self.keys.partition_point(|key| *key < &span.start[..]);
+        start..start + self.keys[start..].partition_point(|key| span.contains(key))
+    }
+
+    pub(in crate::state) fn count(&self, span: &KeySpan) -> u64 {
+        self.within(span).len() as u64
+    }
+
+    fn size(&self, span: &KeySpan, has_values: bool) -> u64 {
+        let (within, kind) = (self.within(span), usize::from(has_values));
+        self.sizes[within.end][kind] - self.sizes[within.start][kind]
+    }
+}
+
 /// Rejects operations that would scan too many keys or return too many bytes. The transaction's own puts count towards every range that
 /// contains them.
-pub(in crate::state) fn check_reads(keys: Keyspace<'_>, operations: &[&Step<'_>], bounds: &mut Bounds) -> Result<(), Stop> {
-    let size_of_puts = |span: &KeySpan, has_values: bool| {
-        let puts = operations
-            .iter()
-            .filter_map(|step| if let Step::Put(put) = step { Some(put) } else { None });
-        let found = puts.filter(|put| span.contains(&put.key));
-        let sizes = found.map(|put| size(&put.key, if has_values { put.value.len() as u64 } else { 0 }));
-        sizes.fold(0, u64::saturating_add)
-    };
+pub(in crate::state) fn check_reads(
+    keys: Keyspace<'_>,
+    operations: &[&Step<'_>],
+    puts: &Puts<'_>,
+    bounds: &mut Bounds,
+) -> Result<(), Stop> {
     for step in operations {
         match step {
-            Step::Get(get) => keys.at(get.revision, |keys| Ok(check_get(keys, get, bounds, &size_of_puts)))??,
+            Step::Get(get) => keys.at(get.revision, &get.span, |keys| Ok(check_get(keys, get, puts, bounds)))??,
             Step::Delete(delete) => {
                 bounds.charge_keys(keys.count_within(&delete.span, bounds.keys_left())?)?;
+                bounds.charge_effort(puts.count(&delete.span) * EXAMINED_KEY)?;
                 if delete.want_prev {
-                    for (key, current) in keys.list(&delete.span, false, usize::MAX)? {
+                    for (key, current) in keys.list(&delete.span, false, bounds.too_many_results())? {
                         bounds.answer(response_size(&key, &current.version))?;
                     }
-                    bounds.answer(size_of_puts(&delete.span, true))?;
+                    bounds.answer(puts.size(&delete.span, true))?;
                 }
             }
             Step::Put(put) if put.want_prev => {
@@ -242,14 +328,20 @@ pub(in crate::state) fn check_reads(keys: Keyspace<'_>, operations: &[&Step<'_>]
     Ok(())
 }
 
-fn check_get(keys: Keyspace<'_>, get: &TxnGet, bounds: &mut Bounds, size_of_puts: &dyn Fn(&KeySpan, bool) -> u64) -> Result<(), Stop> {
-    bounds.charge_keys(keys.count_within(&get.span, bounds.keys_left())?)?;
+fn check_get(keys: Keyspace<'_>, get: &TxnGet, puts: &Puts<'_>, bounds: &mut Bounds) -> Result<(), Stop> {
+    let count = keys.count_within(&get.span, bounds.keys_left())?;
+    bounds.charge_keys(count)?;
+    let is_plain = get.count_only || get.sort_by() == SortBy::Key && get.filter.is_none();
+    bounds.charge_effort(count * if is_plain { 1 } else { EXAMINED_KEY } + puts.count(&get.span) * EXAMINED_KEY)?;
     if get.count_only {
         return Ok(());
     }
+    if get.sort_by() == SortBy::Value && bounds.is_effort_limited() {
+        bounds.charge_values(&keys.list(&get.span, false, usize::MAX)?)?;
+    }
     let choice = choice(get);
-    let found = if get.sort_by() == SortBy::Key && get.filter.is_none() {
-        keys.list(&get.span, get.descending, choice.limit)?
+    let found = if is_plain {
+        keys.list(&get.span, get.descending, choice.limit.min(bounds.too_many_results()))?
     } else {
         keys.choose(&get.span, &choice)?.keys
     };
@@ -257,14 +349,14 @@ fn check_get(keys: Keyspace<'_>, get: &TxnGet, bounds: &mut Bounds, size_of_puts
         bounds.answer(size(&key, if get.keys_only { 0 } else { current.version.value_len }))?;
     }
     if get.revision.is_none() {
-        bounds.answer(size_of_puts(&get.span, !get.keys_only))?;
+        bounds.answer(puts.size(&get.span, !get.keys_only))?;
     }
     Ok(())
 }
 
 /// Executes a get.
 pub(in crate::state) fn get(keys: Keyspace<'_>, get: &TxnGet) -> Result<TxnResponse, StateError> {
-    keys.at(get.revision, |keys| {
+    keys.at(get.revision, &get.span, |keys| {
         if get.count_only {
             return Ok(TxnResponse::Get {
                 kvs: Vec::new(),

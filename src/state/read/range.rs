@@ -8,7 +8,7 @@ use crate::state::mvcc::key::IndexSpan;
 use crate::state::mvcc::keyspace::{Changed, Choice, Keyspace};
 use crate::state::mvcc::kv::{self, Hit};
 use crate::state::mvcc::row::{Version, key_value, missing_row, share};
-use crate::state::mvcc::txn::{self, Bounds, Stop};
+use crate::state::mvcc::txn::{self, Bounds, Puts, Stop};
 
 /// Parameters of a range read.
 #[derive(Debug, Clone, PartialEq)]
@@ -171,7 +171,7 @@ impl StateReader {
         let path = txn::decide(keys, txn, &mut bounds)?;
         let operations = path.operations();
         txn::check_revisions(&operations, self.compacted_revision(), at)?;
-        txn::check_reads(keys, &operations, &mut bounds)?;
+        txn::check_reads(keys, &operations, &Puts::of(&operations), &mut bounds)?;
         let responses = txn::read(keys, &path)?;
         // Check again, because a past revision may have been compacted and collected during the read.
         txn::check_revisions(&operations, self.compacted_revision(), at)?;
@@ -204,7 +204,7 @@ impl StateReader {
             counts: &self.shared.counts,
             at,
             changed: nothing,
-            events: &[],
+            pulse: &|| {},
         }
     }
 }

@@ -199,7 +199,13 @@ impl StateReader {
     /// The keys attached to a lease, in byte order.
     pub fn lease_keys(&self, id: u64) -> Result<Vec<bytes::Bytes>, ReadError> {
         let leases = self.shared.with(|published| published.leases.clone());
-        Ok(leases.keys(id))
+        Ok(leases.keys(id).cloned().collect())
+    }
+
+    /// Counts the keys attached to a lease, up to `max`.
+    pub fn count_lease_keys(&self, id: u64, max: usize) -> usize {
+        let leases = self.shared.with(|published| published.leases.clone());
+        leases.keys(id).take(max).count()
     }
 
     /// Returns all members, ordered by ID.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use prost::Message;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::state::auth::share::Tier;
 use crate::state::error::StateError;
@@ -37,8 +38,6 @@ pub(in crate::state) struct IdempotencyStats {
     pub(in crate::state) oldest_ms: Option<u64>,
     /// Number of records.
     pub(in crate::state) records: usize,
-    /// Number of records created while authentication was enabled.
-    pub(in crate::state) of_users: usize,
 }
 
 /// The records of one user.
@@ -48,13 +47,47 @@ struct Usage {
     bytes: u64,
 }
 
+/// The users that have a record, by the hash of the client's key. Clones share their memory.
+#[derive(Debug, Clone, Default)]
+pub(in crate::state) struct Owners(OrdMap<(u64, u64), u32>);
+
+impl Owners {
+    /// Returns the users that may have a record for this key of a client, in the order of their IDs.
+    pub(in crate::state) fn of(&self, key: &str) -> impl Iterator<Item = CallerId> {
+        let hash = xxh3_64(key.as_bytes());
+        self.0.range((hash, 0)..=(hash, u64::MAX)).map(|(&(_, user), _)| CallerId {
+            user,
+            token: 0,
+            is_local: user == LOCAL_NAMESPACE,
+        })
+    }
+
+    /// Returns the entry for a key from [`own_key`].
+    fn entry(key: &str, namespace: u64) -> (u64, u64) {
+        let of_client = key.split_once('\u{1}').map_or(key, |(_, key)| key);
+        (xxh3_64(of_client.as_bytes()), namespace)
+    }
+
+    fn add(&mut self, key: &str, namespace: u64) {
+        *self.0.entry(Owners::entry(key, namespace)).or_default() += 1;
+    }
+
+    fn remove(&mut self, key: &str, namespace: u64) {
+        let entry = Owners::entry(key, namespace);
+        // Several keys can have the same hash.
+        if let Some(count @ 2..) = self.0.remove(&entry) {
+            self.0.insert(entry, count - 1);
+        }
+    }
+}
+
 /// All records. Clones share their memory.
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct IdempotencyTable {
     by_key: OrdMap<String, Arc<[u8]>>,
     by_stamp: OrdSet<(u64, String)>,
-    /// Number of records created while authentication was enabled.
-    of_users: usize,
+    /// The owners of the records that were created while authentication was enabled.
+    pub(in crate::state) owners: Owners,
     /// Size of all keys and records.
     bytes: u64,
     /// Indexed by [`namespace_of`]. Rebuilt from the records on load.
@@ -116,11 +149,7 @@ impl IdempotencyTable {
 
     /// Returns the user that has a record of an identical request.
     pub(in crate::state) fn find_owner(&self, wanted: &Idempotency) -> Option<CallerId> {
-        let mut owners = self.by_user.keys().map(|&user| CallerId {
-            user,
-            token: 0,
-            is_local: user == LOCAL_NAMESPACE,
-        });
+        let mut owners = self.owners.of(&wanted.key);
         owners.find(|&owner| {
             let record = self.by_key.get(&*own_key(&wanted.key, Some(owner)));
             record.is_some_and(|record| is_answer_to(&wanted.fingerprint, record))
@@ -143,7 +172,7 @@ impl IdempotencyTable {
         let bytes = (key.len() + record.len()) as u64;
         self.bytes += bytes;
         if let Some(namespace) = namespace_of(key) {
-            self.of_users += 1;
+            self.owners.add(key, namespace);
             let usage = self.by_user.entry(namespace).or_default();
             usage.records += 1;
             usage.bytes += bytes;
@@ -156,7 +185,7 @@ impl IdempotencyTable {
         if let Some(namespace) = namespace_of(key)
             && let Some(usage) = self.by_user.get_mut(&namespace)
         {
-            self.of_users -= 1;
+            self.owners.remove(key, namespace);
             usage.records -= 1;
             usage.bytes -= bytes;
             if usage.records == 0 {
@@ -210,7 +239,6 @@ impl IdempotencyTable {
         IdempotencyStats {
             oldest_ms: self.by_stamp.get_min().map(|(stamp_ms, _)| *stamp_ms),
             records: self.by_key.len(),
-            of_users: self.of_users,
         }
     }
 

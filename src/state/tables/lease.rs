@@ -9,14 +9,21 @@ use prost::Message;
 use crate::state::auth::Reach;
 use crate::state::error::StateError;
 use crate::state::log::level::decode_whole;
+use crate::state::work;
 use crate::store::{KvStore, Table, WriteBatch};
+
+/// Number of keys up to which a lease is deleted in one revision. From feature level 4, a larger lease is deleted in steps, so that other
+/// commands can run in between. Apply enforces both constants, so a change needs a new feature level.
+pub const MAX_ATOMIC_KEYS: usize = 50_000;
+/// Number of keys that one step deletes while more than [`MAX_ATOMIC_KEYS`] remain.
+pub const STEP_KEYS: usize = 10_000;
 
 /// A lease as seen by readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaseInfo {
     /// Lease ID.
     pub id: u64,
-    /// Granted TTL in milliseconds.
+    /// Granted TTL in milliseconds, or 0 if the lease has expired or was revoked and its keys are being deleted in steps.
     pub ttl_ms: u64,
     /// Belongs to a single key (`?ttl=`).
     pub owned: bool,
@@ -25,7 +32,7 @@ pub struct LeaseInfo {
 /// A change of the lease table. The leader updates its deadlines from these.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// A lease was granted.
+    /// A lease was granted. A TTL of 0 means that a step of its deletion has left keys, so the lease is due again.
     Granted {
         /// The lease ID.
         id: u64,
@@ -110,15 +117,24 @@ impl Leases {
         self.by_id.get(&id).copied()
     }
 
-    /// Returns whether the lease exists and is not owned by a key.
+    /// Returns whether the lease exists, is not owned by a key and is not being deleted.
     pub(in crate::state) fn is_attachable(&self, id: u64) -> bool {
-        self.get(id).is_some_and(|lease| !lease.is_owned)
+        self.get(id).is_some_and(|lease| !lease.is_owned && lease.ttl_ms != 0)
     }
 
     pub(in crate::state) fn grant(&mut self, id: u64, ttl_ms: u64, is_owned: bool, user: u64) {
         self.insert(id, Lease { ttl_ms, is_owned, user });
         self.dirty.insert((id, None));
         self.changes.push(LeaseChange::Granted { id, ttl_ms });
+    }
+
+    /// Marks a lease whose deletion needs another step.
+    pub(in crate::state) fn keep_for_next_step(&mut self, id: u64) {
+        if let Some(lease) = self.by_id.get_mut(&id) {
+            lease.ttl_ms = 0;
+            self.dirty.insert((id, None));
+            self.changes.push(LeaseChange::Granted { id, ttl_ms: 0 });
+        }
     }
 
     /// Removes a lease whose keys are detached already.
@@ -153,12 +169,12 @@ impl Leases {
     }
 
     /// The keys of a lease, in byte order.
-    pub(in crate::state) fn keys(&self, id: u64) -> Vec<Bytes> {
+    pub(in crate::state) fn keys(&self, id: u64) -> impl Iterator<Item = &Bytes> {
         self.keys
             .range((id, Bytes::new())..)
-            .take_while(|(owner, _)| *owner == id)
-            .map(|(_, key)| key.clone())
-            .collect()
+            .take_while(move |(owner, _)| *owner == id)
+            .map(|(_, key)| key)
+            .inspect(|_| work::step())
     }
 
     /// Returns whether a user has permission on all attached keys, or created a lease without keys. `reach` returns the end of the
@@ -173,6 +189,7 @@ impl Leases {
             return self.get(id).is_some_and(|lease| lease.user == 0 || lease.user == user);
         }
         while let Some(at) = key {
+            work::step();
             key = match reach(at) {
                 None => return false,
                 Some(Reach::Open) => return true,

@@ -14,6 +14,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::past::Overwritten;
+use super::ranges::RangeMap;
 use super::{CachedBatch, EventOptions, Shareable};
 use crate::state::log::command::KeySpan;
 use crate::state::mvcc::row::{Row, RowEvent};
@@ -26,6 +28,8 @@ const GROUP_REVISIONS: usize = 512;
 /// Limits of the batch cache, in batches and bytes. Cached encodings are not counted.
 const CACHED_BATCHES: usize = 64;
 const CACHED_BYTES: usize = 4 << 20;
+/// Maximum number of revisions whose overwritten rows are cached. Almost all revisions have none.
+const CACHED_REVISIONS: usize = 16_384;
 /// Minimum size at which a cached batch is reused although newer events exist.
 const ENOUGH_CHANGES: usize = 32;
 const ENOUGH_BYTES: usize = 32 << 10;
@@ -61,28 +65,6 @@ impl Group {
     }
 }
 
-/// Lookup strategy for matching a key to a range.
-enum Kind {
-    /// One key.
-    Single,
-    /// A prefix, of this length.
-    Prefix(usize),
-    /// Any other range. These are uncommon and are searched linearly.
-    Range,
-}
-
-impl Kind {
-    fn of(span: &KeySpan) -> Kind {
-        if span.is_single() {
-            Kind::Single
-        } else if span.is_prefix() {
-            Kind::Prefix(span.start.len())
-        } else {
-            Kind::Range
-        }
-    }
-}
-
 /// The writer's side of all watches, protected by one briefly held lock.
 #[derive(Default)]
 pub(in crate::state) struct Hub {
@@ -92,11 +74,9 @@ pub(in crate::state) struct Hub {
     ring_bytes: usize,
     taken: VecDeque<(Arc<Group>, CachedBatch)>,
     taken_bytes: usize,
-    singles: BTreeMap<Bytes, Arc<Group>>,
-    prefixes: BTreeMap<Bytes, Arc<Group>>,
-    /// Number of groups per prefix length.
-    prefix_lengths: BTreeMap<usize, usize>,
-    ranges: Vec<Arc<Group>>,
+    groups: RangeMap<Arc<Group>>,
+    /// The overwritten rows of the large revisions that watchers have read from the store.
+    overwritten: BTreeMap<u64, Overwritten>,
 }
 
 impl Hub {
@@ -108,14 +88,10 @@ impl Hub {
         self.head
     }
 
-    fn is_watched(&self) -> bool {
-        !(self.singles.is_empty() && self.prefixes.is_empty() && self.ranges.is_empty())
-    }
-
     /// Appends the changes of one batch. Returns the groups to wake after the revision is published.
     pub(in crate::state) fn append(&mut self, head: u64, events: Vec<RowEvent>) -> Vec<Arc<Group>> {
         self.head = head;
-        if !self.is_watched() {
+        if self.groups.is_empty() {
             self.ring.clear();
             self.ring_bytes = 0;
             return Vec::new();
@@ -127,10 +103,13 @@ impl Hub {
             while let Some((_, row)) = events.next_if(|(next, _)| *next == revision) {
                 rows.push(row);
             }
-            for row in &rows {
-                if let Some(row) = Row::decode(revision, row) {
-                    self.note(revision, row.key, &mut touched);
-                }
+            let key = |row| Row::decode(revision, row).map(|row| row.key);
+            if let [row] = &rows[..] {
+                self.note(revision, key(row).as_slice(), &mut touched);
+            } else {
+                let mut keys: Vec<&[u8]> = rows.iter().filter_map(|row| key(row)).collect();
+                keys.sort_unstable();
+                self.note(revision, &keys, &mut touched);
             }
             self.push(Shareable::new(revision, rows));
         }
@@ -150,25 +129,31 @@ impl Hub {
         }
     }
 
-    fn note(&self, revision: u64, key: &[u8], touched: &mut Vec<Arc<Group>>) {
-        let single = self.singles.get(key);
-        let lengths = self.prefix_lengths.range(..=key.len()).map(|(length, _)| *length);
-        let prefixes = lengths.filter_map(|length| self.prefixes.get(&key[..length]));
-        let ranges = self.ranges.iter().filter(|group| group.span.contains(key));
-        for group in single.into_iter().chain(prefixes).chain(ranges) {
+    /// Records a revision in the groups that watch one of its sorted keys.
+    fn note(&self, revision: u64, keys: &[&[u8]], touched: &mut Vec<Arc<Group>>) {
+        self.groups.containing(keys, &mut |group| {
             let mut state = group.state.lock();
-            if state.revisions.back() != Some(&revision) {
-                state.revisions.push_back(revision);
-                if state.revisions.len() > GROUP_REVISIONS
-                    && let Some(oldest) = state.revisions.pop_front()
-                {
-                    state.base = oldest;
-                }
+            state.revisions.push_back(revision);
+            if state.revisions.len() > GROUP_REVISIONS
+                && let Some(oldest) = state.revisions.pop_front()
+            {
+                state.base = oldest;
             }
             if !std::mem::replace(&mut state.is_touched, true) {
                 touched.push(group.clone());
             }
+        });
+    }
+
+    pub(super) fn overwritten(&self, revision: u64) -> Option<Overwritten> {
+        self.overwritten.get(&revision).cloned()
+    }
+
+    pub(super) fn keep_overwritten(&mut self, revision: u64, rows: Overwritten) {
+        if self.overwritten.len() >= CACHED_REVISIONS {
+            self.overwritten.pop_first();
         }
+        self.overwritten.insert(revision, rows);
     }
 
     /// The change of a revision, if it is still in memory.
@@ -177,13 +162,13 @@ impl Hub {
         (change.revision() == revision).then(|| change.clone())
     }
 
-    /// The changes after `position`, of any key, if all of them are still in memory.
-    pub(in crate::state) fn recent_after(&self, position: u64) -> Option<impl Iterator<Item = &Arc<Shareable>>> {
+    /// The revisions after `position`, of any key, if all of them are still in memory.
+    pub(in crate::state) fn recent_after(&self, position: u64) -> Option<impl Iterator<Item = u64>> {
         if position + 1 < self.ring.front()?.revision() {
             return None;
         }
         let at = self.place_of(position + 1);
-        (at < self.ring.len()).then(|| self.ring.range(at..))
+        (at < self.ring.len()).then(|| self.ring.range(at..).map(|change| change.revision()))
     }
 
     /// Returns the ring index of the first change at or after `revision`.
@@ -230,13 +215,8 @@ impl Hub {
         self.ring.clear();
         self.ring_bytes = 0;
         self.evict_batches(|_| true);
-        let groups: Vec<_> = self
-            .singles
-            .values()
-            .chain(self.prefixes.values())
-            .chain(&self.ranges)
-            .cloned()
-            .collect();
+        self.overwritten.clear();
+        let groups: Vec<_> = self.groups.values().cloned().collect();
         for group in &groups {
             let mut state = group.state.lock();
             state.revisions.clear();
@@ -247,30 +227,11 @@ impl Hub {
 
     /// Adds a watcher of `span`.
     pub(in crate::state) fn join(&mut self, span: &KeySpan) -> Arc<Group> {
-        let group = match Kind::of(span) {
-            Kind::Single => self
-                .singles
-                .entry(span.start.clone())
-                .or_insert_with(|| new_group(span, self.head))
-                .clone(),
-            Kind::Prefix(length) => {
-                let head = self.head;
-                let lengths = &mut self.prefix_lengths;
-                let add = || {
-                    *lengths.entry(length).or_default() += 1;
-                    new_group(span, head)
-                };
-                self.prefixes.entry(span.start.clone()).or_insert_with(add).clone()
-            }
-            Kind::Range => match self.ranges.iter().find(|group| group.span == *span) {
-                Some(group) => group.clone(),
-                None => {
-                    let group = new_group(span, self.head);
-                    self.ranges.push(group.clone());
-                    group
-                }
-            },
-        };
+        let group = self.groups.get(span).cloned().unwrap_or_else(|| {
+            let group = new_group(span, self.head);
+            self.groups.insert(group.span.clone(), group.clone());
+            group
+        });
         group.state.lock().watchers += 1;
         group
     }
@@ -286,19 +247,7 @@ impl Hub {
             return;
         }
         self.evict_batches(|left| Arc::ptr_eq(left, group));
-        match Kind::of(&group.span) {
-            Kind::Single => drop(self.singles.remove(&group.span.start)),
-            Kind::Prefix(length) => {
-                self.prefixes.remove(&group.span.start);
-                if let Some(count) = self.prefix_lengths.get_mut(&length) {
-                    *count -= 1;
-                    if *count == 0 {
-                        self.prefix_lengths.remove(&length);
-                    }
-                }
-            }
-            Kind::Range => self.ranges.retain(|other| !Arc::ptr_eq(other, group)),
-        }
+        self.groups.remove(&group.span);
     }
 }
 

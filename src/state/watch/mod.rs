@@ -1,34 +1,30 @@
 //! Watches. Events are delivered exactly once and in order, and a revision is never split.
 
 pub(super) mod hub;
+mod past;
+mod ranges;
+mod revision;
 
-use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow, Deref};
+use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use self::hub::Group;
-use super::error::{ReadError, StateError};
+use self::hub::{Group, Hub};
+use self::past::{HistoryStep, Search, history_step};
+pub(super) use self::revision::Shareable;
+use super::error::ReadError;
 use super::log::command::KeySpan;
 use super::log::outcome::KeyValue;
-use super::mvcc::key::{row_key, split_row_key};
-use super::mvcc::kv;
-use super::mvcc::row::{Row, key_value, share};
-use super::mvcc::rows::corrupt_row_key;
 use super::shared::{Epoch, StateShared};
-use crate::state::tables::try_scan;
-use crate::store::{KvStore, Order, Table};
 
 /// Maximum number of revisions per batch.
 const BATCH_CHANGES: usize = 128;
 /// Maximum row bytes per batch. One revision always fits. A slow watcher retains one batch and its encodings.
 const BATCH_BYTES: usize = 64 << 10;
-/// Maximum history rows scanned per step.
-const STEP_ROWS: usize = 1000;
-/// History scans prefer to stop at multiples of this revision, so that watchers align and can share batches.
-const BATCH_ALIGNMENT: u64 = 64;
+/// A watcher scans up to this many revisions without a search in the index.
+const FEW_REVISIONS: u64 = 16;
 
 /// Selects the events of a watch.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -52,13 +48,6 @@ impl WatchFilter {
             deletes: true,
             want_prev: false,
         }
-    }
-    fn passes(&self, event: &Event) -> bool {
-        let is_kind_wanted = match event.kind {
-            EventKind::Put => self.puts,
-            EventKind::Delete => self.deletes,
-        };
-        is_kind_wanted && self.span.contains(&event.kv.key)
     }
 }
 
@@ -154,89 +143,6 @@ impl PartialEq for RevisionEvents {
     }
 }
 
-/// The rows of one revision. Their events are decoded once for all watchers.
-pub(super) struct Shareable {
-    revision: u64,
-    rows: Vec<Arc<[u8]>>,
-    plain: OnceLock<RevisionEvents>,
-    with_prev: OnceLock<RevisionEvents>,
-}
-
-impl Shareable {
-    pub(super) fn new(revision: u64, rows: Vec<Arc<[u8]>>) -> Shareable {
-        Shareable {
-            revision,
-            rows,
-            plain: OnceLock::new(),
-            with_prev: OnceLock::new(),
-        }
-    }
-
-    pub(super) fn revision(&self) -> u64 {
-        self.revision
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.rows.iter().map(|row| row.len() + 64).sum()
-    }
-
-    /// All events of the revision, before any filter.
-    fn change(&self, shared: &StateShared, want_prev: bool) -> Result<RevisionEvents, StateError> {
-        let slot = if want_prev { &self.with_prev } else { &self.plain };
-        if let Some(change) = slot.get() {
-            return Ok(change.clone());
-        }
-        let mut events = Vec::with_capacity(self.rows.len());
-        for row in &self.rows {
-            let record = share(row.clone());
-            let is_tombstone = Row::checked(self.revision, &record)?.is_tombstone;
-            let kv = key_value(self.revision, &record)?;
-            // A newly created key has no previous value, even if the same revision deleted it first.
-            let prev = if want_prev && (is_tombstone || kv.create_revision != self.revision) {
-                previous(shared, self.revision, &kv.key)?
-            } else {
-                None
-            };
-            events.push(Event {
-                kind: if is_tombstone { EventKind::Delete } else { EventKind::Put },
-                kv,
-                prev,
-            });
-        }
-        Ok(slot.get_or_init(|| RevisionEvents::new(self.revision, events.into())).clone())
-    }
-
-    pub(super) fn filtered(&self, shared: &StateShared, filter: &WatchFilter) -> Result<Option<RevisionEvents>, StateError> {
-        let change = self.change(shared, filter.want_prev)?;
-        let passing = change.events.iter().filter(|event| filter.passes(event)).count();
-        Ok(match passing {
-            0 => None,
-            all if all == change.events.len() => Some(change),
-            _ => Some(RevisionEvents::new(
-                self.revision,
-                change.events.iter().filter(|event| filter.passes(event)).cloned().collect(),
-            )),
-        })
-    }
-}
-
-/// Returns the key's state before `revision`, or `None` if it did not exist or is compacted. Several changes in one revision all report the
-/// same previous state.
-fn previous(shared: &StateShared, revision: u64, key: &[u8]) -> Result<Option<KeyValue>, StateError> {
-    let before = revision - 1;
-    let version = kv::newest(&*shared.store, key, before, &mut Vec::new())?.filter(|version| !version.is_tombstone);
-    let row = match &version {
-        Some(version) => kv::row_of(&*shared.store, version)?,
-        None => None,
-    };
-    match (version, row) {
-        _ if before < shared.compacted_revision() => Ok(None),
-        (Some(version), Some(row)) => Ok(Some(key_value(version.revision, &share(row))?)),
-        (Some(version), None) => Err(super::mvcc::row::missing_row(&version)),
-        (None, _) => Ok(None),
-    }
-}
-
 /// The parts of a filter that can differ within a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct EventOptions {
@@ -280,6 +186,10 @@ pub struct Watcher {
     position: u64,
     /// The position at the last call of `next`. The caller has processed all events up to it.
     taken: Arc<AtomicU64>,
+    /// The search for the revisions before the start of the group's list, and the epoch in which it began.
+    search: Option<(Epoch, Search)>,
+    /// Many of the last revisions had events, so a search would skip little.
+    is_dense: bool,
 }
 
 /// Observes the progress of a [`Watcher`] from another task.
@@ -328,6 +238,8 @@ enum Plan {
     },
     /// Scan the history up to this revision.
     History { until: u64 },
+    /// Advance to `until` and wait for a change.
+    Idle { until: u64 },
 }
 
 impl Watcher {
@@ -343,6 +255,8 @@ impl Watcher {
             filter,
             position: after_revision,
             taken: Arc::new(AtomicU64::new(after_revision)),
+            search: None,
+            is_dense: false,
         })
     }
 
@@ -396,16 +310,19 @@ impl Watcher {
             return Ok(PollResult::Idle);
         }
         let before = self.position;
-        let plan = self.plan();
+        let (plan, base) = self.plan();
         let is_new = !matches!(plan, Plan::CachedBatch(_));
-        let looked = match plan {
-            Plan::CachedBatch(taken) => {
-                self.position = taken.until;
-                Ok(PollResult::Changes(taken.changes))
-            }
-            Plan::Exact { revisions, until } => self.read_exact(revisions, until),
-            Plan::History { until } => self.read_history(until),
+        let looked = match is_new && !self.is_dense && before.saturating_add(FEW_REVISIONS) < base {
+            true => self.search(epoch, base).and_then(|found| self.read(found.unwrap_or(plan))),
+            false => self.read(plan),
         };
+        let revisions = if let Ok(PollResult::Changes(changes)) = &looked {
+            changes.len()
+        } else {
+            0
+        };
+        self.is_dense = is_dense(revisions, self.position - before);
+        self.search.take_if(|(_, search)| search.until <= self.position);
         if self.shared.check_epoch(epoch).is_err() {
             // The store was replaced during the read. Retry with the new state, which has the same revisions.
             self.position = before;
@@ -437,7 +354,8 @@ impl Watcher {
         }
     }
 
-    fn plan(&self) -> Plan {
+    /// Returns the next read and the start of the group's list of revisions.
+    fn plan(&self) -> (Plan, u64) {
         let hub = self.shared.hub.lock();
         let state = self.group.state.lock();
         // Never deliver compacted revisions from memory. The result must not depend on the cache.
@@ -445,111 +363,130 @@ impl Watcher {
         if let Some(taken) = hub.taken(&self.group, &state, self.position, EventOptions::of(&self.filter))
             && is_kept()
         {
-            return Plan::CachedBatch(taken.clone());
+            return (Plan::CachedBatch(taken.clone()), state.base);
         }
-        if self.position < state.base {
-            return match hub.recent_after(self.position).filter(|_| is_kept()) {
-                Some(recent) => plan_recent(self.position, recent, state.base),
-                None => Plan::History { until: state.base },
-            };
-        }
-        let again = u64::from(mutant!(WatchTwice) && self.position.is_multiple_of(16));
-        let from = state.revisions.partition_point(|revision| *revision + again <= self.position);
-        let mut bytes = 0;
-        let mut revisions = Vec::new();
-        for revision in state.revisions.range(from..) {
-            if revisions.len() >= BATCH_CHANGES || bytes > BATCH_BYTES {
-                return cut(revisions, self.position);
+        let plan = if self.position >= state.base {
+            let again = u64::from(mutant!(WatchTwice) && self.position.is_multiple_of(16));
+            let from = state.revisions.partition_point(|revision| *revision + again <= self.position);
+            let until = hub.head().max(self.position);
+            match from < state.revisions.len() {
+                true => plan_exact(&hub, state.revisions.range(from..).copied(), until),
+                false => Plan::Idle { until },
             }
-            let recent = hub.recent(*revision);
-            bytes += recent.as_ref().map_or(BATCH_BYTES, |change| change.bytes());
-            revisions.push((*revision, recent));
-        }
-        Plan::Exact {
-            revisions,
-            until: hub.head().max(self.position),
-        }
+        } else if let Some(recent) = hub.recent_after(self.position).filter(|_| is_kept()) {
+            // Sharing the ring's events keeps many lagging watchers from each decoding and encoding the same history.
+            plan_exact(&hub, recent.take_while(|revision| *revision <= state.base), state.base)
+        } else {
+            Plan::History { until: state.base }
+        };
+        (plan, state.base)
     }
 
-    fn read_exact(&mut self, revisions: Vec<(u64, Option<Arc<Shareable>>)>, until: u64) -> Result<PollResult, ReadError> {
-        let is_idle = revisions.is_empty();
-        let mut changes = Vec::with_capacity(revisions.len());
-        for (revision, recent) in revisions {
-            if mutant!(WatchSkips) && revision.is_multiple_of(16) {
-                continue;
-            }
-            let change = match recent {
-                Some(change) => change,
-                None => match self.read_revision(revision) {
-                    Ok(change) => Arc::new(change),
-                    // Deliver the earlier changes first. The next call reports the error.
-                    Err(_) if !changes.is_empty() => return Ok(PollResult::Changes(Changes::new(changes))),
-                    Err(error) => return Err(error),
-                },
-            };
-            changes.extend(change.filtered(&self.shared, &self.filter)?);
-            self.position = revision;
-        }
-        self.position = self.position.max(until);
-        Ok(match (changes.is_empty(), is_idle) {
-            (false, _) => PollResult::Changes(Changes::new(changes)),
-            (true, false) => PollResult::Again,
-            (true, true) => PollResult::Idle,
-        })
-    }
-
-    /// One revision that is no longer in memory.
-    fn read_revision(&self, revision: u64) -> Result<Shareable, ReadError> {
-        let mut rows = Vec::new();
-        let span = (row_key(revision, 0), row_key(revision, u32::MAX));
-        let range = (Bound::Included(&span.0[..]), Bound::Included(&span.1[..]));
-        self.shared.store.scan(Table::Revision, range, Order::Asc, &mut |_, record| {
-            rows.push(record.into());
-            ControlFlow::Continue(())
-        })?;
-        check_history(&self.shared, revision - 1)?;
-        Ok(Shareable::new(revision, rows))
-    }
-
-    fn read_history(&mut self, until: u64) -> Result<PollResult, ReadError> {
-        let step = history_step(&*self.shared.store, self.position, until, &self.filter.span)?;
+    /// Continues the search for the revisions up to `base`. Returns their read if the search is complete and skips enough revisions.
+    fn search(&mut self, epoch: Epoch, base: u64) -> Result<Option<Plan>, ReadError> {
+        self.search.take_if(|(begun, _)| *begun != epoch);
+        let (_, search) = self.search.get_or_insert_with(|| (epoch, Search::new(&self.filter.span, base)));
+        let found = search.step(&*self.shared.store, self.position);
         check_history(&self.shared, self.position)?;
-        let mut changes = Vec::with_capacity(step.changes.len());
-        for (revision, rows) in step.changes {
-            changes.extend(Shareable::new(revision, rows).filtered(&self.shared, &self.filter)?);
-        }
-        self.position = step.seen_until;
+        let Some((found, until)) = found? else { return Ok(None) };
+        let is_useful = !is_dense(found.len(), until.saturating_sub(self.position));
+        Ok(is_useful.then(|| plan_exact(&self.shared.hub.lock(), found.iter().copied(), until)))
+    }
+
+    fn read(&mut self, plan: Plan) -> Result<PollResult, ReadError> {
+        let changes = match plan {
+            Plan::Idle { until } => {
+                self.position = until;
+                return Ok(PollResult::Idle);
+            }
+            Plan::CachedBatch(taken) => {
+                self.position = taken.until;
+                return Ok(PollResult::Changes(taken.changes));
+            }
+            Plan::Exact { revisions, until } => self.read_exact(revisions, until)?,
+            Plan::History { until } => self.read_history(until)?,
+        };
         Ok(match changes.is_empty() {
             true => PollResult::Again,
             false => PollResult::Changes(Changes::new(changes)),
         })
     }
+
+    fn read_exact(&mut self, revisions: Vec<(u64, Option<Arc<Shareable>>)>, until: u64) -> Result<Vec<RevisionEvents>, ReadError> {
+        let mut changes = Vec::with_capacity(revisions.len());
+        let mut loaded_bytes = 0;
+        for (revision, recent) in revisions {
+            if mutant!(WatchSkips) && revision.is_multiple_of(16) {
+                continue;
+            }
+            if loaded_bytes > BATCH_BYTES {
+                return Ok(changes);
+            }
+            let change = match recent {
+                Some(change) => change,
+                None => match self.scan_history(revision - 1, revision) {
+                    Ok(mut step) => {
+                        let change = Shareable::new(revision, step.changes.remove(&revision).unwrap_or_default());
+                        loaded_bytes += change.bytes();
+                        Arc::new(change)
+                    }
+                    // Deliver the earlier changes first. The next call reports the error.
+                    Err(_) if !changes.is_empty() => return Ok(changes),
+                    Err(error) => return Err(error),
+                },
+            };
+            changes.extend(change.filtered(&self.shared, &self.filter)?);
+            self.position = self.position.max(revision);
+        }
+        self.position = self.position.max(until);
+        Ok(changes)
+    }
+
+    fn read_history(&mut self, until: u64) -> Result<Vec<RevisionEvents>, ReadError> {
+        let step = self.scan_history(self.position, until)?;
+        let mut changes = Vec::with_capacity(step.changes.len());
+        for (revision, rows) in step.changes {
+            changes.extend(Shareable::new(revision, rows).filtered(&self.shared, &self.filter)?);
+        }
+        self.position = step.seen_until;
+        Ok(changes)
+    }
+
+    fn scan_history(&self, after: u64, until: u64) -> Result<HistoryStep, ReadError> {
+        let step = history_step(&self.shared, (after, until), &self.filter.span);
+        check_history(&self.shared, after)?;
+        Ok(step?)
+    }
 }
 
-/// Plans a read from the ring for a position before the start of the group's revision list. Sharing the ring's events keeps many lagging
-/// watchers from each decoding and encoding the same history.
-fn plan_recent<'a>(position: u64, recent: impl Iterator<Item = &'a Arc<Shareable>>, base: u64) -> Plan {
+/// Returns whether a key range changes so often that a scan of all revisions is cheap.
+fn is_dense(changes: usize, revisions: u64) -> bool {
+    changes as u64 > revisions / 8
+}
+
+/// Plans the read of one batch of `wanted`, which lists all revisions up to `until` that can have events.
+fn plan_exact(hub: &Hub, wanted: impl Iterator<Item = u64>, until: u64) -> Plan {
     let mut bytes = 0;
     let mut revisions = Vec::new();
-    for change in recent.take_while(|change| change.revision() <= base) {
+    for revision in wanted {
         if revisions.len() >= BATCH_CHANGES || bytes > BATCH_BYTES {
-            return cut(revisions, position);
+            return cut(revisions);
         }
-        bytes += change.bytes();
-        revisions.push((change.revision(), Some(change.clone())));
+        let recent = hub.recent(revision);
+        bytes += recent.as_ref().map_or(0, |change| change.bytes());
+        revisions.push((revision, recent));
     }
-    let until = revisions.last().map_or(position, |(revision, _)| *revision);
     Plan::Exact { revisions, until }
 }
 
 /// Truncates a partial batch at the revision in its second half with the most trailing zero bits. Watchers at different positions then
 /// converge and can share the next batch.
-fn cut(mut revisions: Vec<(u64, Option<Arc<Shareable>>)>, position: u64) -> Plan {
+fn cut(mut revisions: Vec<(u64, Option<Arc<Shareable>>)>) -> Plan {
     let second_half = revisions.iter().enumerate().skip(revisions.len() / 2);
     if let Some((last, _)) = second_half.max_by_key(|(_, (revision, _))| revision.trailing_zeros()) {
         revisions.truncate(last + 1);
     }
-    let until = revisions.last().map_or(position, |(revision, _)| *revision);
+    let until = revisions.last().map_or(0, |(revision, _)| *revision);
     Plan::Exact { revisions, until }
 }
 
@@ -576,37 +513,4 @@ impl std::fmt::Debug for Watcher {
             .field("position", &self.position)
             .finish_non_exhaustive()
     }
-}
-
-struct HistoryStep {
-    /// The rows within the key range, by revision.
-    changes: BTreeMap<u64, Vec<Arc<[u8]>>>,
-    seen_until: u64,
-}
-
-/// Reads a bounded part of the history after `after` and up to `until`, whole revisions only.
-fn history_step(store: &dyn KvStore, after: u64, until: u64, span: &KeySpan) -> Result<HistoryStep, StateError> {
-    let mut step = HistoryStep {
-        changes: BTreeMap::new(),
-        seen_until: until,
-    };
-    let (mut rows, mut bytes, mut last) = (0, 0, after);
-    let bounds = (row_key(after.saturating_add(1), 0), row_key(until, u32::MAX));
-    let range = (Bound::Included(&bounds.0[..]), Bound::Included(&bounds.1[..]));
-    try_scan(store, Table::Revision, range, Order::Asc, |key, record| {
-        let (revision, _) = split_row_key(key).ok_or_else(corrupt_row_key)?;
-        let is_full = rows >= STEP_ROWS || bytes >= BATCH_BYTES;
-        let meets = (rows >= STEP_ROWS / 2 || bytes >= BATCH_BYTES / 2) && last.is_multiple_of(BATCH_ALIGNMENT);
-        if revision != last && (is_full || meets) {
-            step.seen_until = last;
-            return Ok(ControlFlow::Break(()));
-        }
-        (rows, last) = (rows + 1, revision);
-        if span.contains(Row::checked(revision, record)?.key) {
-            bytes += record.len();
-            step.changes.entry(revision).or_default().push(record.into());
-        }
-        Ok(ControlFlow::Continue(()))
-    })?;
-    Ok(step)
 }

@@ -125,6 +125,22 @@ fn each_command_of_an_entry_reports_progress() {
 }
 
 #[test]
+fn a_large_command_reports_progress_while_it_reads_and_writes() {
+    let store = Arc::new(crate::observed::ObservedStore::default());
+    let mut node = Node::of(store.clone(), &[1]);
+    node.run(txn_of((0..10_000u32).map(|n| TxnOpBody::Put(put(&n.to_be_bytes(), b""))).collect()));
+    let entry = entry(node.next_index(), 1, &payload(1, 1, 2, vec![command(2, delete_prefix(b""))]));
+    store.batches.lock().clear();
+    // The number of signs after each number of writes.
+    let signs = std::cell::RefCell::new([0; 3]);
+    let pulse = || signs.borrow_mut()[store.batches.lock().len()] += 1;
+    node.state.apply_watched(&[entry], &pulse).unwrap();
+    let signs = signs.into_inner();
+    assert!(signs[0] >= 20_000 && signs[1..] == [1, 1], "{signs:?}");
+    assert_eq!(node.reader().range(&all_keys()).unwrap().kvs, []);
+}
+
+#[test]
 fn sessions_survive_a_restart_of_the_state() {
     let mut node = Node::new();
     let commands: Vec<_> = (1..=700)

@@ -110,3 +110,53 @@ fn assigned_lease_ids_are_never_used_again() {
         Some(&CommandError::LeaseExists { id: second })
     );
 }
+
+/// A member of the previous release deletes each lease in one revision, so the steps begin with level 4.
+#[test]
+fn a_large_lease_is_deleted_in_steps() {
+    use metcd::state::lease::{MAX_ATOMIC_KEYS, STEP_KEYS};
+    let mut node = Node::at_level(3);
+    let (id, count) = (1, MAX_ATOMIC_KEYS + 1);
+    node.run(Body::LeaseGrant(LeaseGrant { ttl_ms: 5000, id }));
+    let attach = |n: usize| Put {
+        lease: id,
+        ..put(&n.to_be_bytes(), b"")
+    };
+    node.run(txn_of((0..count).map(attach).map(TxnOpBody::Put).collect()));
+    let restored = |node: &Node| {
+        let mut batch = WriteBatch::default();
+        for record in node.records() {
+            batch.put(record.table, record.key, record.value);
+        }
+        let store = Arc::new(MemoryStore::new());
+        store.write(batch).unwrap();
+        let state = State::open(store.clone()).unwrap();
+        Node { store, state, ..*node }
+    };
+    let mut upgraded = restored(&node);
+    let revoke = Body::LeaseRevoke(LeaseRevoke { id });
+    let all = Ok(Success::LeaseRevoke { deleted: count as u64 });
+    assert_eq!((node.run(revoke.clone()).result, node.reader().lease(id)), (all.clone(), None));
+
+    for member in 1..=3 {
+        upgraded.run(Body::MemberUpdate(MemberUpdate {
+            id: member,
+            feature_level: Some(4),
+            ..MemberUpdate::default()
+        }));
+    }
+    assert_eq!(upgraded.run(revoke).result, all);
+    assert_eq!(upgraded.state.take_lease_changes(), [LeaseChange::Granted { id, ttl_ms: 0 }]);
+    upgraded.state = State::open(upgraded.store.clone()).unwrap();
+    let reader = upgraded.reader();
+    assert_eq!(
+        (reader.lease(id).unwrap().ttl_ms, reader.count_lease_keys(id, count)),
+        (0, count - STEP_KEYS)
+    );
+    assert_eq!(
+        refusal(&upgraded.run(Body::Put(attach(0)))),
+        Some(&CommandError::LeaseNotFound { id })
+    );
+    upgraded.run(Body::LeaseExpire(LeaseExpire { id, term: TERM }));
+    assert_eq!((reader.lease(id), reader.range(&all_keys()).unwrap().kvs), (None, vec![]));
+}

@@ -343,3 +343,55 @@ fn delete_and_put_return_previous_values() {
         "{result:?}"
     );
 }
+
+/// Members of the previous release accept these transactions, so the limits begin with level 4.
+#[test]
+fn limits_bound_the_time_for_which_a_txn_blocks_apply() {
+    let delete = |span| {
+        TxnOpBody::Delete(DeleteRange {
+            span,
+            max_keys: 3,
+            ..DeleteRange::default()
+        })
+    };
+    let get = |prefix: &[u8], sort_by: SortBy| {
+        TxnOpBody::Get(TxnGet {
+            span: KeySpan::prefix(prefix),
+            sort_by: sort_by as i32,
+            keys_only: true,
+            ..TxnGet::default()
+        })
+    };
+    for level in [3, 4] {
+        let mut node = Node::at_level(level);
+        let keys = ["a1", "a2", "b1", "b2", "c1", "c2", "c3", "c4"];
+        keys.iter().for_each(|key| drop(node.put(key.as_bytes(), b"")));
+        node.put(b"large", &vec![0; 16 << 20]);
+        let mut rejection = |compare, ops| {
+            let Body::Txn(txn) = txn_of(ops) else { panic!("a txn") };
+            let max_keys = 1_000_000;
+            node.run(Body::Txn(Txn { compare, max_keys, ..txn })).result.err()
+        };
+        let at_level_4 = |error| (level == 4).then_some(error);
+        let ranges = [b"a", b"b"].map(|prefix| delete(KeySpan::prefix(prefix)));
+        assert_eq!(
+            rejection(vec![], ranges.into()),
+            at_level_4(CommandError::RangeTooLarge { keys: 4, max: 3 })
+        );
+        let single_keys = keys[4..].iter().map(|key| delete(KeySpan::single(key.as_bytes())));
+        assert_eq!(rejection(vec![], single_keys.collect()), None);
+
+        let too_many = at_level_4(CommandError::TooManyKeys { max: 1_000_000 });
+        assert_eq!(rejection(vec![], vec![get(b"large", SortBy::Value); 8]), too_many);
+        assert_eq!(rejection(vec![], vec![get(b"large", SortBy::Version); 8]), None);
+        let compare = Compare {
+            span: Some(KeySpan::prefix(b"large")),
+            op: CompareOp::NotEqual as i32,
+            ..Compare::default()
+        };
+        assert_eq!(rejection(vec![compare; 8], vec![]), too_many);
+        let puts = (0..1001).map(|n| TxnOpBody::Put(put(format!("new/{n}").as_bytes(), b"")));
+        let gets_then_puts = std::iter::repeat_n(get(b"new/", SortBy::Key), 100).chain(puts);
+        assert_eq!(rejection(vec![], gets_then_puts.collect()), too_many);
+    }
+}

@@ -1,0 +1,149 @@
+//! The rows of one revision, and the selection of a watcher's events from them.
+
+use std::sync::{Arc, OnceLock};
+
+use super::{Event, EventKind, RevisionEvents, WatchFilter};
+use crate::state::error::StateError;
+use crate::state::log::outcome::KeyValue;
+use crate::state::mvcc::kv;
+use crate::state::mvcc::row::{Row, key_value, missing_row, share};
+use crate::state::shared::StateShared;
+use crate::state::work;
+
+/// Number of rows up to which a filter tests each row.
+const FEW_ROWS: usize = 8;
+
+/// The rows of one revision. Their events are decoded once for all watchers that select all of them.
+pub(in crate::state) struct Shareable {
+    revision: u64,
+    rows: Vec<Arc<[u8]>>,
+    bytes: usize,
+    /// The indexes of the puts and then of the deletes, each sorted by key.
+    sorted: OnceLock<Vec<usize>>,
+    plain: OnceLock<RevisionEvents>,
+    with_prev: OnceLock<RevisionEvents>,
+}
+
+impl Shareable {
+    pub(in crate::state) fn new(revision: u64, rows: Vec<Arc<[u8]>>) -> Shareable {
+        Shareable {
+            revision,
+            bytes: rows.iter().map(|row| row.len() + 64).sum(),
+            rows,
+            sorted: OnceLock::new(),
+            plain: OnceLock::new(),
+            with_prev: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the events that pass the filter, if any. The cost follows their number, not the size of the revision.
+    pub(in crate::state) fn filtered(&self, shared: &StateShared, filter: &WatchFilter) -> Result<Option<RevisionEvents>, StateError> {
+        let decode = |indexes: &mut dyn Iterator<Item = usize>| {
+            let events = indexes.map(|index| self.event(shared, index, filter.want_prev));
+            Ok::<_, StateError>(RevisionEvents::new(self.revision, events.collect::<Result<_, _>>()?))
+        };
+        match self.select(filter)? {
+            Selection::Some(indexes) if indexes.is_empty() => Ok(None),
+            Selection::Some(indexes) => decode(&mut indexes.into_iter()).map(Some),
+            Selection::All => {
+                let slot = if filter.want_prev { &self.with_prev } else { &self.plain };
+                if slot.get().is_none() {
+                    // Another watcher may have been faster.
+                    let _ = slot.set(decode(&mut (0..self.rows.len()))?);
+                }
+                Ok(slot.get().cloned())
+            }
+        }
+    }
+
+    fn select(&self, filter: &WatchFilter) -> Result<Selection, StateError> {
+        let is_wanted = |is_delete| if is_delete { filter.deletes } else { filter.puts };
+        if self.rows.len() <= FEW_ROWS {
+            let mut passes = [false; FEW_ROWS];
+            for (row, passes) in self.rows.iter().zip(&mut passes) {
+                let row = Row::checked(self.revision, row)?;
+                *passes = is_wanted(row.is_tombstone) && filter.span.contains(row.key);
+            }
+            let indexes = (0..FEW_ROWS).filter(|index| passes[*index]);
+            return Ok(self.selection(indexes.clone().count(), indexes));
+        }
+        let sorted = self.sorted.get_or_init(|| {
+            let mut indexes = Vec::from_iter(0..self.rows.len());
+            indexes.sort_by_cached_key(|index| self.sort_key(*index));
+            indexes
+        });
+        let [puts, deletes] = [false, true].map(|is_delete| {
+            if !is_wanted(is_delete) {
+                return &[][..];
+            }
+            let from = &sorted[sorted.partition_point(|index| self.sort_key(*index) < (is_delete, &filter.span.start[..]))..];
+            &from[..from.partition_point(|index| {
+                let (kind, key) = self.sort_key(*index);
+                kind == is_delete && filter.span.contains(key)
+            })]
+        });
+        Ok(self.selection(puts.len() + deletes.len(), puts.iter().chain(deletes).copied()))
+    }
+
+    fn selection(&self, count: usize, indexes: impl Iterator<Item = usize>) -> Selection {
+        if count > 0 && count == self.rows.len() {
+            return Selection::All;
+        }
+        let mut indexes = Vec::from_iter(indexes);
+        indexes.sort_unstable();
+        Selection::Some(indexes)
+    }
+
+    /// Returns whether a row is a delete, and its key. The rows of a large revision were validated when they were read.
+    fn sort_key(&self, index: usize) -> (bool, &[u8]) {
+        work::step();
+        Row::decode(self.revision, &self.rows[index]).map_or((false, &[][..]), |row| (row.is_tombstone, row.key))
+    }
+
+    fn event(&self, shared: &StateShared, index: usize, want_prev: bool) -> Result<Event, StateError> {
+        work::step();
+        let record = share(self.rows[index].clone());
+        let is_tombstone = Row::checked(self.revision, &record)?.is_tombstone;
+        let kv = key_value(self.revision, &record)?;
+        // A newly created key has no previous value, even if the same revision deleted it first.
+        let prev = if want_prev && (is_tombstone || kv.create_revision != self.revision) {
+            previous(shared, self.revision, &kv.key)?
+        } else {
+            None
+        };
+        let kind = if is_tombstone { EventKind::Delete } else { EventKind::Put };
+        Ok(Event { kind, kv, prev })
+    }
+}
+
+/// The rows that pass a filter.
+enum Selection {
+    All,
+    /// Their indexes, in ascending order.
+    Some(Vec<usize>),
+}
+
+/// Returns the key's state before `revision`, or `None` if it did not exist or is compacted. Several changes in one revision all report the
+/// same previous state.
+fn previous(shared: &StateShared, revision: u64, key: &[u8]) -> Result<Option<KeyValue>, StateError> {
+    let before = revision - 1;
+    let version = kv::newest(&*shared.store, key, before, &mut Vec::new())?.filter(|version| !version.is_tombstone);
+    let row = match &version {
+        Some(version) => kv::row_of(&*shared.store, version)?,
+        None => None,
+    };
+    match (version, row) {
+        _ if before < shared.compacted_revision() => Ok(None),
+        (Some(version), Some(row)) => Ok(Some(key_value(version.revision, &share(row))?)),
+        (Some(version), None) => Err(missing_row(&version)),
+        (None, _) => Ok(None),
+    }
+}

@@ -131,7 +131,7 @@ pub(super) struct BatchError<'a, T> {
     pub(super) error: ClientError,
 }
 
-/// Sends batches, and remembers the smallest transactions that the server has rejected. Clones share that knowledge.
+/// Sends batches, and stores the sizes of the smallest transactions that the server has rejected. Clones share that knowledge.
 #[derive(Debug, Clone)]
 pub(super) struct BatchWriter {
     client: Client,

@@ -209,10 +209,13 @@ impl World {
             std::fs::rename(volume(&self.cluster, node.id), &node.data_dir).unwrap();
         }
         self.current = saved;
-        // The members first see the backup when they have overtaken it and no longer have its revisions.
+        // The members first see the backup when they have overtaken its term and its index, and no longer have its revisions.
         self.store.bucket().overloaded = u64::MAX;
         self.start_all().await;
-        self.write(12).await;
+        for id in [1, 2, 3] {
+            self.cluster.have_lead(1, id).await;
+            self.write(4).await;
+        }
         let compact = Some(json!({"revision": self.current.0}));
         let compacted = async || (self.cluster.call(Method::POST, 1, "/v1/compact", compact.clone()).await.0 == 200).then_some(());
         eventually("the compaction", SOON, compacted).await;

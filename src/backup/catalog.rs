@@ -95,12 +95,16 @@ impl Catalog {
     }
 
     /// Like [`load_of`](Self::load_of), without the changes before the current full backup. The parts of that backup are inspected.
+    /// Lifecycle rules archive objects by age, so the oldest part and the oldest changes are probed.
     pub(super) fn load_recent(destination: &Destination, cluster_id: Option<u64>) -> Result<Catalog, BackupError> {
         let mut catalog = Catalog::load_fulls(destination, cluster_id)?;
         while let Some(full) = catalog.current_full() {
             let parts = sizes(destination.list(&full.parts(), None)?);
-            match catalog.inspect(destination, &full, &parts) {
-                Ok(_) => {
+            match catalog
+                .inspect(destination, &full, &parts)
+                .and_then(|_| destination.probe(&full.part(0)))
+            {
+                Ok(()) => {
                     catalog.current_parts = parts.into_keys().collect();
                     break;
                 }
@@ -110,6 +114,10 @@ impl Catalog {
         let start = catalog.current_full().map(|full| ChangesName::before(full.point.index));
         catalog.add(destination.list(names::CHANGES, start.as_deref())?);
         catalog.exclude_strays_at_head(destination)?;
+        let first = catalog.current_full().and_then(|full| catalog.chain(full.point.index).next());
+        if let Some(Err(error)) = first.map(|changes| destination.probe(&changes.name())) {
+            catalog.exclude(error)?;
+        }
         Ok(catalog)
     }
 

@@ -194,6 +194,22 @@ impl Destination {
         })?)
     }
 
+    /// Fails if the store refuses to return an object. Only a download shows that an object is archived, so this reads its first byte.
+    pub(super) fn probe(&self, name: &str) -> Result<(), BackupError> {
+        let first_byte = self.request("read", name, async || {
+            let (store, path) = (self.store(None).await?, ObjectPath::from(name));
+            match within(IDLE_TIMEOUT, store.get_range(&path, 0..1)).await? {
+                Err(object_store::Error::NotFound { .. }) => Ok(None),
+                found => Ok(Some(found?)),
+            }
+        });
+        match first_byte.map_err(|failure| failure.cause) {
+            Ok(None) | Err(Cause::Denied | Cause::Rejected) => self.read(name).map(drop),
+            // Listings report an outage, and some stores ignore ranges.
+            Ok(Some(_)) | Err(_) => Ok(()),
+        }
+    }
+
     pub(super) fn seal(&self, name: &str, content: &Compressed) -> Result<Bytes, BackupError> {
         self.keys.seal(name, content)
     }

@@ -23,7 +23,7 @@ const MAX_VERIFY_DELAY: Duration = Duration::from_secs(10);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(600);
 /// An idle uploader lists the whole destination after this number of check intervals.
 pub(super) const SURVEY_INTERVALS: u32 = 60;
-/// Objects whose existence an idle uploader probes per check.
+/// Objects that an idle uploader probes per check.
 const PROBED_OBJECTS: usize = 4;
 /// The largest difference between two clocks that counts as a skew, and not as a jump.
 const MAX_SKEW_MS: u64 = 60_000;
@@ -171,12 +171,9 @@ impl Scheduler<'_> {
         // A copy of this cluster writes the next owner record, and `metcd backup verify` writes a later result.
         let generation = (*self.member.shared.owner.lock())?.generation;
         let probed = idle.needed.iter().cycle().skip(idle.probes as usize * PROBED_OBJECTS);
-        let mut probed = probed
-            .take(PROBED_OBJECTS.min(idle.needed.len()))
-            .cloned()
-            .chain([owner_name(generation)]);
-        let is_intact = probed.all(|name| destination.exists(&name).is_ok_and(|exists| exists));
-        if !is_intact || destination.exists(&owner_name(generation + 1)).ok()? {
+        let mut probed = probed.take(PROBED_OBJECTS.min(idle.needed.len()));
+        let is_owner = destination.exists(&owner_name(generation)).ok()? && !destination.exists(&owner_name(generation + 1)).ok()?;
+        if !is_owner || probed.any(|name| destination.probe(name).is_err()) {
             return None;
         }
         let listed = destination.list(names::CHECKS, None).ok()?;

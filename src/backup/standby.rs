@@ -40,6 +40,12 @@ impl Standby<'_> {
             Some((uploader, owner)) => self.compare(uploader, owner),
             None => self.list(),
         };
+        // Without a quorum, only this test can show that an earlier error has ended.
+        let is_failing = self.member.shared.status.lock().maintenance_error.is_some();
+        let result = match result {
+            Err(BackupError::Cancelled) if is_failing => self.member.test_write(),
+            result => result,
+        };
         self.member.report(|status| &mut status.maintenance_error, result.as_ref().err());
         if matches!(result, Err(BackupError::Foreign(_))) {
             self.member.forget_backup();

@@ -60,10 +60,10 @@ async fn an_idle_cluster_lists_once_per_check_and_reports_read_only_credentials(
     caught_up(&cluster).await;
     reports(&cluster, 3, "error", "AccessDenied").await;
     store.bucket().read_only.clear();
-    // A check of the uploader probes at least four objects. An election or a write starts the measurement again.
+    // Each check of the uploader has two HEAD requests. An election or a write starts the measurement again.
     eventually("three checks with one listing each", SOON, async || {
         store.bucket().requests.clear();
-        eventually("three checks", SOON, async || (store.bucket().count("head") >= 12).then_some(())).await;
+        eventually("three checks", SOON, async || (store.bucket().count("head") >= 6).then_some(())).await;
         (store.bucket().count("list") <= 3).then_some(())
     })
     .await;

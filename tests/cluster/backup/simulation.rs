@@ -175,8 +175,8 @@ impl World {
             RollBack => self.roll_back().await,
         }
         self.write(2).await;
-        // The members find a lost object only after a listing.
-        self.check(matches!(step, Expire)).await;
+        // The members find a lost or archived object only at their next check.
+        self.check(matches!(step, Expire | ArchiveOldest)).await;
         self.store.bucket().denied.clear();
     }
 
@@ -261,7 +261,6 @@ impl World {
             let frozen = self.store.frozen().await;
             match restore(&frozen, &[]).await {
                 Ok(restored) if restored == self.current => Some(frozen),
-                Err(error) if frozen.is_archived_in(&error) => Some(frozen),
                 _ if may_repair => None,
                 other => panic!("no change is at risk at {:?}, but the restore yields {other:?}", self.current),
             }

@@ -63,6 +63,7 @@ pub use body::{BodyError, RequestBody, is_body_timeout};
 pub use connection::{Background, OverTls, WriteTimeout};
 use connection::{ConnectionPermit, ListenerShared, background_turns, run_connection};
 pub use remote::Remote;
+pub(crate) use remote::client_address;
 pub use slots::Slot;
 use slots::Slots;
 pub use stats::{ServeStats, ServeStatsView};

@@ -16,18 +16,19 @@ import { leases } from './leases.js';
 import * as live from './live.js';
 import { readableRoots, showLogin } from './signin.js';
 import { focused, reset, reveal, tree } from './tree.js';
+import { usage } from './usage.js';
 import { value } from './value.js';
 
-const views = { keys: () => folder(''), folder, value, edit, new: (path, query) => edit(path, query, true), history: versions, find, leases, cluster };
+const views = { keys: () => folder(''), folder, value, edit, new: (path, query) => edit(path, query, true), history: versions, find, leases, usage, cluster };
 /** Target view of the Escape key. */
-const above = { edit: 'value', new: 'keys', history: 'value', value: 'keys', folder: 'keys', find: 'keys', leases: 'keys' };
+const above = { edit: 'value', new: 'keys', history: 'value', value: 'keys', folder: 'keys', find: 'keys', leases: 'keys', usage: 'keys' };
 
 const { now } = live;
 const main = h('main', { id: 'main' });
 const banner = h('div', { class: 'banner', 'data-kind': '' });
 const state = h('span', { class: 'state small' });
 const account = h('span');
-const nav = h('nav', { 'aria-label': 'Views' }, link('Keys', '#/keys'), link('Leases', '#/leases'), link('Cluster', '#/cluster'));
+const nav = h('nav', { 'aria-label': 'Views' }, link('Keys', '#/keys'), link('Leases', '#/leases'), link('Usage', '#/usage'), link('Cluster', '#/cluster'));
 
 const preferences = storage('localStorage');
 const schemes = ['light dark', 'light', 'dark'];
@@ -67,7 +68,7 @@ async function navigate() {
   fill(main, view.node);
   document.title = `${view.title} – metcd`;
   for (const tab of nav.children) {
-    const isThis = tab.hash === `#/${name}` || (tab.hash === '#/keys' && !['leases', 'cluster'].includes(name));
+    const isThis = tab.hash === `#/${name}` || (tab.hash === '#/keys' && !['leases', 'usage', 'cluster'].includes(name));
     if (isThis) tab.setAttribute('aria-current', 'page');
     else tab.removeAttribute('aria-current');
   }

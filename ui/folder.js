@@ -26,7 +26,7 @@ export function folder(path) {
       fill(updates);
       fill(more, next ? button(`Changes before revision ${number(next)}`, () => read(next)) : compactionNote());
       const { count: keys } = await get(`v1/kv?prefix=${path}&count_only=true`);
-      fill(count, plural(keys, 'key'), keys === 0 && !path && welcome());
+      fill(count, plural(keys, 'key'), keys > 0 && [' · ', link('Size', `#/usage/${path}`)], keys === 0 && !path && welcome());
     } catch (problem) {
       fill(more, h('p', { class: 'error' }, problem.message));
     }

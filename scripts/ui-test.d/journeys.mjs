@@ -30,6 +30,21 @@ export const journeys = {
     await page.waitForURL(/#\/history\/browse\/deep\/er/);
   },
 
+  /** The area of a tile is the size of its prefix, and a click opens the prefix. */
+  async usage({ page, cluster: { members: [, member] } }) {
+    await put(member, 'usage/large/%3Cb%3E/1', 'x'.repeat(30000));
+    await put(member, 'usage/small/1', 'x'.repeat(10000));
+    await open(page, member, '#/usage/usage/');
+    const tile = name => page.locator('.treemap').getByRole('link', { name });
+    const [large, small] = [await tile('large/').boundingBox(), await tile('small/').boundingBox()];
+    assert.equal(Math.round(large.width * large.height / (small.width * small.height)), 3);
+    await tile('large/').click();
+    await tile('<b>/').click();
+    await page.waitForURL(/#\/usage\/usage\/large\/%3Cb%3E\/$/);
+    await page.getByRole('rowheader', { name: '1', exact: true }).getByRole('link').click();
+    await page.waitForURL(/#\/value\/usage\/large\/%3Cb%3E\/1$/);
+  },
+
   /** Changes appear automatically. A hidden tab sends no requests. */
   async live({ page, cluster: { members: [first, member] } }) {
     await put(member, 'live/a', 'one');

@@ -7,7 +7,7 @@ import { until } from './members.mjs';
 
 /** URL fragments, each with an optional button or action. */
 const VIEWS = [['#/keys'], ['#/folder/looks/'], ['#/folder/looks/', 'Delete folder'], ['#/value/looks/config'], ['#/value/looks/config', 'Delete'], ['#/edit/looks/config'],
-  ['#/new/looks/'], ['#/history/looks/config'], ['#/find/looks'], ['#/leases'], ['#/cluster'], ['#/cluster', 'Add member'], ['#/keys', 'Keyboard'], ['#/edit/looks/config', conflict]];
+  ['#/new/looks/'], ['#/history/looks/config'], ['#/find/looks'], ['#/leases'], ['#/usage/looks/'], ['#/cluster'], ['#/cluster', 'Add member'], ['#/keys', 'Keyboard'], ['#/edit/looks/config', conflict]];
 const RULES = ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice'];
 
 /** Causes an edit conflict. */

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use super::activity::Activity;
 use super::context::{Caller, Context, IdempotencyKey, WriteResult, Written};
 use super::error::{FailedRequest, RequestError};
 use super::node::Node;
@@ -62,7 +63,7 @@ pub enum Request<'a> {
     Figures,
     /// Reads or changes the log filter.
     Log,
-    /// Store maintenance that has no effect in metcd, such as defragmentation.
+    /// Store maintenance, such as a change of quotas, or defragmentation, which has no effect in metcd.
     Maintenance,
     /// Reads the caller's identity, or data that all users may read.
     Identity,
@@ -103,6 +104,7 @@ const NAMES_CALLERS: u32 = 2;
 pub(super) struct AuthorizedNode {
     node: Node,
     passwords: Passwords,
+    pub(super) activity: Activity,
     /// `idempotency.max_entries`
     max_idempotency_entries: u64,
     failed_proposals: AtomicU64,
@@ -169,6 +171,7 @@ impl AuthorizedNode {
         AuthorizedNode {
             node,
             passwords: Passwords::new(),
+            activity: Activity::default(),
             max_idempotency_entries,
             failed_proposals: AtomicU64::new(0),
             proposals: Permits::default(),
@@ -304,6 +307,7 @@ impl AuthorizedNode {
     /// Proposes a command and waits for its result.
     pub(super) async fn propose(&self, context: &Context<'_>, body: Body, idempotency: Option<IdempotencyKey>) -> Written<Success> {
         let mut caller = self.admit(context, Request::Command(&body)).await?;
+        self.activity.note(Request::Command(&body), caller, context.address);
         if caller.is_none() && facts::is_internal(&body) {
             // Without a caller, apply treats this command as internal. Authentication may already be enabled in an entry that this member
             // has not applied.
@@ -446,7 +450,8 @@ impl AuthorizedNode {
             }
         }
         self.recognize(context).await?;
-        self.authorize(&context.caller, request)?;
+        let caller = self.authorize(&context.caller, request)?;
+        self.activity.note(request, caller, context.address);
         if consistency.serializable {
             // The age is taken before the data, so that it is an upper bound.
             context.stages.note(|times| times.data_age = self.node.shared().data_age());

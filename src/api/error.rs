@@ -39,12 +39,16 @@ pub enum RequestError {
     TooManyLogins,
     /// `limits.max_watchers` is reached.
     TooManyWatchers { max: usize },
+    /// Too many requests measure the load at the same time.
+    TooManyRecordings,
     /// The user has reached its limit of leases.
     TooManyLeases { max: u64 },
     /// The request needs a higher feature level. Contains the remedy.
     NotCapable(String),
     /// The store or the disk is full.
     QuotaExceeded(String),
+    /// The write would take a prefix beyond its quota. The message names the prefix.
+    PrefixQuotaExceeded(String),
     /// A bug or a disk failure. The cause is logged, and not returned to the client.
     Internal,
 }
@@ -99,12 +103,16 @@ impl RequestError {
             | RequestError::TooManyWatchers { .. }
             | RequestError::TooManyLeases { .. }
             | RequestError::NotCapable(_)
+            | RequestError::TooManyRecordings
+            | RequestError::PrefixQuotaExceeded(_)
             | RequestError::QuotaExceeded(_) => Outcome::NotApplied,
             RequestError::Unavailable(Unavailable::Timeout(
                 TimeoutCause::Command | TimeoutCause::Result | TimeoutCause::Leader | TimeoutCause::Here,
             ))
             | RequestError::Internal => Outcome::Unknown,
-            RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Read | TimeoutCause::Behind)) => Outcome::NotAMutation,
+            RequestError::Unavailable(Unavailable::Timeout(TimeoutCause::Read | TimeoutCause::Behind | TimeoutCause::Scan)) => {
+                Outcome::NotAMutation
+            }
         }
     }
 }
@@ -146,6 +154,7 @@ impl From<ProposeError> for FailedRequest {
             ProposeError::Unavailable(cause) => RequestError::Unavailable(cause),
             ProposeError::Overloaded => RequestError::QueueFull,
             ProposeError::NotCapable(not_yet) => RequestError::NotCapable(not_yet.to_string()),
+            ProposeError::PrefixQuota(detail) => RequestError::PrefixQuotaExceeded(detail),
             ProposeError::Quota(detail) => RequestError::QuotaExceeded(detail),
         }
         .into()

@@ -38,6 +38,8 @@ pub struct MemberMetrics {
     pub max_store_bytes: u64,
     /// Writes are rejected because disk space is low.
     pub is_refusing_writes: bool,
+    /// Writes that the quota of a prefix rejected.
+    pub quota_rejections: u64,
     /// Stored idempotency keys.
     pub idempotency_keys: usize,
     /// Plaintext peer connections during a migration to or from TLS.
@@ -66,6 +68,7 @@ impl Api {
             failed_proposals: self.0.access.failed_proposals(),
             max_store_bytes: shared.quota.max_store_bytes,
             is_refusing_writes: shared.quota.is_refused(),
+            quota_rejections: shared.prefix_quotas.rejections.load(Ordering::Relaxed),
             idempotency_keys: node.reader().idempotency_len(),
             plain_peer_connections: node.plain_peer_connections(),
             peers: node.peer_queues(),

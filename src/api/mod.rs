@@ -11,6 +11,7 @@
 //! - This module contains no status codes, headers or JSON.
 
 mod access;
+mod activity;
 mod auth;
 mod authentication;
 mod backup;
@@ -30,7 +31,9 @@ mod permits;
 mod range;
 mod responder;
 mod status;
+mod top;
 mod txn;
+mod usage;
 mod wait;
 mod watch;
 
@@ -60,6 +63,7 @@ pub use self::node::NodeStatus;
 use self::permits::{Permit, Permits};
 pub use self::range::{CHUNK_BYTES, RangeStream};
 pub use self::status::Status;
+pub use self::top::{Load, Top};
 #[cfg(any(feature = "fuzzing", debug_assertions))]
 pub(crate) use self::txn::check_txn;
 pub use self::txn::{MAX_TXN_DEPTH, TxnList, changes_each_key_once};
@@ -76,7 +80,7 @@ pub use crate::state::auth::{ANONYMOUS, AuthDone, AuthError, Credentials, Needed
 use crate::state::command::Body;
 pub use crate::state::command::{
     Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, FEATURE_LEVEL, KeySpan, LeaseGrant, MemberUpdate, Put,
-    RevisionFilter, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
+    RevisionFilter, SetQuota, SortBy, Txn, TxnGet, TxnOp, TxnOpBody,
 };
 pub use crate::state::folders::{FolderPage, FolderQuery};
 pub use crate::state::history::{HistoryPage, HistoryQuery, PastChange};
@@ -84,7 +88,9 @@ use crate::state::outcome::Success;
 pub use crate::state::outcome::{
     CommandError, ConflictCode, DeleteRangeResult, DeleteResult, KeyValue, LeaseGrantResult, PutResult, TxnResponse, TxnResult,
 };
+pub use crate::state::quota::QuotaReport;
 pub use crate::state::reader::{LeaseInfo, RangePage, RangeQuery};
+pub use crate::state::usage::{Amount, Usage, UsageEntry, UsageQuery};
 pub use crate::state::watch::{Changes, Encoded, Event, EventKind, RevisionEvents, WatchFilter, WatchMark};
 pub use crate::transport::{PeerMetrics, StreamMetrics};
 

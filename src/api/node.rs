@@ -249,10 +249,9 @@ impl Node {
         if !self.shared.life.can_commit() {
             return Err(Unavailable::ShuttingDown.into());
         }
-        let failed = if facts::grows(body) {
-            self.shared.quota.check(self.shared.reader.logical_bytes())
-        } else {
-            Ok(())
+        let failed = match facts::grows(body).then(|| self.shared.quota.check(self.shared.reader.logical_bytes())) {
+            Some(Ok(())) => self.shared.check_prefix_quotas(body, deadline).await,
+            checked => checked.unwrap_or(Ok(())),
         };
         let (Err(rejection), Some(idempotency)) = (&failed, idempotency) else {
             return failed;

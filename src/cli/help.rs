@@ -5,7 +5,7 @@ use clap::{Command, Subcommand as _};
 use super::client::{CLIENT_OPTIONS, ClientCommand};
 
 /// Headings with their commands. Commands that are not listed here appear under [`OTHER`].
-const GROUPS: [(&str, &[&str]); 6] = [
+const GROUPS: [(&str, &[&str]); 7] = [
     ("Server commands", &["serve", "witness", "etcd", "config"]),
     (
         "Key commands",
@@ -13,6 +13,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ),
     ("Coordination commands", &["lease", "lock", "elect"]),
     ("Cluster commands", &["status", "health", "member", "leader", "compact", "hash"]),
+    ("Usage commands", &["du", "top", "quota"]),
     ("Security commands", &["auth", "login", "logout", "user", "role", "token", "cert"]),
     (
         "Backup and migration commands",

@@ -40,6 +40,7 @@ mod scan;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod usage;
 pub mod watch;
 
 use std::sync::Arc;

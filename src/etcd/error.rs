@@ -55,7 +55,11 @@ pub(super) fn of(rejection: RequestError) -> Status {
         RequestError::State(CommandError::FutureRevision { .. }) => known(Code::OutOfRange, "mvcc: required revision is a future revision"),
         RequestError::State(CommandError::Compacted { .. }) => known(Code::OutOfRange, "mvcc: required revision has been compacted"),
         RequestError::NotCapable(_) => known(Code::FailedPrecondition, "not capable"),
-        RequestError::QueueFull | RequestError::TooManyLogins => known(Code::ResourceExhausted, "too many requests"),
+        RequestError::QueueFull | RequestError::TooManyLogins | RequestError::TooManyRecordings => {
+            known(Code::ResourceExhausted, "too many requests")
+        }
+        // The text of etcd would suggest that all writes fail.
+        RequestError::PrefixQuotaExceeded(detail) => exhausted(&detail),
         RequestError::QuotaExceeded(_) => known(Code::ResourceExhausted, "mvcc: database space exceeded"),
         RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_)) => known(Code::Unavailable, "request timed out"),
         RequestError::Unavailable(Unavailable::ShuttingDown) => stopped(),

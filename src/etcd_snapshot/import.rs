@@ -17,6 +17,7 @@ use super::sort::{Sorted, Sorter};
 use super::{EtcdFile, EtcdFileError, corrupt};
 use crate::snapshot::{RecordSource, SnapshotError};
 use crate::state::command::MemberRecord;
+use crate::state::usage::{Usage, UsageQuery, UsageTally};
 use crate::state::{HistoryEntry, ImportError, Record, RowEncoder, State, StateError, StateImport};
 
 /// Memory of each of the three sorters.
@@ -110,6 +111,19 @@ impl Import {
             encoder: RowEncoder::default(),
         };
         Ok(Import { summary, state, records })
+    }
+
+    /// Returns the usage that the content has after a restore. `scratch` is the argument of [`read`](Self::read).
+    ///
+    /// # Errors
+    /// A temporary file fails.
+    pub fn usage(mut self, query: UsageQuery, scratch: &Path) -> Result<Usage, EtcdFileError> {
+        let mut tally = UsageTally::new(query, self.summary.revision, self.summary.compacted_revision);
+        while let Some(entry) = self.records.index.pop().map_err(scratch_error(scratch))? {
+            let noted = StateImport::index_record(&entry).and_then(|record| tally.note(record.table, &record.key, &record.value));
+            noted.map_err(ImportError::from)?;
+        }
+        Ok(tally.finish())
     }
 
     /// Returns the state of a new cluster without its keys, and the records of the keys.

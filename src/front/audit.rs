@@ -156,7 +156,7 @@ fn lacks_credentials(front: &Frontend, kind: Kind, caller: &Caller) -> bool {
     *caller == Caller::Anonymous && !kind.is_open() && !front.api.knows(caller)
 }
 
-/// Returns whether a request logs in, reconfigures the cluster, compacts history or downloads a backup.
+/// Returns whether a request logs in, reconfigures the cluster, changes a quota, compacts history or downloads a backup.
 fn is_administrative(route: Route, method: &Method) -> bool {
     let reads = matches!(*method, Method::GET | Method::HEAD);
     let is_auth = matches!(
@@ -167,5 +167,6 @@ fn is_administrative(route: Route, method: &Method) -> bool {
         route,
         Route::Members | Route::Replace | Route::Member | Route::Promote | Route::Leader
     );
-    matches!(route, Route::Compact | Route::Snapshot) || !reads && (is_auth || is_cluster || route == Route::DebugLog)
+    matches!(route, Route::Compact | Route::Snapshot)
+        || !reads && (is_auth || is_cluster || matches!(route, Route::DebugLog | Route::Quotas))
 }

@@ -416,6 +416,11 @@ impl Scrape {
                 "Number of leader changes seen, including the loss of the leader",
                 metrics.leader_changes,
             ),
+            (
+                "quota_rejections",
+                "Number of writes that the quota of a prefix rejected",
+                metrics.quota_rejections,
+            ),
             ("wal_syncs", "Number of syncs of the write-ahead log", self.status.node.wal_syncs),
             (
                 "wal_entries",

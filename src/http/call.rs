@@ -96,7 +96,7 @@ impl<'a> HttpCall<'a> {
 
     /// Returns whether the route concerns only this member and needs no quorum.
     fn is_diagnostic(&self) -> bool {
-        matches!(self.route, Route::Status | Route::Metrics | Route::DebugLog)
+        matches!(self.route, Route::Status | Route::Metrics | Route::DebugLog | Route::Top)
     }
 
     /// Returns the context of a read, including `?consistency=` and `?min_revision=`.

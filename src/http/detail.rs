@@ -18,6 +18,7 @@ pub(super) fn of(problem: &Problem) -> String {
         Problem::UnknownRoute(None) => "unknown route; `/openapi.json` describes the API".to_owned(),
         Problem::UnknownRoute(Some(meant)) => format!("unknown route; did you mean `{meant}`?"),
         Problem::MetricsOnly => "this listener serves only `/metrics`, `/health`, `/livez` and `/readyz`: use the client port".to_owned(),
+        Problem::NoSuchQuota => "quota not found: the prefix and the scope (total or per child) must match a listed quota".to_owned(),
         Problem::RequestTimeout => "timed out reading the request body".to_owned(),
         Problem::WeakTag { current, tag } => format!(
             "precondition failed: the key is at revision {current}. `{tag}` is a weak tag and never matches `If-Match`. \
@@ -35,6 +36,7 @@ fn of_rejection(rejection: &RequestError) -> String {
         | RequestError::State(CommandError::Conflict { detail, .. })
         | RequestError::Unavailable(Unavailable::NotReady(detail))
         | RequestError::NotCapable(detail)
+        | RequestError::PrefixQuotaExceeded(detail)
         | RequestError::QuotaExceeded(detail) => detail.clone(),
         RequestError::Unavailable(Unavailable::Quarantined(reason)) => format!("this member is quarantined: {reason}"),
         RequestError::EmptyKey => "the key is empty; to list keys, use `/v1/kv?prefix=` without `/` before the `?`".to_owned(),
@@ -85,6 +87,7 @@ fn of_rejection(rejection: &RequestError) -> String {
         }
         RequestError::QueueFull => "the proposal queue is full (`raft.proposal_queue`): retry later".to_owned(),
         RequestError::TooManyLogins => "too many password checks are pending: retry later, or authenticate with a token".to_owned(),
+        RequestError::TooManyRecordings => "too many requests measure the load of this member: retry later".to_owned(),
         RequestError::TooManyLeases { max } => format!(
             "this user has reached its limit of {max} leases (`limits.max_leases_per_user`, lower for users without permissions): \
              revoke unused leases"
@@ -180,6 +183,7 @@ fn shown(key: &[u8]) -> String {
 fn of_late(late: TimeoutCause) -> &'static str {
     match late {
         TimeoutCause::Command => "the request timed out after it was proposed and may still be applied",
+        TimeoutCause::Scan => "the member did not finish counting the keys before the timeout: increase `?timeout=`",
         TimeoutCause::Result => "the request was applied, but its result is no longer available",
         TimeoutCause::Leader => "the request timed out and may still be applied",
         TimeoutCause::Here => "the change is committed, but this member did not apply it before the timeout",

@@ -33,6 +33,8 @@ pub(crate) enum Problem {
     UnknownRoute(Option<&'static str>),
     /// 404: the request arrived on a metrics listener.
     MetricsOnly,
+    /// 404: the quota to remove does not exist.
+    NoSuchQuota,
     /// 405.
     MethodNotAllowed { allow: &'static str, detail: String },
     /// 405: the short URL of a key starts with a reserved segment.
@@ -60,6 +62,7 @@ impl Problem {
             Problem::CrossOrigin(_) => (StatusCode::FORBIDDEN, "cross_origin"),
             Problem::UnknownHost(_) => (StatusCode::FORBIDDEN, "unknown_host"),
             Problem::UnknownRoute(_) | Problem::MetricsOnly => (StatusCode::NOT_FOUND, "unknown_route"),
+            Problem::NoSuchQuota => (StatusCode::NOT_FOUND, "not_found"),
             Problem::MethodNotAllowed { .. } => (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed"),
             Problem::ReservedKey { .. } => (StatusCode::METHOD_NOT_ALLOWED, "reserved_key"),
             Problem::RequestTimeout => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
@@ -97,6 +100,7 @@ fn of_rejection(rejection: &RequestError) -> (StatusCode, &'static str) {
         RequestError::State(CommandError::IdempotencyKeyReused) => (StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused"),
         RequestError::QueueFull
         | RequestError::TooManyLogins
+        | RequestError::TooManyRecordings
         | RequestError::State(CommandError::IdempotencyTableFull)
         | RequestError::TooManyLeases { .. } => (StatusCode::TOO_MANY_REQUESTS, "overloaded"),
         RequestError::TooManyWatchers { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many_watchers"),
@@ -108,7 +112,7 @@ fn of_rejection(rejection: &RequestError) -> (StatusCode, &'static str) {
         RequestError::Unavailable(Unavailable::NotReady(_)) | RequestError::NotCapable(_) => (StatusCode::SERVICE_UNAVAILABLE, "not_ready"),
         RequestError::Unavailable(Unavailable::Quarantined(_)) => (StatusCode::SERVICE_UNAVAILABLE, "quarantined"),
         RequestError::Unavailable(Unavailable::Timeout(_)) => (StatusCode::GATEWAY_TIMEOUT, "timeout"),
-        RequestError::QuotaExceeded(_) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
+        RequestError::QuotaExceeded(_) | RequestError::PrefixQuotaExceeded(_) => (StatusCode::INSUFFICIENT_STORAGE, "quota_exceeded"),
     }
 }
 

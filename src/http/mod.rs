@@ -36,6 +36,7 @@ mod span;
 mod start_command;
 mod txn;
 mod ui;
+mod usage;
 pub(crate) mod watch;
 
 use std::sync::Arc;

@@ -57,7 +57,9 @@ pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
         "applied_index": node.applied_index,
         "revision": status.revision,
         "compacted_revision": status.compacted_revision,
-        "store": {"backend": call.app.config.store.backend.name(), "bytes": status.store_bytes},
+        "store": {"backend": call.app.config.store.backend.name(), "bytes": status.store_bytes, "max_bytes": call.app.config.limits.max_store_bytes},
+        "writes_refused": call.app.api.quota_error(),
+        "store_warning": call.app.api.store_warning(),
         "wal": {
             "engine": node.wal_engine,
             "bytes": node.wal_bytes,

@@ -81,7 +81,7 @@ pub(crate) fn during_startup(route: Route, query: Option<&str>) -> Option<Respon
         return Some(ok());
     }
     let is_liveness = route == Route::Health && Params::parse(query).and_then(|mut params| params.flag("serializable")) == Ok(true);
-    is_liveness.then(|| healthy(None))
+    is_liveness.then(|| healthy(None, None))
 }
 
 /// `GET /livez` and `GET /livez/{check}`
@@ -163,7 +163,7 @@ pub(super) async fn health(call: &mut HttpCall<'_>) -> Reply {
         Ok(())
     };
     let rejection = match checked {
-        Ok(()) => return Ok(healthy(api.quota_error())),
+        Ok(()) => return Ok(healthy(api.quota_error(), api.store_warning())),
         // 504 would suggest a gateway problem to a probe.
         Err(timeout @ RequestError::Unavailable(Unavailable::Timeout(_))) => RequestError::not_ready(Problem::Refused(timeout).detail()),
         Err(rejection) => rejection,
@@ -175,11 +175,13 @@ pub(super) async fn health(call: &mut HttpCall<'_>) -> Reply {
 }
 
 /// A member that is out of space still serves reads, so it is healthy even without `?exclude=NOSPACE`.
-fn healthy(quota_error: Option<String>) -> Response {
-    let body = match quota_error {
-        Some(reason) => json!({"health": true, "writes_refused": reason}),
-        None => json!({"health": true}),
-    };
+fn healthy(quota_error: Option<String>, store_warning: Option<String>) -> Response {
+    let mut body = json!({"health": true});
+    for (field, text) in [("writes_refused", quota_error), ("store_warning", store_warning)] {
+        if let Some(text) = text {
+            body[field] = text.into();
+        }
+    }
     respond::ok(&body)
 }
 

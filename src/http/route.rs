@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::call::{HttpCall, Reply};
 use super::error::{ApiError, Problem};
 use super::probes::Check;
-use super::{auth, backup, changes, kv, lease, list, member, ops, probes, txn, ui, watch};
+use super::{auth, backup, changes, kv, lease, list, member, ops, probes, txn, ui, usage, watch};
 use crate::v1::percent;
 
 /// The properties of a route.
@@ -92,6 +92,9 @@ routes! {
     Compact     "/v1/compact"               Store     { POST ops::compact }
     Changes     "/v1/changes"               Store     { GET changes::changes }
     Hash        "/v1/hash"                  Store     { GET list::hash }
+    Usage       "/v1/usage"                 Store     { GET usage::usage }
+    Quotas      "/v1/quotas"                Store     { GET usage::quotas, PUT usage::set_quota, DELETE usage::remove_quota }
+    Top         "/v1/top"                   Private   { GET usage::top }
     Snapshot    "/v1/snapshot"              Store     { GET backup::snapshot }
     Auth        "/v1/auth"                  OpenReads { GET auth::status, PUT auth::enable }
     Identity    "/v1/auth/me"               Private   { GET auth::oneself }

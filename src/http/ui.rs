@@ -56,6 +56,7 @@ const FILES: &[File] = files![
     "signin.js": SCRIPT,
     "syntax.js": SCRIPT,
     "tree.js": SCRIPT,
+    "usage.js": SCRIPT,
     "value.js": SCRIPT,
 ];
 

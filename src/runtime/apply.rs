@@ -23,6 +23,9 @@ use crate::state::{SnapshotView, StateError, run_length};
 /// Free disk space needed for a store sync, which flushes buffered writes and deletions before it reclaims space.
 const MIN_SPACE_TO_SYNC: u64 = 32 << 20;
 
+/// Time between two checks whether a pin still delays garbage collection.
+const PIN_INTERVAL: Duration = Duration::from_millis(100);
+
 /// Work items, executed in order.
 pub(super) enum ApplyWork {
     /// A job from the replica and the time at which it was queued.
@@ -143,9 +146,16 @@ impl ApplyThread {
         }
         if queue.is_empty() {
             self.shared.metrics.apply_turns.end();
-            match work.recv() {
+            let state = &self.applier.state;
+            // The release of a pin does not wake this thread. The order of the checks covers a release between them.
+            let received = match state.is_garbage_pinned() || state.has_garbage() {
+                true => work.recv_timeout(PIN_INTERVAL),
+                false => work.recv().map_err(RecvTimeoutError::from),
+            };
+            match received {
                 Ok(work) => queue.push_back(work),
-                Err(_) => return Ok(false),
+                Err(RecvTimeoutError::Timeout) => self.garbage = state.has_garbage(),
+                Err(RecvTimeoutError::Disconnected) => return Ok(false),
             }
         }
         queue.extend(work.try_iter());

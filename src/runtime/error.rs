@@ -37,6 +37,8 @@ pub enum TimeoutCause {
     Read,
     /// This member has not reached the minimum revision of a read.
     Behind,
+    /// A scan of the keys is not complete.
+    Scan,
 }
 
 /// A failed proposal.
@@ -54,6 +56,9 @@ pub enum ProposeError {
     /// The store is over `limits.max_store_bytes`, or the disk is nearly full (`507 quota_exceeded`, `not_applied`).
     #[error("{0}")]
     Quota(String),
+    /// The command would take a prefix beyond its quota (`507 quota_exceeded`, `not_applied`).
+    #[error("{0}")]
+    PrefixQuota(String),
 }
 
 impl Unavailable {

@@ -17,6 +17,7 @@ use super::cluster_check::ClusterCheck;
 use super::data_age::DataAge;
 use super::lifecycle::{Lifecycle, Phase};
 use super::progress::ProgressCounter;
+use super::quotas::PrefixQuotas;
 use super::reach::Unreached;
 use super::stages::ProposalResult;
 use super::{BackupShared, Event, Histogram, ProposeError, ReadGate, Stall, TimeoutCause, Unavailable, WalMetrics};
@@ -31,6 +32,11 @@ use crate::store::KvStore;
 
 /// Timeout in ticks for a proposal without a waiting caller.
 const UNATTENDED_TICKS: u64 = 200;
+
+/// The threshold of the warning, equal to that of the alert in `config/prometheus`.
+const NEARLY_FULL_PERCENT: u64 = 80;
+/// The remedy for a full store.
+const FREE_SPACE: &str = "find the largest prefixes with `metcd du`, then delete keys and compact the history";
 
 /// State shared by the threads of a member.
 pub struct NodeShared {
@@ -64,6 +70,7 @@ pub struct NodeShared {
     leadership: watch::Sender<(u64, u64)>,
     readiness: Readiness,
     pub(crate) quota: StorageQuota,
+    pub(crate) prefix_quotas: PrefixQuotas,
     /// Set before the first apply if the member has a continuous backup.
     pub(crate) backup: OnceLock<Arc<BackupShared>>,
     /// Metrics of the threads.
@@ -196,6 +203,7 @@ impl NodeShared {
                 max_store_bytes: parts.max_store_bytes,
                 rejection: RwLock::new(None),
             },
+            prefix_quotas: PrefixQuotas::default(),
             backup: OnceLock::new(),
             metrics: NodeMetrics {
                 wal_engine: parts.wal_engine,
@@ -351,13 +359,22 @@ impl StorageQuota {
 
     /// Returns the reason why a store of size `bytes` must not grow, if any.
     pub(crate) fn error_for(&self, bytes: u64) -> Option<String> {
-        if self.max_store_bytes > 0 && bytes >= self.max_store_bytes {
-            return Some(format!(
-                "the store holds {bytes} bytes and limits.max_store_bytes is {}: delete keys or compact history to write again",
-                self.max_store_bytes
-            ));
-        }
-        self.rejection()
+        self.size_error(bytes).or_else(|| self.rejection())
+    }
+
+    /// Returns the error if a store of size `bytes` is full.
+    pub(crate) fn size_error(&self, bytes: u64) -> Option<String> {
+        let max = self.max_store_bytes;
+        (max > 0 && bytes >= max)
+            .then(|| format!("the store holds {bytes} bytes and limits.max_store_bytes is {max}: {FREE_SPACE} to write again"))
+    }
+
+    /// Returns the warning if a store of size `bytes` is nearly full, but not full.
+    pub(crate) fn warning_for(&self, bytes: u64) -> Option<String> {
+        let percent = bytes.saturating_mul(100).checked_div(self.max_store_bytes)?;
+        (NEARLY_FULL_PERCENT..100)
+            .contains(&percent)
+            .then(|| format!("the store is nearly full, it uses {percent} % of limits.max_store_bytes: {FREE_SPACE}, or raise the limit"))
     }
 
     /// Fails if a store of size `bytes` must not grow.

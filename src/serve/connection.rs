@@ -323,6 +323,7 @@ impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
             activity: self.activity.clone(),
             write_timeout: self.write_timeout,
             may_be_open_ended,
+            address: self.remote.addr.ip(),
         }
     }
 }
@@ -336,6 +337,7 @@ pin_project_lite::pin_project! {
         activity: Arc<Activity>,
         write_timeout: Duration,
         may_be_open_ended: bool,
+        address: std::net::IpAddr,
     }
 }
 
@@ -348,7 +350,7 @@ where
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
-        let response = ready!(this.inner.poll(cx))?;
+        let response = ready!(super::remote::CLIENT_ADDRESS.sync_scope(*this.address, || this.inner.poll(cx)))?;
         let timeout = match response.extensions().get() {
             Some(WriteTimeout(timeout)) => timeout.unwrap_or(NO_TIMEOUT),
             None => *this.write_timeout,

@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::hint::black_box;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use axum::http::HeaderValue;
@@ -11,6 +11,16 @@ use parking_lot::Mutex;
 use super::Slot;
 use crate::state::auth::Credentials;
 use crate::tls::ClientCertificate;
+
+tokio::task_local! {
+    pub(super) static CLIENT_ADDRESS: IpAddr;
+}
+
+/// Returns the address of the client whose handler is running. Unlike [`Remote`], it costs no allocation and exists for all requests, but
+/// not in response bodies and spawned tasks.
+pub(crate) fn client_address() -> Option<IpAddr> {
+    CLIENT_ADDRESS.try_get().ok()
+}
 
 /// Request extension that describes the client of the connection.
 #[derive(Debug, Clone)]

@@ -11,6 +11,7 @@ pub mod files;
 mod first_admin;
 mod first_start;
 mod free_space;
+mod full_store;
 mod level;
 mod lost_files;
 mod open_ports;
@@ -314,6 +315,8 @@ async fn start(
     );
     tokio::spawn(lost_files::watch(data_dir.path(), shared.clone()));
     tokio::spawn(free_space::watch(config.clone(), shared.clone()));
+    spawn_while_running(&shared, full_store::watch(shared.clone()));
+    spawn_while_running(&shared, runtime::count_quotas(shared.clone()));
     spawn_while_running(&shared, keep_addresses(shared.clone(), transport.clone()));
     spawn_while_running(&shared, open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
     spawn_while_running(&shared, level::follow(config.clone(), shared.clone()));

@@ -15,6 +15,7 @@ use super::tables::lease::Leases;
 use super::tables::member::{self, Members};
 use super::tables::meta::{MetaRecord, Samples};
 use super::tables::migrate;
+use super::tables::quota::Quotas;
 use super::tables::session::Sessions;
 use crate::store::KvStore;
 
@@ -29,6 +30,7 @@ pub(super) struct Core {
     pub(super) members: Members,
     pub(super) auth: Auth,
     pub(super) reports: Reports,
+    pub(super) quotas: Quotas,
     /// The highest feature level that this build understands.
     pub(super) own_level: u32,
     /// The ID of the local member, or 0 if not set.
@@ -55,6 +57,7 @@ impl Core {
             idempotency: IdempotencyTable::load(store)?,
             members: Members::load(store)?,
             reports: Reports::load(store)?,
+            quotas: Quotas::load(store)?,
         })
     }
 

@@ -8,7 +8,7 @@
 //! - `error`: local failures
 //! - `log`: [commands](command), their [`facts`], [feature levels](level) and [results](outcome)
 //! - [`auth`]: users, roles and tokens
-//! - `tables`: sessions, idempotency records, leases, members and the meta record
+//! - `tables`: sessions, idempotency records, leases, members, quotas and the meta record
 //! - `mvcc`: keys and their history
 //! - `core`: the in-memory tables as one value
 //! - [`watch`]: event delivery
@@ -50,7 +50,7 @@ pub use self::log::{LogPosition, ProposalId, command, facts, level, outcome};
 use self::mvcc::counts::Counts;
 use self::mvcc::gc::Cursor;
 pub use self::read::reader::{Pin, StateReader};
-pub use self::read::{folders, history, reader};
+pub use self::read::{folders, history, quota, reader, usage};
 use self::shared::{Published, StateShared};
 pub use self::snapshot::export::{HistoryEntry, StateExport};
 pub use self::snapshot::import::{ImportError, Retained, RowEncoder, StateImport};
@@ -249,6 +249,7 @@ impl State {
         let has_members = core.members.store(&mut write);
         core.auth.store(&mut write);
         let has_reports = core.reports.store(&mut write);
+        let has_quotas = core.quotas.store(&mut write);
         core.meta.store(&mut write);
         write_watched(&*self.store, write, pulse)?;
         self.shared.counts.advance(&*self.store, core.meta.revision, &lives)?;
@@ -280,6 +281,9 @@ impl State {
                 }
                 if has_reports {
                     published.reports.clone_from(&core.reports);
+                }
+                if has_quotas {
+                    published.quotas.clone_from(&core.quotas);
                 }
                 if let Some(boots) = boots {
                     published.boots = boots;
@@ -376,6 +380,16 @@ impl State {
         Ok(has_more)
     }
 
+    /// Returns whether a pin keeps garbage collection from reaching the compacted revision.
+    pub fn is_garbage_pinned(&self) -> bool {
+        self.shared.garbage_limit() < self.core.meta.compacted_revision
+    }
+
+    /// Returns whether garbage collection has not reached the compacted revision or the oldest pin.
+    pub fn has_garbage(&self) -> bool {
+        *self.shared.collected.borrow() < self.shared.garbage_limit()
+    }
+
     /// Returns whether a caller waits for the end of garbage collection.
     pub fn is_collection_awaited(&self) -> bool {
         self.shared.collected.receiver_count() > 0
@@ -442,6 +456,7 @@ fn published(core: &mut Core) -> Published {
         boots: core.sessions.boots(),
         samples: core.samples.clone(),
         reports: core.reports.clone(),
+        quotas: core.quotas.clone(),
         idempotency: core.idempotency.metrics(),
         record_owners: core.idempotency.owners.clone(),
     }

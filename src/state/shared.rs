@@ -17,6 +17,7 @@ use super::tables::idempotency;
 use super::tables::lease::Leases;
 use super::tables::member::Members;
 use super::tables::meta::{MetaRecord, Samples};
+use super::tables::quota::Quotas;
 use super::watch::hub::{Group, Hub};
 use crate::store::KvStore;
 
@@ -66,6 +67,7 @@ pub(super) struct Published {
     /// The newest boot ID seen in each member's proposals.
     pub(super) boots: Arc<BTreeMap<u64, u64>>,
     pub(super) reports: Reports,
+    pub(super) quotas: Quotas,
     pub(super) samples: Samples,
     pub(super) idempotency: idempotency::IdempotencyStats,
     /// Current only while authentication is disabled.

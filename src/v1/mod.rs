@@ -13,6 +13,7 @@ mod kv;
 mod lease;
 mod member;
 pub(crate) mod percent;
+pub(crate) mod usage;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

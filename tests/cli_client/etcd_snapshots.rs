@@ -355,3 +355,40 @@ fn offline_commands_verify_a_file_and_change_nothing_after_an_error() {
             .contains("already contains the data of a member")
     );
 }
+
+#[test]
+fn du_of_both_snapshot_formats_equals_du_of_the_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = start(&path(dir.path(), "data"), &[]);
+    for (key, value) in [
+        ("/r/a/1", "compacted"),
+        ("/r/a/1", "old"),
+        ("/r/b/1", "deleted"),
+        ("/r/a/1", "live"),
+        ("other", ""),
+    ] {
+        server.ok(&["put", key, value]);
+    }
+    server.ok(&["del", "/r/b/1"]);
+    server.ok(&["compact", "3"]);
+    let (own, of_etcd) = (path(dir.path(), "own"), path(dir.path(), "etcd"));
+    server.ok(&["snapshot", "save", &own]);
+    std::fs::write(&of_etcd, download(&server.url, "").unwrap()).unwrap();
+    let expected = server.json(&["du", "/r/"]);
+    let entries = json!([
+        {"prefix": "/r/a/", "depth": 1, "keys": 1, "live_bytes": 74, "history_bytes": 73},
+        {"prefix": "/r/b/", "depth": 1, "keys": 0, "live_bytes": 0, "history_bytes": 77 + 70},
+    ]);
+    assert_eq!(expected["entries"], entries);
+    for file in [own, of_etcd] {
+        let done = run(metcd().args(["du", "/r/", "-o", "json", "--snapshot", &file]), b"");
+        assert_eq!(
+            serde_json::from_slice::<Value>(&done.stdout).ok().as_ref(),
+            Some(&expected),
+            "{}",
+            done.stderr
+        );
+        let hint = server.metcd(&["du", &file]).stderr;
+        assert!(hint.contains("--snapshot"), "{hint}");
+    }
+}

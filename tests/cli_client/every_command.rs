@@ -7,6 +7,7 @@ mod local;
 mod members;
 mod operations;
 mod stage;
+mod usage;
 mod users;
 
 use std::collections::BTreeSet;
@@ -25,6 +26,7 @@ const CASES: &[&[Case]] = &[
     keys::CASES,
     coordination::CASES,
     operations::CASES,
+    usage::CASES,
     members::CASES,
     local::CASES,
     users::CASES,

@@ -55,6 +55,7 @@ mod standby;
 mod stateful_set;
 mod trouble;
 mod upgrade;
+mod usage;
 mod users;
 mod wall_clocks;
 mod witness;

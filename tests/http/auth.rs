@@ -3,6 +3,7 @@
 mod credentials;
 mod limits;
 mod logs;
+mod usage;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -26,4 +26,5 @@ mod promql;
 mod ranges;
 mod rejections;
 mod schema;
+mod usage;
 mod watches;

@@ -52,6 +52,9 @@ fn needed(path: &str, method: &str, name: &str) -> (&'static str, &'static str) 
     let query = match (path, method, name) {
         ("/v1/kv" | "/v1/watch" | "/v1/changes", "get" | "head" | "delete", "end") => "start=0&",
         ("/v1/kv", "delete", "prefix" | "start") | ("/v1/watch" | "/v1/changes", _, "key" | "prefix" | "start") => "",
+        ("/v1/quotas", "put" | "delete", "prefix") | ("/v1/top", _, "wait") => "",
+        ("/v1/quotas", "put" | "delete", _) => "prefix=unused&",
+        ("/v1/top", _, _) => "wait=1ms&",
         ("/v1/kv", "delete", _) | ("/v1/watch" | "/v1/changes", _, _) => "prefix=a&",
         _ => "",
     };
@@ -59,6 +62,7 @@ fn needed(path: &str, method: &str, name: &str) -> (&'static str, &'static str) 
         ("/v1/txn", _) => r#"{"then":[]}"#,
         ("/v1/leases", "post") => r#"{"ttl":30}"#,
         ("/v1/compact", _) => r#"{"revision":1}"#,
+        ("/v1/quotas", "put") => r#"{"max_bytes":1000000}"#,
         ("/debug/log", "put") => "info",
         ("/v1/auth", "put") => r#"{"enabled":false}"#,
         ("/v1/auth/check", _) => r#"{"access":"read","key":"a"}"#,
@@ -201,6 +205,14 @@ fn keys_and_ranges(judge: &mut Judge) {
         {"txn":{"then":[{"get":{"prefix":"","sort_by":"create_revision","limit":1}},{"delete":{"prefix":"t","prev":true}}]}}]}"#;
     judge.send(200, "POST /v1/txn", "/v1/txn", &[], newer);
     judge.get(200, "/v1/hash", "/v1/hash");
+    judge.get(200, "/v1/usage?depth=2", "/v1/usage");
+    judge.get(200, "/v1/top?wait=1ms", "/v1/top");
+    let quota = "/v1/quotas?prefix=folder/&per_child=true";
+    judge.send(204, &format!("PUT {quota}"), "/v1/quotas", &[], r#"{"max_bytes":1}"#);
+    judge.send(507, "PUT /v1/kv/folder/a", key, &[], "1");
+    judge.get(200, "/v1/quotas", "/v1/quotas");
+    judge.send(204, &format!("DELETE {quota}"), "/v1/quotas", &[], "");
+    judge.send(404, &format!("DELETE {quota}"), "/v1/quotas", &[], "");
     judge.send(200, "POST /v1/compact", "/v1/compact", &[], r#"{"revision":3}"#);
 }
 

@@ -15,5 +15,6 @@ mod property;
 mod rules;
 mod snapshots;
 mod support;
+mod usage;
 mod users;
 mod watches;

@@ -293,7 +293,7 @@ impl Model {
                 self.idempotency.retain(|_, (_, stamp_ms, _)| *stamp_ms > evict.up_to_stamp);
                 Ok(Success::Done)
             }
-            Body::MemberUpdate(_) | Body::HashReport(_) | Body::Auth(_) => Ok(Success::Done),
+            Body::MemberUpdate(_) | Body::HashReport(_) | Body::Auth(_) | Body::SetQuota(_) => Ok(Success::Done),
         }
     }
 

@@ -12,7 +12,7 @@ use rustix::fs::FileType;
 use super::args::{Keys, PrefixFlag, bytes, duration, key, lease_id, prefix, read_input, warn_of_unmatched_wildcard, wildcard_hint};
 use super::list::{list, print_all};
 use super::output::{self, Format, Table, size, visible};
-use super::{Session, print, undo};
+use super::{Session, delete_batches, print, undo};
 use crate::cli::CliError;
 use crate::client::{Condition, GetOptions, KeyValue, ListOptions, PutOptions, Range, Waited};
 use crate::config::MAX_VALUE_BYTES;
@@ -91,6 +91,9 @@ pub struct DelArgs {
     /// Delete only if the key was last modified at this revision. * matches any existing key.
     #[arg(long, value_name = "REVISION", value_parser = if_match, conflicts_with = "prefix")]
     if_match: Option<Condition>,
+    /// Delete a prefix with several requests, so that the number of keys is unlimited. Not atomic.
+    #[arg(long, requires = "prefix")]
+    batches: bool,
     /// Skip the confirmation that a terminal shows before all keys are deleted.
     #[arg(long, short)]
     yes: bool,
@@ -324,13 +327,20 @@ pub(super) async fn similar_key_hint(session: &Session, key: &[u8]) -> String {
 
 pub(super) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliError> {
     let keys = args.prefix.or_key(args.key.as_ref())?;
+    let mut first_revision = None;
     let deleted = match keys {
         Keys::Prefix(typed) => {
             let range = prefix(Some(typed));
             if !args.yes {
                 undo::confirm(session, &range).await?;
             }
-            let deleted = session.client.delete_range(&range).await?;
+            let deleted = if args.batches {
+                let (deleted, first) = delete_batches::delete(session, bytes(typed)).await?;
+                first_revision = Some(first);
+                deleted
+            } else {
+                session.client.delete_range(&range).await.map_err(delete_batches::with_remedy)?
+            };
             warn_of_unmatched_wildcard(&range, deleted.deleted);
             deleted
         }
@@ -351,7 +361,7 @@ pub(super) async fn del(session: &Session, args: &DelArgs) -> Result<(), CliErro
     if let Keys::Prefix(typed) = keys
         && deleted.deleted > 0
     {
-        undo::print_hint(session, bytes(typed), deleted.revision);
+        undo::print_hint(session, bytes(typed), first_revision.unwrap_or(deleted.revision));
     }
     Ok(())
 }

@@ -7,6 +7,8 @@ mod auth;
 mod batch;
 mod bench;
 mod continuous;
+mod delete_batches;
+mod du;
 mod history;
 mod holder;
 mod import;
@@ -20,8 +22,10 @@ mod ops;
 pub mod output;
 mod password;
 mod process;
+mod quota;
 mod shell;
 mod snapshot;
+mod top;
 mod transfer;
 mod txn;
 mod undo;
@@ -116,6 +120,16 @@ pub enum ClientCommand {
     Compact(ops::CompactArgs),
     /// Print the hash of the store, to compare members. Needs the role backup or root.
     Hash(ops::HashArgs),
+    /// Show keys, live bytes and history bytes per prefix.
+    Du(du::DuArgs),
+    /// Show the busiest prefixes, keys, users and addresses.
+    Top(top::TopArgs),
+    /// Manage size limits of prefixes.
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  metcd quota set /registry/ 1GiB --per-child\n  metcd quota list"
+    )]
+    Quota(quota::QuotaCommand),
     /// Export keys as JSON lines.
     Export(transfer::ExportArgs),
     /// Import keys from a file or from a running etcd.
@@ -269,6 +283,9 @@ async fn dispatch(session: &Session, command: &ClientCommand) -> Result<(), CliE
         ClientCommand::Health(args) => ops::health(session, args).await,
         ClientCommand::Compact(args) => ops::compact(session, args).await,
         ClientCommand::Hash(args) => ops::hash(session, args).await,
+        ClientCommand::Du(args) => du::run(session, args).await,
+        ClientCommand::Top(args) => top::run(session, args).await,
+        ClientCommand::Quota(command) => quota::run(session, command).await,
         ClientCommand::Export(args) => transfer::export(session, args).await,
         ClientCommand::Import(args) => import::run(session, args).await,
         ClientCommand::Snapshot(SnapshotCommand::Save(args)) => snapshot::save(session, args).await,

@@ -7,10 +7,11 @@ use clap::Args;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use super::Session;
 use super::output::{self, Format, Table, age, size};
+use super::{Session, advice};
 use crate::cli::CliError;
 use crate::client::{Client, ClientError, Member};
+use crate::v1::usage::Usage;
 
 /// Default time after which a member is shown as unreachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -95,6 +96,11 @@ pub(super) async fn status(session: &Session) -> Result<(), CliError> {
     }
     warn_of_conflicts(&seen);
     warn_of_witness_outage(&seen);
+    let reports = seen.iter().filter_map(|seen| Some((&seen.url, seen.status.as_ref().ok()?)));
+    let mut fullest = reports.filter_map(|(url, status)| Some((url, store_problem(status)?, status["writes_refused"].is_string())));
+    if let Some((url, problem, _)) = fullest.clone().find(|(_, _, is_full)| *is_full).or_else(|| fullest.next()) {
+        warn_of_full_store(session, &format!("{url}: {problem}")).await;
+    }
     if session.format != Format::Json {
         return table(&seen);
     }
@@ -109,6 +115,32 @@ pub(super) async fn status(session: &Session) -> Result<(), CliError> {
         })
         .collect();
     output::json(&json!({"members": members}))
+}
+
+/// Returns the warning for a response of `/status` or `/health` if the store or the disk is full or nearly full.
+fn store_problem(response: &Value) -> Option<String> {
+    let full = response["writes_refused"].as_str().map(|reason| format!("writes fail, {reason}"));
+    full.or_else(|| response["store_warning"].as_str().map(str::to_owned))
+}
+
+/// Prints the warning, and the largest prefixes if the user can read all keys and the scan is fast.
+async fn warn_of_full_store(session: &Session, problem: &str) {
+    output::warn(&advice::with_flags(format!("warning: {problem}"), &session.flags));
+    let client = session.client.clone().with_serializable_reads(true);
+    if let Ok(usage) = client.usage(&Usage::overview()).await
+        && !usage.entries.is_empty()
+    {
+        output::warn(&format!("largest: {}", usage.largest()));
+    }
+}
+
+/// Returns the URL of each member that stores keys, with the error if it does not respond.
+pub(super) async fn data_members(session: &Session) -> Result<Vec<(String, Result<(), ClientError>)>, CliError> {
+    let mut seen = query_all_members(session).await?;
+    // Two endpoints can lead to one member.
+    seen.dedup_by(|later, earlier| later.reported_id().is_some() && later.reported_id() == earlier.reported_id());
+    let with_data = seen.into_iter().filter(|seen| !seen.is_witness);
+    Ok(with_data.map(|seen| (seen.url, seen.status.map(drop))).collect())
 }
 
 /// Prints the cluster conflicts that members report, and compares the cluster IDs of all endpoints.
@@ -308,6 +340,8 @@ fn note(status: &Value) -> String {
         (None, None) if text("cluster_conflict").is_some() => "cluster mismatch".to_owned(),
         (None, Some(reason)) => format!("not ready: {reason}"),
         (None, None) if status.get("leader").is_none_or(Value::is_null) => "no leader".to_owned(),
+        (None, None) if text("writes_refused").is_some() => "full, writes are rejected".to_owned(),
+        (None, None) if text("store_warning").is_some() => "store nearly full".to_owned(),
         (None, None) => {
             let backup = &status["backup"];
             let error = ["error", "verification_error", "retention_error"]
@@ -324,7 +358,11 @@ pub(super) async fn health(session: &Session, args: &HealthArgs) -> Result<(), C
         HealthArgs { ready: true, .. } => ("ready", session.client.ready().await.map(|()| json!({"ready": true}))?),
         HealthArgs { .. } => ("healthy", session.client.health().await?),
     };
-    session.show(&health, word, [("HEALTH", &word)])
+    session.show(&health, word, [("HEALTH", &word)])?;
+    if let Some(problem) = store_problem(&health) {
+        warn_of_full_store(session, &problem).await;
+    }
+    Ok(())
 }
 
 pub(super) async fn compact(session: &Session, args: &CompactArgs) -> Result<(), CliError> {

@@ -270,6 +270,7 @@ impl<'a> Batch<'a> {
                 self.core.reports.note(report);
                 Ok(Success::Done)
             }
+            Body::SetQuota(quota) => Ok(self.core.quotas.set(quota).map(|()| Success::Done)?),
             Body::Auth(command) => Ok(self.core.change_auth(command, caller)?),
         }
     }

@@ -111,6 +111,11 @@ impl StateReader {
         })
     }
 
+    /// Returns the name of the user with this ID.
+    pub fn user_name(&self, id: u64) -> Option<String> {
+        self.shared.with(|published| published.auth.name(id).map(str::to_owned))
+    }
+
     /// Returns the password record of a user.
     pub fn password_of(&self, name: &str) -> Option<KnownPassword> {
         self.shared.with(|published| {

@@ -79,7 +79,7 @@ pub struct Command {
     #[prost(message, optional, tag = "3")]
     pub caller: Option<CallerId>,
     /// The operation.
-    #[prost(oneof = "Body", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22")]
+    #[prost(oneof = "Body", tags = "10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 30")]
     pub body: Option<Body>,
 }
 
@@ -142,6 +142,9 @@ pub enum Body {
     /// Jumps to a later revision.
     #[prost(message, tag = "22")]
     RevisionJump(RevisionJump),
+    /// Sets or removes the quota of a prefix.
+    #[prost(message, tag = "30")]
+    SetQuota(SetQuota),
 }
 
 /// Conditions of a PUT or DELETE, evaluated at apply. Absent conditions are true.
@@ -500,6 +503,20 @@ pub struct RevisionJump {
     /// The revision.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
+}
+
+/// The quota of a prefix. Members check it before they propose a write, so it has no effect on apply.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct SetQuota {
+    /// The prefix. With `per_child`, it identifies the quota.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: Bytes,
+    /// The limit applies to each child of the prefix.
+    #[prost(bool, tag = "2")]
+    pub per_child: bool,
+    /// The limit in logical bytes. 0 removes the quota, and fails with `NotFound` if there is none.
+    #[prost(uint64, tag = "3")]
+    pub max_bytes: u64,
 }
 
 /// Evicts idempotency records whose stamp is at most `up_to_stamp`.

@@ -11,10 +11,10 @@ use super::auth_command::{
 };
 use super::command::{
     Body, Command, Compact, Compare, CompareOp, CompareTarget, Conditions, Delete, DeleteRange, Evict, HashReport, Idempotency, KeySpan,
-    LeaseExpire, LeaseGrant, LeaseRevoke, MemberRecord, MemberRole, MemberUpdate, MembershipChange, Put, RevisionJump, SortBy, Txn, TxnGet,
-    TxnOp, TxnOpBody,
+    LeaseExpire, LeaseGrant, LeaseRevoke, MemberRecord, MemberRole, MemberUpdate, MembershipChange, Put, RevisionJump, SetQuota, SortBy,
+    Txn, TxnGet, TxnOp, TxnOpBody,
 };
-use super::level::{FIRST, SECOND, THIRD};
+use super::level::{FIRST, FOURTH, SECOND, THIRD};
 use super::needs::{BuiltIn, Need, Span};
 
 /// Older members cannot connect to `https` peer URLs.
@@ -122,6 +122,14 @@ fn describe<'a, E>(body: &'a Body, report: &mut impl FnMut(Fact<'a>) -> Result<(
         Body::LeaseRevoke(LeaseRevoke { id }) => report(Fact::Needs(Need::Lease(PermissionType::Write, *id))),
         Body::RevisionJump(RevisionJump { revision: _ }) => {
             report(Fact::Level(SECOND))?;
+            report(ROOT)
+        }
+        Body::SetQuota(SetQuota {
+            prefix: _,
+            per_child: _,
+            max_bytes: _,
+        }) => {
+            report(Fact::Level(FOURTH))?;
             report(ROOT)
         }
         Body::Compact(Compact { revision: _ })

@@ -3,5 +3,7 @@
 mod digest;
 pub mod folders;
 pub mod history;
+pub mod quota;
 mod range;
 pub mod reader;
+pub mod usage;

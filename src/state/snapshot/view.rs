@@ -21,6 +21,7 @@ use crate::state::shared::{Pin, StateShared};
 use crate::state::tables::divergence::REPORTS_KEY;
 use crate::state::tables::meta::{META_KEY, SAMPLES_KEY};
 use crate::state::tables::migrate::{self, TABLES_KEY};
+use crate::state::tables::quota::QUOTAS_KEY;
 use crate::state::tables::try_scan;
 use crate::store::{Op, Order, Table, WriteBatch};
 
@@ -184,6 +185,9 @@ impl SnapshotView {
         push(SAMPLES_KEY, self.core.samples.encode());
         push(REPORTS_KEY, self.core.reports.encode());
         push(CURSOR_KEY, Cursor::clean_until(self.compacted_revision).encode());
+        if let Some(quotas) = self.core.quotas.encode() {
+            push(QUOTAS_KEY, quotas);
+        }
         if self.core.tables > level::FIRST {
             push(TABLES_KEY, migrate::encode(self.core.tables));
         }

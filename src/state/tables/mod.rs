@@ -6,6 +6,7 @@ pub mod lease;
 pub(super) mod member;
 pub(super) mod meta;
 pub(super) mod migrate;
+pub(super) mod quota;
 pub(super) mod session;
 
 use std::ops::{Bound, ControlFlow};

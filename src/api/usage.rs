@@ -1,0 +1,74 @@
+//! Usage per prefix, and quotas.
+
+use tokio::time::{Instant, timeout_at};
+
+use super::access::Request;
+use super::context::{Caller, Context, IdempotencyKey, Written};
+use super::error::{FailedRequest, RequestError};
+use super::kv::check_key_size;
+use super::{Api, TimeoutCause, Unavailable, blocking};
+use crate::state::command::{Body, KeySpan, SetQuota};
+use crate::state::outcome::Success;
+use crate::state::quota::QuotaReport;
+use crate::state::reader::StateReader;
+use crate::state::usage::{Usage, UsageQuery};
+
+/// Maximum number of quotas, because each change rewrites all of them.
+const MAX_QUOTAS: usize = 1000;
+
+const TIMED_OUT: Unavailable = Unavailable::Timeout(TimeoutCause::Scan);
+
+impl Api {
+    /// Returns the usage of a prefix. Requires read permission on the entire prefix. The scan stops at the deadline.
+    pub async fn usage(&self, context: &Context<'_>, query: UsageQuery) -> Result<Usage, FailedRequest> {
+        check_key_size(&query.prefix)?;
+        let (span, deadline) = (KeySpan::prefix(&query.prefix), context.deadline);
+        // The scan also stops if the client disconnects or the member shuts down.
+        let (_running, stopped) = tokio::sync::watch::channel(());
+        let scan = move |reader: &StateReader| reader.usage(&query, &mut || Instant::now() < deadline && stopped.has_changed().is_ok());
+        let access = &self.0.access;
+        tokio::select! {
+            usage = access.scan(context, Request::Range(&span), false, scan) => usage?.ok_or_else(|| TIMED_OUT.into()),
+            () = access.shutting_down() => Err(Unavailable::ShuttingDown.into()),
+        }
+    }
+
+    /// Returns a warning if the store is nearly full. It names no keys.
+    pub fn store_warning(&self) -> Option<String> {
+        let node = self.0.access.look(&Caller::Local, Request::Status).ok()?;
+        node.shared().quota.warning_for(node.reader().logical_bytes())
+    }
+
+    /// Returns a revision and the quotas of the prefixes that the caller can read.
+    pub async fn quotas(&self, context: &Context<'_>) -> Result<(u64, Vec<QuotaReport>), FailedRequest> {
+        let access = &self.0.access;
+        let applied_index = access.read(context, Request::Identity).await?.applied_index();
+        let quotas = &access.look(&context.caller, Request::Identity)?.shared().prefix_quotas;
+        let counted = timeout_at(context.deadline, quotas.wait_for(|usage| usage.applied_index() >= applied_index));
+        let usage = tokio::select! {
+            usage = counted => usage.map_err(|_elapsed| TIMED_OUT)?,
+            () = access.shutting_down() => return Err(Unavailable::ShuttingDown.into()),
+        };
+        let (revision, mut reports) = blocking(move || Ok((usage.revision(), usage.report()))).await?;
+        let is_readable = |prefix: &[u8]| access.confirm(&context.caller, Request::Range(&KeySpan::prefix(prefix))).is_ok();
+        reports.retain(|report| is_readable(&report.quota.prefix));
+        access.confirm(&context.caller, Request::Identity)?;
+        Ok((revision, reports))
+    }
+
+    /// Sets a quota, or removes it if `max_bytes` is 0.
+    pub async fn set_quota(&self, context: &Context<'_>, quota: SetQuota, idempotency: Option<IdempotencyKey>) -> Written<()> {
+        check_key_size(&quota.prefix)?;
+        let access = &self.0.access;
+        let known = access.read(context, Request::Maintenance).await?.quotas();
+        let is_new = !known
+            .iter()
+            .any(|known| (&known.prefix, known.per_child) == (&quota.prefix, quota.per_child));
+        if is_new && quota.max_bytes > 0 && known.len() >= MAX_QUOTAS {
+            let detail = format!("the cluster has its maximum of {MAX_QUOTAS} quotas: remove one, or replace several by a quota per child");
+            return Err(RequestError::Invalid(detail).into());
+        }
+        let done = |success| if success == Success::Done { Ok(()) } else { Err(success) };
+        self.write(context, Body::SetQuota(quota), idempotency, done).await
+    }
+}

@@ -145,7 +145,7 @@ fn run(member: &Member, role: Role, cursor: Cursor, current: &Current) {
     *current.lock() = None;
 }
 
-/// Uploads the changes that the backup lacks after this member has stopped, whatever its role was.
+/// Uploads the changes that the backup lacks after this member has stopped, in any role.
 fn upload_rest(member: &Member, current: &Current) {
     sleep_unless(Duration::MAX, || member.is_stopped.load(Ordering::Acquire));
     let (node, backlog) = (&member.node, &member.shared.backlog);

@@ -186,6 +186,9 @@ const JOBS: &[Job] = &[
         let revision = c.node.reader().revision();
         c.run(ROOT, Body::Compact(Compact { revision }));
     }),
+    ("garbage collection", &[Keys, Versions, Operations], |c| {
+        while c.node.state.collect_garbage(500).unwrap() {}
+    }),
     ("revision jump", &[], |c| {
         c.run(ROOT, Body::RevisionJump(RevisionJump { revision: 1 << 30 }))
     }),

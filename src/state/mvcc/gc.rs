@@ -4,9 +4,10 @@
 //! compacted revision finds all obsolete versions. The changes of the compacted revision are retained for watches that start there, and the
 //! next compaction revisits them. Garbage collection is invisible to readers.
 
+use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
-use super::key::{ROW_KEY_LEN, descending, escaped, last_of, row_key, split_row_key};
+use super::key::{ROW_KEY_LEN, descending, escaped, row_key, split_row_key};
 use super::kv::{break_if, version_of};
 use super::row::Row;
 use super::rows::corrupt_row;
@@ -75,6 +76,8 @@ impl Cursor {
         let candidates = self.candidates(store, &end, budget)?;
         let is_finished = candidates.len() < budget;
         let mut batch = WriteBatch::default();
+        // For each key, the revision below which this batch deletes all versions.
+        let mut collected: BTreeMap<&[u8], u64> = BTreeMap::new();
         for (at, candidate) in candidates.iter().enumerate() {
             if candidate.is_first && candidate.position == 0 {
                 // The key has no older versions, so the row is obsolete only if the same revision overwrites it. This avoids index lookups
@@ -84,7 +87,8 @@ impl Cursor {
                     continue;
                 }
             }
-            collect(store, candidate, candidate.revision >= oldest_changes, &mut batch)?;
+            let oldest = collected.entry(&candidate.key).or_default();
+            collect(store, candidate, candidate.revision >= oldest_changes, oldest, &mut batch)?;
         }
         self.at = match candidates.last() {
             Some(last) if !is_finished => row_key(last.revision, last.position),
@@ -114,13 +118,13 @@ impl Cursor {
 }
 
 /// Deletes the versions that this change superseded. Unless `is_kept` is set, also deletes the change itself if it is a tombstone or was
-/// overwritten within its revision.
-fn collect(store: &dyn KvStore, candidate: &Candidate, is_kept: bool, batch: &mut WriteBatch) -> Result<(), StateError> {
+/// overwritten within its revision. Scans down to revision `oldest`, and advances it.
+fn collect(store: &dyn KvStore, candidate: &Candidate, is_kept: bool, oldest: &mut u64, batch: &mut WriteBatch) -> Result<(), StateError> {
     let Candidate {
         revision, position, key, ..
     } = candidate;
     let user = escaped(key);
-    let end = last_of(&user);
+    let end = [&user[..], &descending(*oldest)].concat();
     let mut from = user.clone();
     from.extend_from_slice(&descending(*revision));
     let mut versions = Vec::new();
@@ -137,6 +141,7 @@ fn collect(store: &dyn KvStore, candidate: &Candidate, is_kept: bool, batch: &mu
         }
         return Ok(());
     }
+    *oldest = *revision;
     let keeps_own = own.is_some_and(|own| is_kept || !own.is_tombstone);
     for version in versions.iter().skip(usize::from(keeps_own)) {
         let mut index_key = user.clone();

@@ -62,6 +62,10 @@ const WALL_CLOCK_USERS: &[(&str, &str)] = &[
     ("telemetry/files.rs", "log file names and rotation"),
     ("serve/date.rs", "the Date header"),
     ("cli/client/holder.rs", "the acquisition time of a lock, for messages"),
+    (
+        "recovery/new_cluster.rs",
+        "the first revision of a restore, which is valid with any clock",
+    ),
     ("tls/time.rs", "certificate validity"),
     (
         "runtime/time_of_day.rs",

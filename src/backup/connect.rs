@@ -134,8 +134,10 @@ mod tests {
     use super::*;
     use crate::backup::request::block_on;
 
+    type Valid = Vec<(&'static str, String)>;
+
     /// Each provider with static credentials and an endpoint on loopback, so that no request reaches a metadata service.
-    fn providers(endpoint: &str) -> [(Provider, Vec<(&'static str, String)>, &'static str); 3] {
+    fn providers(endpoint: &str) -> [(Provider, Valid, &'static str); 3] {
         let own = |variables: &[(&'static str, &str)]| variables.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
         let s3 = [
             ("AWS_ACCESS_KEY_ID", "a"),

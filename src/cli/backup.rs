@@ -165,7 +165,7 @@ pub fn described(restored: &Restored) -> String {
     match restored.is_single {
         true => format!("the new cluster {id:016x}, at revision {revision}"),
         false => {
-            format!("the new cluster with the fingerprint {id:016x}, at revision {revision} or above")
+            format!("the new cluster with the fingerprint {id:016x}, at revision {revision}")
         }
     }
 }

@@ -59,6 +59,15 @@ groups:
           summary: "member {{ $labels.id }} lags by {{ $value }} entries"
           description: "The disk, network or CPU of the member is too slow. While it lags, the cluster tolerates one failure fewer."
 
+      - alert: MetcdDataStale
+        # Each member reports its own age, so the alert also works at a standby site that cannot reach the leader.
+        expr: metcd_data_age_seconds > 10
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "the data of {{ $labels.instance }} can be {{ $value | humanizeDuration }} old"
+          description: "Its serializable reads can be stale, and a takeover by this member can lose writes. Check its disk and its connection to the leader."
+
       - alert: MetcdPeerUnreachable
         # Only the leader reports this metric. One response per minute prevents the alert.
         expr: max by (job, id) (max_over_time(metcd_peer_active[1m])) == 0

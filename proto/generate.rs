@@ -17,7 +17,7 @@ const FILES: [&str; 6] = [
 
 fn main() -> Result<(), Box<dyn Error>> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let target = folder.join("../src/etcd/proto");
+    let target = folder.join("../src/etcd_proto");
     let made = tempfile::tempdir()?;
     let descriptors = protox::Compiler::new([folder])?
         .include_imports(true)

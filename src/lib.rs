@@ -45,6 +45,7 @@ pub mod datadir;
 pub mod disk;
 mod engines;
 pub mod etcd;
+mod etcd_proto;
 pub mod etcd_snapshot;
 pub mod front;
 #[cfg(any(feature = "fuzzing", debug_assertions))]

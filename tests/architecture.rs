@@ -69,6 +69,7 @@ const MODULES: &[&str] = &[
     "wal",
     "datadir",
     "snapshot",
+    "etcd_proto",
     "etcd_snapshot",
     "consensus",
     "recovery",

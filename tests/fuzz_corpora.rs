@@ -492,6 +492,18 @@ fn etcd_file() {
         ("authUsers", vec![pair(b"u", &user)]),
         ("authRoles", vec![pair(b"r", b"\n\x01r\x12\x08\x08\x02\x12\x01a\x1a\x01b")]),
     ];
+    // The kind and the data of each record: metadata, a member, a lease, a put, a transaction, a user, and the commit index.
+    let entry = |kind: u8, index: u8, data: &[u8]| [&[2, 8, kind, 16, 1, 24, index, 34, data.len() as u8][..], data].concat();
+    let log = [
+        vec![1, 8, 1, 16, 1],
+        entry(1, 1, b"\x18\x01\x22\x0c{\"name\":\"a\"}"),
+        entry(0, 2, b"\x42\x04\x08\x3c\x10\x07"),
+        entry(0, 3, b"\x22\x08\x0a\x01k\x12\x01v\x18\x07"),
+        entry(0, 4, b"\x32\x10\x0a\x07\x10\x02\x1a\x01k\x30\x02\x12\x05\x1a\x03\x0a\x01k"),
+        entry(0, 5, b"\xe2\x44\x07\x0a\x01u\x1a\x02\x08\x01"),
+        vec![3, 8, 1, 24, 5],
+    ];
+    write("snapshot_stream", "etcd-log", &log.join(&0xff));
     for (name, buckets) in [("etcd-keys", keys), ("etcd-users", users)] {
         let mut writer = bbolt::Writer::new(128);
         for (bucket, records) in buckets {

@@ -7,7 +7,7 @@
 //! usage: bare INDEX CLIENT_ADDRESS LEADER_ADDRESS LOG_FILE BATCH_INTERVAL_MS
 
 mod log;
-#[path = "../../src/etcd/proto.rs"]
+#[path = "../../src/etcd_proto/mod.rs"]
 mod proto;
 mod replication;
 mod service;

@@ -27,7 +27,7 @@ use super::{Etcd, error};
 use crate::api::{Authenticated, Caller};
 use crate::serve::{ReadBodyError, read_body};
 
-const DESCRIPTORS: &[u8] = include_bytes!("proto/descriptors.bin");
+const DESCRIPTORS: &[u8] = include_bytes!("../etcd_proto/descriptors.bin");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 /// Prefix of headers that are passed on as gRPC metadata.
 const METADATA: &str = "grpc-metadata-";

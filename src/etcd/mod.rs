@@ -30,7 +30,6 @@ mod lock;
 mod maintenance;
 mod message;
 mod metrics;
-pub(crate) mod proto;
 mod queue;
 mod range;
 mod read_ahead;
@@ -48,6 +47,7 @@ pub use self::json::{caller_of_json, is_call};
 pub use self::services::Kind;
 use crate::api::{Api, Caller, ClaimedUser};
 use crate::config::Config;
+pub(crate) use crate::etcd_proto as proto;
 
 /// The etcd version reported to clients, which use it for feature detection.
 pub(crate) const VERSION: &str = "3.7.0";

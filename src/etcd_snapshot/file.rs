@@ -1,20 +1,24 @@
-//! Opens a snapshot or the database in a data directory of etcd.
+//! Opens a snapshot, a database or a data directory of etcd.
 
 use std::fs::{File, TryLockError};
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 
 use super::bbolt::{self, Database, Source};
-use super::{CHECKSUM_BYTES, EtcdFileError, corrupt};
+use super::{CHECKSUM_BYTES, Directory, EtcdFileError, corrupt, log};
 
 /// The database, relative to a data directory and to its subdirectories.
 const DATABASE_PATHS: [&str; 3] = ["member/snap/db", "snap/db", "db"];
 /// The size of a database is a multiple of this. The remainder shows whether a checksum follows.
 const ALIGNMENT: u64 = 512;
 const READ_BYTES: usize = 256 << 10;
+
+const ONE_OF_SEVERAL: &str = "the directory belongs to one of several members, which can have stopped before the others. Use the directory \
+                              of the member that stopped last, or convert all members in place (docs/migration.md)";
 
 /// Returns whether `path` is a bbolt file or a data directory of etcd. The content is not verified.
 pub fn is_etcd_file(path: &Path) -> bool {
@@ -33,20 +37,42 @@ fn database_in(path: &Path) -> PathBuf {
 }
 
 /// An open snapshot or database. It holds a shared lock, so etcd cannot start on the file.
+#[derive(Clone)]
 pub struct EtcdFile {
     pub(super) database: Database,
     /// The file is a snapshot, and its SHA-256 is correct.
     pub(super) has_checksum: bool,
     pub(super) bytes: u64,
+    /// The requests that the database lacks, with the index of each entry. `None` if there is no log.
+    pub(super) requests: Option<Vec<(u64, Bytes)>>,
+    pub(super) warnings: Vec<String>,
+    /// Holds the lock of a database that this file replaces.
+    pub(super) _replaced: Option<Database>,
 }
 
 impl EtcdFile {
-    /// Opens a snapshot, a `member/snap/db` or a data directory, and verifies the checksum of a snapshot.
+    /// Opens a snapshot, a database or a data directory, and verifies the checksum of a snapshot. A database in a data directory includes
+    /// all entries of its log.
     ///
     /// # Errors
     /// See [`EtcdFileError`].
     pub fn open(path: &Path) -> Result<EtcdFile, EtcdFileError> {
-        let path = database_in(path);
+        let database = database_in(path);
+        let Some(member) = member_with_log(path, &database)? else {
+            return EtcdFile::open_file(&database);
+        };
+        let directory = Directory::open(&member, None)?;
+        let mut file = directory.file_through(directory.last.index)?;
+        let members = directory.members(directory.last.index);
+        if members.iter().any(|member| member.id != directory.member_id && !member.is_learner) {
+            file.warnings.push(ONE_OF_SEVERAL.to_owned());
+        }
+        Ok(file)
+    }
+
+    /// Opens one file without a log.
+    pub(super) fn open_file(path: &Path) -> Result<EtcdFile, EtcdFileError> {
+        let path = path.to_owned();
         let file = File::open(&path).map_err(|source| EtcdFileError::Open { path, source })?;
         match file.try_lock_shared() {
             Err(TryLockError::WouldBlock) => Err(EtcdFileError::Locked),
@@ -71,11 +97,34 @@ impl EtcdFile {
             verify(&*source, bytes - CHECKSUM_BYTES as u64)?;
         }
         Ok(EtcdFile {
-            database,
             has_checksum,
             bytes,
+            ..EtcdFile::unverified(database)
         })
     }
+
+    pub(super) fn unverified(database: Database) -> EtcdFile {
+        EtcdFile {
+            database,
+            has_checksum: false,
+            bytes: 0,
+            requests: None,
+            warnings: Vec::new(),
+            _replaced: None,
+        }
+    }
+}
+
+/// Returns the `member` directory of the database that `path` names, if its log must be read. A directory must have its log, but a file
+/// can be read without it.
+fn member_with_log(path: &Path, database: &Path) -> Result<Option<PathBuf>, EtcdFileError> {
+    let as_given = std::path::absolute(database).ok();
+    let mut candidates = as_given.into_iter().chain(database.canonicalize().ok());
+    let database = candidates.find(|database| database.ends_with("snap/db"));
+    let Some(member) = database.as_deref().and_then(|database| database.ancestors().nth(2)) else {
+        return Ok(None);
+    };
+    Ok((path.is_dir() || !log::files(&member.join("wal"))?.is_empty()).then(|| member.to_owned()))
 }
 
 /// Compares the SHA-256 of the first `length` bytes with the bytes that follow.

@@ -2,22 +2,49 @@
 
 #![cfg(any(feature = "fuzzing", debug_assertions))]
 
+use std::path::Path;
 use std::sync::Arc;
 
-use super::bbolt::seal_meta;
-use super::{EtcdFile, Export, Import, Summary};
+use super::bbolt::{Writer, seal_meta};
+use super::directory::Stored;
+use super::log::{self, Log};
+use super::members::Members;
+use super::{Directory, EtcdFile, Export, Import, Summary, schema};
 use crate::snapshot::{CHUNK_BYTES, RecordSource};
 use crate::state::State;
 use crate::state::command::MemberRecord;
 use crate::store::{KvStore as _, MemoryStore, WriteBatch};
 
-/// Uses the input as a file, then as a database with a valid length and a valid checksum in its first meta page.
+/// Uses the input as a file, then as a database with a valid length and a valid checksum in its first meta page, then as a log.
 pub(crate) fn etcd_file(data: &[u8]) {
     round_trip(data.to_vec());
     let mut sealed = data.to_vec();
     sealed.resize(data.len().next_multiple_of(512), 0);
     seal_meta(&mut sealed);
     round_trip(sealed);
+    read_log(data);
+    let _ = Members::of_snap_file(data.to_vec().into());
+    // The byte 0xff separates records, which get valid checksums. The first byte of each is its kind.
+    let records = data.split(|byte| *byte == 0xff).filter_map(<[u8]>::split_first);
+    read_log(&log::encode(records.map(|(kind, data)| (i64::from(*kind), data))));
+}
+
+/// Checks that an accepted log produces a valid state from an empty database.
+fn read_log(file: &[u8]) {
+    let mut writer = Writer::new(128);
+    writer.end_bucket(schema::KEYS);
+    let empty = [writer.finish().meta_pages(), writer.take_pages()].concat();
+    let read = || {
+        let (mut log, database) = (Log::after(0), EtcdFile::from_source(Arc::new(empty))?);
+        log.read_file(file, true, "input")?;
+        log.finish();
+        let stored = Stored::read(&database.database)?;
+        let directory = Directory::new(database, stored, log, Path::new("/dev/null"))?;
+        Import::replay(&directory, directory.last.index, &std::env::temp_dir())
+    };
+    if let Ok(import) = read() {
+        assert!(load(import).is_ok(), "a replayed log must load");
+    }
 }
 
 /// Checks that an accepted file produces a valid state, and that the export of this state has the same content.

@@ -1,29 +1,40 @@
 //! Snapshots in the format of etcd 3.4 to 3.7: a [`bbolt`] file, followed by its SHA-256.
 //!
-//! [`Export`] streams a state as such a file. [`Import`] converts a snapshot or a `member/snap/db` to the records of a state.
+//! [`Export`] streams a state as such a file. [`Import`] converts a snapshot or a data directory to the records of a state. It
+//! replays the log of a [`Directory`]. [`Survey`] inspects the directory of a running etcd.
 //!
 //! *Invariants*
 //! - Both directions keep keys, history, revisions, versions, lease IDs, users, roles and the authentication status.
 //! - Memory use does not grow with keys or history. Leases, their keys, users and roles are in memory, as in a running member.
 //! - An import verifies the entire file before it returns the first record. No input causes a panic.
 //!
-//! The format has no tokens, idempotency records, or times and authors of changes. Members are not converted, because a restore replaces them.
+//! The format has no tokens, idempotency records, or times and authors of changes. An import has no members: its caller supplies them.
 
 mod accounts;
 pub mod bbolt;
+mod content;
+mod directory;
 mod export;
 mod file;
 pub(crate) mod fuzzing;
 mod import;
+mod log;
+mod members;
+mod replay;
 mod schema;
 mod sort;
+mod survey;
 
 use std::io;
 use std::path::PathBuf;
 
+pub use self::directory::Directory;
 pub use self::export::{Chunk, Export, NoAdministrator};
 pub use self::file::{EtcdFile, is_etcd_file};
 pub use self::import::{Import, KeyRecords, Summary};
+pub use self::log::Position;
+pub use self::members::EtcdMember;
+pub use self::survey::Survey;
 
 /// The storage version of exported files. etcd 3.6 rejects a newer version, and older releases ignore it.
 pub const STORAGE_VERSION: &str = "3.6.0";

@@ -15,8 +15,14 @@ pub(super) const LEASES: &str = "lease";
 pub(super) const USERS: &str = "authUsers";
 /// Name → [`RoleRecord`].
 pub(super) const ROLES: &str = "authRoles";
+/// Hexadecimal member ID → JSON.
+pub(super) const MEMBERS: &str = "members";
+/// The keys are hexadecimal member IDs.
+pub(super) const REMOVED_MEMBERS: &str = "members_removed";
 /// The keys are [`AlarmRecord`]s.
 pub(super) const ALARMS: &str = "alarm";
+/// The kind of alarm of a full database.
+pub(super) const NO_SPACE: i32 = 1;
 /// The kind of alarm after a failed comparison of hashes.
 pub(super) const CORRUPT: i32 = 2;
 
@@ -42,6 +48,13 @@ pub(super) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 /// A version such as `3.6.0`. Absent before etcd 3.6.
 pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
+/// A big-endian `u64`.
+pub(super) const APPLIED_INDEX: &[u8] = b"consistent_index";
+/// A big-endian `u64`. Absent before etcd 3.5.
+pub(super) const APPLIED_TERM: &[u8] = b"term";
+
+/// The limit of etcd and of metcd.
+pub(super) const MAX_TTL_S: i64 = 9_000_000_000;
 
 const SEPARATOR: u8 = b'_';
 const DELETION: u8 = b't';

@@ -197,7 +197,7 @@ fn all_requests(name: &str) -> Vec<Request> {
             add(method, path + &query, false, body.into());
         }
     }
-    let pool = DescriptorPool::decode(&include_bytes!("../../src/etcd/proto/descriptors.bin")[..]).unwrap();
+    let pool = DescriptorPool::decode(&include_bytes!("../../src/etcd_proto/descriptors.bin")[..]).unwrap();
     let field = |value: &[u8]| [&[0x0a, value.len() as u8], value].concat();
     for method in pool.services().flat_map(|service| service.methods().collect::<Vec<_>>()) {
         let message = match method

@@ -1,6 +1,7 @@
 //! Snapshots in the format of etcd, between real processes. `scripts/compat snapshots` runs a longer test with etcd 3.7.
 
 mod etcd;
+mod logs;
 
 use std::path::Path;
 
@@ -218,7 +219,7 @@ fn metcd_restores_a_snapshot_and_the_data_directory_of_etcd() {
 
     let (from_file, from_directory) = (restore(&file, &first, b""), restore(&old, &second, b""));
     assert_eq!((from_file.code, from_file.stderr.as_str()), (0, ""));
-    assert!(from_directory.stderr.contains("If etcd crashed"), "{}", from_directory.stderr);
+    assert_eq!((from_directory.code, from_directory.stderr.as_str()), (0, ""));
     // Equal content has the same fingerprint, so both sources can be members of one cluster.
     let fingerprints = [(&file, "a"), (&old, "b")].map(|(source, name)| {
         let members = ["--id=1", "--member=1=http://a:1", "--member=2=http://b:1", "--data-dir"];

@@ -163,7 +163,7 @@ fn calls_need_a_token_if_authentication_is_enabled() {
         "/etcdserverpb.Auth/Authenticate",
         "/etcdserverpb.Watch/Watch",
     ];
-    let descriptions = DescriptorPool::decode(&include_bytes!("../../src/etcd/proto/descriptors.bin")[..]).unwrap();
+    let descriptions = DescriptorPool::decode(&include_bytes!("../../src/etcd_proto/descriptors.bin")[..]).unwrap();
     let methods: Vec<_> = descriptions
         .services()
         .flat_map(|service| service.methods().collect::<Vec<_>>())

@@ -124,6 +124,14 @@ impl Database {
         Ok(Database { source, meta })
     }
 
+    /// Returns whether the file has no later transaction. Until then, a writer does not change the pages of this one.
+    ///
+    /// # Errors
+    /// The source is unreadable or has no valid meta page.
+    pub fn is_newest(&self) -> Result<bool, EtcdFileError> {
+        Ok(Meta::newest(&*self.source)?.transaction == self.meta.transaction)
+    }
+
     /// Returns a cursor before the first record of a bucket, or `None` if the bucket does not exist.
     ///
     /// # Errors
@@ -214,6 +222,21 @@ impl Node {
         let slice = |from: u64, to: u64| self.bytes.slice(from as usize..to as usize);
         Ok((flags, slice(key, value), slice(value, end)))
     }
+
+    /// Returns the key of an element. The key of a branch element is the first key of its child.
+    fn key(&self, at: usize) -> Result<Bytes, EtcdFileError> {
+        let element = HEADER_BYTES + at * ELEMENT_BYTES;
+        if self.is_leaf {
+            return Ok(self.record(element)?.1);
+        }
+        let mut fields = &self.bytes[element..];
+        let start = element as u64 + u64::from(fields.get_u32_le());
+        let end = start + u64::from(fields.get_u32_le());
+        match end <= self.bytes.len() as u64 {
+            true => Ok(self.bytes.slice(start as usize..end as usize)),
+            false => Err(corrupt(format!("a key exceeds page {}", self.page))),
+        }
+    }
 }
 
 /// Iterates over the records of a bucket.
@@ -253,12 +276,37 @@ impl Cursor {
                 }
                 return Ok(Some((flags, key, value)));
             }
-            let child = self.database.node((&node.bytes[element + 8..]).get_u64_le())?;
-            match self.bytes_left.checked_sub(child.bytes.len() as u64) {
-                Some(left) if self.path.len() < MAX_DEPTH => self.bytes_left = left,
-                Some(_) | None => return Err(corrupt(format!("the branches above page {} do not form a tree", child.page))),
+            self.descend()?;
+        }
+        Ok(None)
+    }
+
+    /// Enters the child before the position of the last branch.
+    fn descend(&mut self) -> Result<(), EtcdFileError> {
+        let Some(node) = self.path.last() else { return Ok(()) };
+        let element = HEADER_BYTES + (node.next - 1) * ELEMENT_BYTES;
+        let child = self.database.node((&node.bytes[element + 8..]).get_u64_le())?;
+        match self.bytes_left.checked_sub(child.bytes.len() as u64) {
+            Some(left) if self.path.len() < MAX_DEPTH => self.bytes_left = left,
+            Some(_) | None => return Err(corrupt(format!("the branches above page {} do not form a tree", child.page))),
+        }
+        self.path.push(child);
+        Ok(())
+    }
+
+    /// Moves a new cursor behind all keys that satisfy `is_before`, and returns the last of them.
+    ///
+    /// # Errors
+    /// The source is unreadable or corrupted.
+    pub fn skip_while(&mut self, is_before: impl Fn(&[u8]) -> bool) -> Result<Option<Bytes>, EtcdFileError> {
+        while let Some(node) = self.path.last_mut() {
+            while node.next < node.count && is_before(&node.key(node.next)?) {
+                node.next += 1;
             }
-            self.path.push(child);
+            if node.next == 0 || node.is_leaf {
+                return node.next.checked_sub(1).map(|at| node.key(at)).transpose();
+            }
+            self.descend()?;
         }
         Ok(None)
     }

@@ -64,6 +64,10 @@ pub struct Etcd {
 impl Etcd {
     /// Starts etcd in a new directory, from a snapshot if there is one.
     pub fn start(data_dir: &Path, snapshot: Option<&str>) -> Etcd {
+        Etcd::start_with(data_dir, snapshot, &[])
+    }
+
+    pub fn start_with(data_dir: &Path, snapshot: Option<&str>, flags: &[&str]) -> Etcd {
         let (url, peer) = (nowhere(), nowhere());
         let cluster = format!("default={peer}");
         let member = [
@@ -89,6 +93,7 @@ impl Etcd {
                 &peer,
             ])
             .args(["--bcrypt-cost=4", "--heartbeat-interval=20", "--election-timeout=200"])
+            .args(flags)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn();

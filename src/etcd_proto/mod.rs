@@ -11,30 +11,30 @@
 
 /// Key-value pairs and events.
 pub mod mvccpb {
-    include!("proto/mvccpb.rs");
+    include!("mvccpb.rs");
 }
 
 /// Users and permissions.
 pub mod authpb {
-    include!("proto/authpb.rs");
+    include!("authpb.rs");
 }
 
 /// Requests and responses of the etcd v3 services.
 pub mod etcdserverpb {
-    include!("proto/etcdserverpb.rs");
+    include!("etcdserverpb.rs");
 }
 
 /// Locks.
 pub mod v3lockpb {
-    include!("proto/v3lockpb.rs");
+    include!("v3lockpb.rs");
 }
 
 /// Elections.
 pub mod v3electionpb {
-    include!("proto/v3electionpb.rs");
+    include!("v3electionpb.rs");
 }
 
 /// gRPC health checking.
 pub mod health {
-    include!("proto/grpc.health.v1.rs");
+    include!("grpc.health.v1.rs");
 }

@@ -1,0 +1,204 @@
+//! A data directory of etcd: its database, and the log entries that the database lacks.
+//!
+//! etcd acknowledges a write when it is in the logs of a majority, and saves its database later. It does not sync the commit index, so the
+//! entries after [`Directory::commit`] can be acknowledged too.
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::bbolt::Database;
+use super::content::Meta;
+use super::log::{self, Content, Log, Position};
+use super::members::{Change, EtcdMember, Members};
+use super::{EtcdFile, EtcdFileError, corrupt};
+
+const V2_KEYS: &str =
+    "etcd has keys of its v2 API, which metcd does not have. They are not converted: move their clients to the v3 API first";
+
+/// A data directory of etcd. It holds a shared lock, so etcd cannot start on it.
+pub struct Directory {
+    /// The ID of the member.
+    pub member_id: u64,
+    /// The ID of its cluster.
+    pub cluster_id: u64,
+    /// The index of the last entry in the database.
+    pub applied: u64,
+    /// Entries up to this index are known to be committed.
+    pub commit: u64,
+    /// The last entry.
+    pub last: Position,
+    file: EtcdFile,
+    log: Log,
+    /// The members before the entries after this index.
+    members: (u64, Members),
+}
+
+/// Returns the directory that contains `snap` and, by default, `wal`.
+pub(super) fn member_directory(data_dir: &Path) -> PathBuf {
+    match !data_dir.join("member").is_dir() && data_dir.join("snap").is_dir() {
+        true => data_dir.to_owned(),
+        false => data_dir.join("member"),
+    }
+}
+
+impl Directory {
+    /// Reads the log of a stopped etcd, and changes nothing. `data_dir` is a data directory or its `member` directory. `wal_dir` is
+    /// etcd's `--wal-dir`.
+    ///
+    /// # Errors
+    /// See [`EtcdFileError`].
+    pub fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Directory, EtcdFileError> {
+        let member = member_directory(data_dir);
+        let (snap, files) = (member.join("snap"), log_files(&member, wal_dir)?);
+        let mut file = EtcdFile::open_file(&snap.join("db"))?;
+        let mut log = Log::read(&files, Meta::read(&file.database)?.applied)?;
+        // etcd stopped before it renamed a database that it had received from the leader.
+        let received = snap.join(format!("{:016x}.snap.db", log.snapshot().index));
+        if log.snapshot().index > Meta::read(&file.database)?.applied && received.exists() {
+            let old = std::mem::replace(&mut file, EtcdFile::open_file(&received)?);
+            file._replaced = Some(old.database);
+            log = Log::read(&files, Meta::read(&file.database)?.applied)?;
+        }
+        let stored = Stored::read(&file.database)?;
+        Directory::new(file, stored, log, &snap)
+    }
+
+    pub(super) fn new(file: EtcdFile, Stored { meta, members }: Stored, mut log: Log, snap: &Path) -> Result<Directory, EtcdFileError> {
+        let metadata = log.metadata.ok_or_else(|| corrupt("its log names no member"))?;
+        let (applied, snapshot) = (meta.applied, log.snapshot());
+        let commit = log.commit.max(applied);
+        // A follower can apply entries before it has replaced those of an earlier leader in its log.
+        let applied_term = if meta.term <= log.term { meta.term } else { 0 };
+        let next = commit.saturating_add(1);
+        if log.term_at(next).is_some_and(|term| term < applied_term) {
+            log.truncate(next);
+        }
+        let mut last = log.last();
+        if last.index < applied {
+            let term = last.term.max(snapshot.term).max(applied_term);
+            last = Position { term, index: applied };
+        }
+        let later = log
+            .entries
+            .range(applied.saturating_add(1)..)
+            .filter(|(index, _)| **index > applied);
+        if later.count() as u64 != last.index - applied || commit > last.index {
+            return Err(corrupt(format!(
+                "its database ends at entry {applied}, and its log lacks entries from there to entry {}",
+                commit.max(last.index)
+            )));
+        }
+        Ok(Directory {
+            member_id: metadata.member_id,
+            cluster_id: metadata.cluster_id,
+            applied,
+            commit,
+            last,
+            members: first_members(&mut log, &meta, members, metadata.member_id, snap),
+            file,
+            log,
+        })
+    }
+
+    fn members_through(&self, through: u64) -> Members {
+        let (first, mut members) = self.members.clone();
+        for (_, entry) in self.log.entries.iter().filter(|(index, _)| **index > first && **index <= through) {
+            if let Content::Other(change) = &entry.content {
+                members.apply(change);
+            }
+        }
+        members
+    }
+
+    /// Returns the members after the entry `through`, in the order of their IDs.
+    pub fn members(&self, through: u64) -> Vec<EtcdMember> {
+        self.members_through(through).current.into_values().collect()
+    }
+
+    /// Returns the IDs of the members that were removed up to the entry `through`.
+    pub fn removed(&self, through: u64) -> Vec<u64> {
+        self.members_through(through).removed.into_iter().collect()
+    }
+
+    /// Returns the term of an entry, if the log has it.
+    pub fn term_at(&self, index: u64) -> Option<u64> {
+        let is_last = index == self.last.index;
+        self.log.term_at(index).or(is_last.then_some(self.last.term))
+    }
+
+    /// Returns the database with the entries up to `through`.
+    pub(super) fn file_through(&self, through: u64) -> Result<EtcdFile, EtcdFileError> {
+        if !(self.applied..=self.last.index).contains(&through) {
+            return Err(EtcdFileError::Unsupported(format!(
+                "the directory of etcd has the states after the entries {} to {}, and not after entry {through}: use the directory of \
+                 another member",
+                self.applied, self.last.index
+            )));
+        }
+        let request = |(index, entry): (&u64, &log::Entry)| match &entry.content {
+            Content::Request(data) if *index > self.applied && *index <= through && !data.is_empty() => Some((*index, data.clone())),
+            Content::Request(_) | Content::Other(_) => None,
+        };
+        Ok(EtcdFile {
+            requests: Some(self.log.entries.iter().filter_map(request).collect::<Vec<(u64, Bytes)>>()),
+            warnings: Vec::from_iter(self.members_through(through).has_v2_keys.then(|| V2_KEYS.to_owned())),
+            ..self.file.clone()
+        })
+    }
+}
+
+/// Returns the files of the log, of which there is at least one.
+pub(super) fn log_files(member: &Path, wal_dir: Option<&Path>) -> Result<Vec<PathBuf>, EtcdFileError> {
+    let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+    let files = log::files(&wal)?;
+    if files.is_empty() && member.join("snap/db").exists() {
+        return Err(EtcdFileError::Unsupported(format!(
+            "{} has no log of etcd, and the database can lack the last acknowledged writes: if etcd ran with --wal-dir, link that directory \
+             to {}. If the log is lost, restore the file {} with `metcd snapshot restore`",
+            wal.display(),
+            member.join("wal").display(),
+            member.join("snap/db").display()
+        )));
+    }
+    Ok(files)
+}
+
+/// The parts of a database that belong to Raft.
+pub(super) struct Stored {
+    pub(super) meta: Meta,
+    members: Members,
+}
+
+impl Stored {
+    pub(super) fn read(database: &Database) -> Result<Stored, EtcdFileError> {
+        Ok(Stored {
+            meta: Meta::read(database)?,
+            members: Members::of_database(database)?,
+        })
+    }
+}
+
+/// Returns the list from which etcd would start, and its index.
+fn first_members(log: &mut Log, meta: &Meta, stored: Members, own_id: u64, snap: &Path) -> (u64, Members) {
+    let Position { term, index } = log.snapshot();
+    let of_v2_store = match index {
+        0 => log.term_at(1).map(|_| Members::default()),
+        _ => std::fs::read(snap.join(format!("{term:016x}-{index:016x}.snap")))
+            .ok()
+            .and_then(|file| Members::of_snap_file(file.into()))
+            .filter(|members| !members.current.is_empty()),
+    };
+    match of_v2_store {
+        Some(members) if !(meta.has_version && stored.knows(own_id)) => {
+            // Whether etcd rejected a learner depends on a flag. The database shows it.
+            for (_, entry) in log.entries.range_mut(..=meta.applied) {
+                if matches!(&entry.content, Content::Other(Change::Add(new)) if new.is_learner && !stored.knows(new.id)) {
+                    entry.content = Content::Other(Change::Nothing);
+                }
+            }
+            (index, members)
+        }
+        Some(_) | None => (meta.applied, stored),
+    }
+}

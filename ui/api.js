@@ -17,13 +17,15 @@ export class Problem extends Error {
 /** @typedef {{headers?: any, body?: any, signal?: AbortSignal, timeout?: number, waiting?: Function, id?: string, token?: string}} Options */
 
 /** State of the connected member. `oldest` is the lowest revision that was read. Only `live.js` and this module modify it. */
-export const connection = { leaderless: false, stale: undefined, oldest: Infinity, member: 0 };
+export const connection = { leaderless: false, stale: undefined, oldest: Infinity, member: /** @type {number | string} */ (0) };
 
 const session = storage('sessionStorage');
 const TOKEN = 'metcd-token';
 /** ID of the token, if a password login in this tab created it. */
 const LOGIN = 'metcd-login';
 export const loggedIn = () => session.get(TOKEN) !== null;
+export const isPasswordLogin = () => session.get(LOGIN) !== null;
+export const sessionTokenId = () => session.get(TOKEN)?.split('_')[1];
 
 /** Logs in with a password or, if `user` is empty, with a token. The session changes only if the credentials are valid. */
 export async function logIn(user, secret) {
@@ -52,6 +54,13 @@ let unauthenticated = () => {};
 /** Sets the listener that is called when a login is required. */
 export const onUnauthenticated = listener => (unauthenticated = listener);
 
+/** A cluster that was converted from etcd has member IDs that a number would round. They stay text. */
+const exact = digits => (Number.isSafeInteger(Number(digits)) ? Number(digits) : digits);
+const hasMemberIds = path => /^(status|members|leader)\b/.test(path);
+const parse = (path, text) => JSON.parse(hasMemberIds(path)
+  ? text.replace(/"(?:[^"\\]|\\.)*"|:(\d{16,})(?=[,}])/g, (all, digits) => (digits ? `:${JSON.stringify(exact(digits))}` : all)) : text);
+const stringify = (path, body) => (hasMemberIds(path) ? JSON.stringify(body).replace(/([{,]"(?:id|remove)":)"(\d+)"/g, '$1$2') : JSON.stringify(body));
+
 const lost = () => new Problem(0, { code: 'unreachable', detail: 'The member is unreachable.', outcome: 'unknown' });
 
 /** Timeout for the response headers in milliseconds. Exceeds the server's own timeout. */
@@ -79,7 +88,7 @@ async function send(method, path, options = /** @type {Options} */ ({})) {
   } finally {
     clearTimeout(timer);
   }
-  connection.member = Number(response.headers.get('Metcd-Member')) || connection.member;
+  connection.member = exact(response.headers.get('Metcd-Member')) || connection.member;
   const revision = Number(response.headers.get('Metcd-Revision'));
   if (revision && method === 'GET') connection.oldest = Math.min(connection.oldest, revision);
   if (response.ok) return response;
@@ -110,11 +119,21 @@ export async function get(path, { signal } = /** @type {Options} */ ({})) {
     response = await send('GET', withParameter(path, 'consistency=serializable'), { headers, signal });
     connection.stale = { revision: Number(response.headers.get('Metcd-Revision')), member: connection.member };
   }
-  return response.json();
+  return parse(path, await response.text());
+}
+
+/** Reads JSON and its ETag, for a later `If-Match`. */
+export async function getTagged(path) {
+  const response = await send('GET', path);
+  return [await response.json(), response.headers.get('ETag').replace(/^W\//, '')];
 }
 
 /** Returns the member's local status. */
-export const status = signal => send('GET', 'status', { signal, timeout: 3000 }).then(response => response.json());
+export const status = withSamples => send('GET', withSamples ? 'status?samples=true' : 'status', { timeout: 3000 })
+  .then(async response => parse('status', await response.text()));
+
+/** Returns a response whose body is not read yet. */
+export const stream = (path, { signal } = /** @type {Options} */ ({})) => send('GET', path, { signal, timeout: 35000 });
 
 /** Yields batches of unparsed lines of an NDJSON stream. Throws if the stream is aborted. */
 export async function* lines(path, { headers, signal } = /** @type {Options} */ ({})) {
@@ -166,9 +185,9 @@ export async function write(method, path, { headers, body, signal, waiting = slo
 export const unchanged = kv => (kv ? { 'If-Match': `"${kv.mod_revision}"` } : { 'If-None-Match': '*' });
 
 /** Sends an administrative request without retries. */
-export async function call(method, path, body, token) {
-  const options = { body: body && JSON.stringify(body), timeout: 35000, token };
+export async function call(method, path, body, token, headers) {
+  const options = { headers, body: body && stringify(path, body), timeout: 35000, token };
   const response = await send(method, path, options);
   const text = await response.text();
-  return text ? JSON.parse(text) : undefined;
+  return text ? parse(path, text) : undefined;
 }

@@ -3,32 +3,46 @@
 // A view is a function of the URL fragment. It returns `node` and `title`, and optionally `path` (its key), `changed(keys)`, `dirty()`, `save()`
 // and `close()`.
 
+import { hasRole, loadAccount, mayList, me } from './account.js';
 import { connection, logOut, onSlow, onUnauthenticated, loggedIn } from './api.js';
 import { bytesOf, duration, number, pathOf } from './bytes.js';
 import { cluster } from './cluster.js';
 import { announce, ask, button, fill, h, link, storage, notify } from './dom.js';
 import { edit } from './edit.js';
 import { find, findBox } from './find.js';
-import { folder } from './folder.js';
+import { folder, restricted } from './folder.js';
 import { history as versions } from './history.js';
 import { readOnly } from './kv.js';
 import { leases } from './leases.js';
 import * as live from './live.js';
-import { readableRoots, showLogin } from './signin.js';
+import { locks } from './locks.js';
+import { roles } from './roles.js';
+import { showLogin } from './signin.js';
+import { tokens } from './tokens.js';
 import { focused, reset, reveal, tree } from './tree.js';
 import { usage } from './usage.js';
+import { users } from './users.js';
 import { value } from './value.js';
 
-const views = { keys: () => folder(''), folder, value, edit, new: (path, query) => edit(path, query, true), history: versions, find, leases, usage, cluster };
+/** The first prefix that the user can read. */
+const home = () => me.prefixes[0] ?? '';
+const views = {
+  keys: () => folder(home()), folder, value, edit, new: (path, query) => edit(path, query, true), history: versions, find, locks, leases, users, roles, tokens, cluster,
+  usage: path => (mayList(path || home()) ? usage(path || home()) : restricted(path, 'usage')),
+};
+/** The tab of each view that has no key tree. */
+const tabOf = { find: 'keys', locks: 'locks', leases: 'leases', usage: 'usage', users: 'users', roles: 'users', tokens: 'users', cluster: 'cluster' };
 /** Target view of the Escape key. */
-const above = { edit: 'value', new: 'keys', history: 'value', value: 'keys', folder: 'keys', find: 'keys', leases: 'keys', usage: 'keys' };
+const above = { edit: 'value', new: 'keys', history: 'value', value: 'keys', folder: 'keys', find: 'keys', locks: 'keys', leases: 'keys', usage: 'keys' };
 
 const { now } = live;
 const main = h('main', { id: 'main' });
 const banner = h('div', { class: 'banner', 'data-kind': '' });
 const state = h('span', { class: 'state small' });
-const account = h('span');
-const nav = h('nav', { 'aria-label': 'Views' }, link('Keys', '#/keys'), link('Leases', '#/leases'), link('Usage', '#/usage'), link('Cluster', '#/cluster'));
+const account = h('span', { class: 'account' });
+const leasesTab = link('Leases', '#/leases');
+const nav = h('nav', { 'aria-label': 'Views' }, link('Keys', '#/keys'), link('Locks', '#/locks'), leasesTab, link('Usage', '#/usage'), link('Access', '#/users'),
+  link('Cluster', '#/cluster'));
 
 const preferences = storage('localStorage');
 const schemes = ['light dark', 'light', 'dark'];
@@ -44,10 +58,12 @@ function setScheme(wanted) {
 let view;
 let shown = '';
 let name = '';
+/** Views depend on the account, so they wait for it. */
+let hasAccount = false;
 
 /** Shows the view for the current URL. Unsaved changes require a confirmation. */
 async function navigate() {
-  if (location.hash === shown && view) return;
+  if (!hasAccount || (location.hash === shown && view)) return;
   const wanted = location.hash;
   if (view?.dirty?.()) {
     history.replaceState(null, '', shown);
@@ -63,19 +79,24 @@ async function navigate() {
   name = slash < 0 ? address : address.slice(0, slash);
   if (!Object.hasOwn(views, name)) name = 'keys';
   if (readOnly && (name === 'edit' || name === 'new')) name = name === 'edit' ? 'value' : 'keys';
+  if (tabOf[name] === 'users' && !hasRole('root')) name = 'tokens';
   document.body.dataset.view = name;
-  view = views[name](path, new URLSearchParams(query));
+  document.body.classList.toggle('wide', name in tabOf || needsLogin());
+  view = needsLogin() ? loginView() : views[name](path, new URLSearchParams(query));
   fill(main, view.node);
   document.title = `${view.title} – metcd`;
   for (const tab of nav.children) {
-    const isThis = tab.hash === `#/${name}` || (tab.hash === '#/keys' && !['leases', 'usage', 'cluster'].includes(name));
-    if (isThis) tab.setAttribute('aria-current', 'page');
+    if (tab.hash === `#/${tabOf[name] ?? 'keys'}`) tab.setAttribute('aria-current', 'page');
     else tab.removeAttribute('aria-current');
   }
   reveal(view.path ?? '');
   main.scrollTop = 0;
   if (!hadFocus || !tree.checkVisibility()) main.querySelector('h1')?.focus();
 }
+
+const needsLogin = () => me.problem?.status === 401;
+const loginButton = () => button('Log in', () => showLogin(restart), { class: 'quiet' });
+const loginView = () => ({ title: 'Log in', node: [h('h1', { tabindex: '-1' }, 'Login required'), h('p', {}, 'This cluster requires authentication. Log in with a password or a token.')] });
 
 function endSession() {
   logOut();
@@ -85,27 +106,29 @@ function endSession() {
 let isAsked = false;
 /** Opens the login dialog once. After a cancellation, the button in the header reopens it. */
 function requireLogin() {
-  if (account.textContent !== 'Log in') fill(account, button('Log in', () => showLogin(restart), { class: 'quiet' }));
+  if (account.textContent !== 'Log in') fill(account, loginButton());
   if (!isAsked) showLogin(restart);
   isAsked = true;
 }
 
 /** Loads all data, at startup and after a login or logout. An editor with unsaved changes is kept. */
-async function restart() {
+const restart = live.serialized(async () => {
   isAsked = false;
-  fill(account, loggedIn() && button('Sign out', () => endSession(), { class: 'quiet' }));
+  await loadAccount();
+  hasAccount = true;
+  const isAnonymous = needsLogin() || (me.user === 'anonymous' && !loggedIn());
+  fill(account, me.user !== null && h('span', { class: 'key' }, me.user), isAnonymous ? loginButton() : loggedIn() && button('Log out', endSession, { class: 'quiet' }));
+  leasesTab.hidden = !hasRole('root');
   // Request the tree before the layout, because it determines the load time.
-  const listed = reset(['']);
+  reset(needsLogin() ? { prefixes: [], keys: [] } : me);
   if (!view?.dirty?.()) {
     view?.close?.();
     view = undefined;
     navigate();
   }
-  const refused = await listed;
-  const roots = refused?.code === 'permission_denied' ? await readableRoots() : [''];
-  live.watch(roots.length === 1 ? `prefix=${roots[0]}` : undefined);
-  if (roots[0] !== '') reset(roots);
-}
+  // With several key ranges, the views reload when the revision changes.
+  live.watch(me.prefixes.length === 1 && !me.keys.length && !needsLogin() ? `prefix=${me.prefixes[0]}` : undefined);
+});
 
 /** Updates the status line and the banner. Unchanged links are kept, so that they stay clickable. */
 function showState() {
@@ -193,6 +216,7 @@ addEventListener('beforeunload', event => view?.dirty?.() && event.preventDefaul
 onUnauthenticated(requireLogin);
 onSlow(problem => notify(`${problem.message} Retrying…`));
 live.on('state', showState);
+// The member was unavailable at the start.
+live.on('state', () => me.problem && !needsLogin() && !now.problem && now.status.ready && restart());
 live.on('change', keys => view?.changed?.(keys));
-restart();
-live.start();
+restart().then(live.start);

@@ -21,8 +21,14 @@ export function bytesOf(path) {
   return Uint8Array.from(bytes);
 }
 
+/** Returns the JSON field `name` or `name_base64` as a path, or undefined if both are absent. */
+export function pathIn(object, name) {
+  if (object[name] !== undefined) return typedPath(object[name]);
+  return object[`${name}_base64`] === undefined ? undefined : pathOf(fromBase64(object[`${name}_base64`]));
+}
+
 /** The key of a KV object or a folder. */
-export const keyOf = kv => (kv.key === undefined ? pathOf(fromBase64(kv.key_base64)) : typedPath(kv.key));
+export const keyOf = kv => pathIn(kv, 'key');
 
 /** Decodes UTF-8. Returns undefined for invalid input. */
 export function decode(bytes) {
@@ -43,9 +49,9 @@ export function readable(path) {
 }
 
 /** Returns the URL of a key. Browsers normalize `.` and `..` segments, and some proxies `//`. In such keys, slashes are sent as `%2F`. */
-export function urlOf(path) {
+export function urlOf(path, route = 'v1/kv/') {
   const folds = /(^|\/)(\.{0,2})(\/|$)/.test(path);
-  return 'v1/kv/' + (folds ? path.replaceAll('/', '%2F') : path);
+  return route + (folds ? path.replaceAll('/', '%2F') : path);
 }
 
 /** Returns the JSON field `name` or `name_base64` for a key or value. */

@@ -1,57 +1,101 @@
-// Cluster view: leader, members, lag and write rate.
+// Cluster view: fault tolerance, members, backup and write rate.
 
-import { status, write } from './api.js';
-import { duration, number, size } from './bytes.js';
-import { announce, ask, button, fill, h, link, notify } from './dom.js';
-import { readOnly } from './kv.js';
-import { now, on, setPollInterval } from './live.js';
-import { addMember, memberActions } from './members.js';
+import { administers } from './account.js';
+import { get, status, write } from './api.js';
+import { backupSection } from './backup.js';
+import { duration, number, plural, size } from './bytes.js';
+import { announce, ask, button, fact, fill, h, link, notify, table } from './dom.js';
+import { now, on, serialized, setPollInterval } from './live.js';
+import { addMember, commandOf, memberActions } from './members.js';
 import { showMinutes } from './minutes.js';
+import { healthyOf, quorumOf, spare, tolerates, voters } from './quorum.js';
+
+/** Milliseconds between requests for the versions, for which the member asks all its peers. */
+const VERSIONS_EVERY = 15000;
 
 /** `#/cluster` */
 export function cluster() {
+  const [headline, reason] = [h('strong', { role: 'status' }, '…'), h('span')];
+  const verdict = h('p', { class: 'verdict' }, headline, reason);
+  const warnings = h('div');
   const summary = h('p', { class: 'facts' });
-  const members = h('tbody');
+  const members = table('Members', ['Member', 'Role', 'State', 'Lag', 'Version', 'Addresses', 'Actions']);
+  const backup = backupSection();
   const own = h('dl', { class: 'own' });
   const minutes = h('div');
+  const actions = h('div', { class: 'actions', hidden: true }, button('Add member…', addMember), button('Compact history…', compact));
   let leader;
-  let drawn = '';
+  let [versions, versionsAt, versionsFor] = [{}, 0, ''];
+
+  const loadVersions = serialized(async () => {
+    const found = await get('members?versions=true').catch(() => ({ members: [] }));
+    versions = { ...versions, ...Object.fromEntries(found.members.filter(({ version }) => version).map(({ id, version }) => [id, version])) };
+    show();
+  });
 
   function show() {
     const { status, cluster } = now;
-    if (!status) return;
-    const leading = cluster?.members.find(member => member.id === status.leader);
-    fill(summary, status.leader ? `${leading?.name ?? `Member ${status.leader}`} is the leader in term ${status.term}` : 'No leader',
+    if (!status || !cluster) return;
+    const [level, title, text] = tolerance();
+    verdict.dataset.level = level;
+    if (headline.textContent !== title) headline.textContent = title;
+    reason.textContent = text;
+    const { backup: continuous } = status;
+    fill(warnings, [status.cluster_conflict, status.writes_refused, status.store_warning, (continuous?.error || continuous?.verification_error) && 'The continuous backup has an error. See the section Backup.']
+      .map(warning => warning && h('p', { class: 'notice' }, warning)));
+    const leading = cluster.members.find(member => member.id === status.leader);
+    fill(summary, status.leader ? `${leading?.name || `Member ${status.leader}`} is the leader in term ${status.term}` : 'No leader',
       ` · ${number(Math.round(now.rate))} changes/s · revision ${number(status.revision)}`);
     if (leader !== undefined && leader !== status.leader) announce(status.leader ? `Member ${status.leader} is the new leader` : 'No leader');
     leader = status.leader;
-    // Rebuild the rows only if they changed, so that a button is not replaced during a click.
-    const lag = now.samples.findLast(sample => Object.keys(sample.lag).length)?.lag ?? {};
-    const content = JSON.stringify([cluster?.members.map(({ match_index, ...member }) => member), lag, status.leader]);
-    if (cluster && content !== drawn) fill(members, cluster.members.map(member => row(member, status, lag[member.id])));
-    drawn = content;
-    fill(own, fact('Member', `${status.name}, ${status.role}, ID ${status.id}`), fact('Version', status.version), fact('Uptime', duration(status.uptime_seconds)),
+    // A member that returns may have been upgraded.
+    const running = healthyOf(cluster.members).map(({ id }) => id).join();
+    if (running !== versionsFor || Date.now() - versionsAt > VERSIONS_EVERY) {
+      [versionsFor, versionsAt] = [running, Date.now()];
+      loadVersions();
+    }
+    // The lag changes constantly. It is updated in place, so that no button is replaced during a click.
+    members.show(cluster.members.map(({ match_index, ...member }) => ({ ...member, leader, version: versions[member.id], command: commandOf(member.id) })),
+      member => row(member, status.id));
+    for (const cell of members.node.querySelectorAll('[data-lag]')) {
+      const lag = now.lag[cell.dataset.lag];
+      cell.textContent = lag === undefined ? '–' : lag === 1 ? '1 entry' : `${number(lag)} entries`;
+    }
+    actions.hidden = false;
+    backup.show(status);
+    fill(own, fact('Member', `${status.name}, ${status.role}, ID ${status.id}`), fact('Version', `${status.version}, cluster at feature level ${status.feature_level}`),
+      fact('Uptime', duration(status.uptime_seconds)), fact('Cluster ID', status.cluster_id),
       fact('Applied', `${number(status.applied_index)} of ${number(status.commit_index)} committed entries`), fact('Data', `${size(status.store.bytes)} in ${status.store.backend}`),
       fact('Log', `${size(status.wal.bytes)} in ${status.wal.engine}`), fact('History', `from revision ${number(Math.max(1, status.compacted_revision))}`),
-      status.not_ready_reason && fact('Not ready', status.not_ready_reason), ...backupFacts(status.backup));
+      status.not_ready_reason && fact('Not ready', status.not_ready_reason));
     showMinutes(minutes);
   }
 
   setPollInterval(1000);
   const off = on('state', show);
-  show();
   return {
     title: 'Cluster',
-    node: [h('h1', { tabindex: '-1' }, 'Cluster'), summary,
-      h('div', { class: 'scroll', tabindex: '0', role: 'group', 'aria-label': 'Members' }, h('table', {},
-        h('thead', {}, h('tr', {}, ['Member', 'Role', 'State', 'Lag', 'Actions'].map(title => h('th', { scope: 'col' }, title)))), members)),
-      !readOnly && h('div', { class: 'actions' }, button('Add member…', addMember), button('Compact history…', compact)),
+    node: [h('h1', { tabindex: '-1' }, 'Cluster'), verdict, warnings, summary, members.node, administers() && actions, backup.node,
       h('h2', {}, 'Last five minutes'), minutes, h('h2', {}, 'Connected member'), own],
     close: () => {
       off();
       setPollInterval(2000);
     },
   };
+}
+
+/** Returns the level, the headline and the reason of the current fault tolerance. */
+function tolerance() {
+  const all = voters();
+  const quorum = `A quorum is ${quorumOf(all)} of ${plural(all.length, 'voter')}.`;
+  if (now.lostSince) return ['bad', 'Fault tolerance unknown', 'The connected member does not respond.'];
+  if (!now.status.leader) return ['bad', 'No leader', `This member accepts no writes until a quorum has elected a leader. ${quorum}`];
+  if (all.some(member => member.healthy === null)) return ['warn', 'Fault tolerance unknown', `The leader does not report the state of the members. ${quorum}`];
+  const down = all.filter(member => member.healthy === false).map(member => member.name || `member ${member.id}`);
+  const title = tolerates(all).replace(/^./, first => first.toUpperCase());
+  if (down.length) return [spare(all) > 0 ? 'warn' : 'bad', title, `Unreachable: ${down.join(', ')}. ${quorum}`];
+  if (spare(all) === 0) return ['warn', title, `The cluster has ${plural(all.length, 'voter')}. It needs three to tolerate one failure.`];
+  return ['good', title, `All voters are healthy. ${quorum}`];
 }
 
 /** Compacts the history. Also works if the store is full. */
@@ -64,26 +108,19 @@ async function compact() {
     .then(() => notify(`History compacted to revision ${number(revision)}.`), problem => notify(`Compaction failed: ${problem.message}`));
 }
 
-const fact = (name, value) => h('div', {}, h('dt', {}, name), h('dd', {}, value));
-
-/** Describes the continuous backup. Only the leader knows the time at risk. */
-function backupFacts(backup) {
-  if (!backup) return [fact('Backup', 'not configured')];
-  const risk = backup.seconds_at_risk === null ? 'uploaded by the leader' : `${duration(Math.round(backup.seconds_at_risk))} at risk`;
-  const verified = backup.verified_revision === null ? 'none' : `revision ${number(backup.verified_revision)}, ${duration(backup.verified_age_seconds)} ago`;
-  return [fact('Backup', backup.revision === null ? 'no full backup' : `to revision ${number(backup.revision)}, ${risk}`), fact('Last verified', verified),
-    backup.verification_error && fact('Verification failed', backup.verification_error), backup.error && fact('Backup error', backup.error),
-    backup.retention_error && fact('Retention error', backup.retention_error)];
+function roleOf({ id, leader, role, witness, replaces, wanted_role }) {
+  const name = witness ? 'witness' : id === leader ? 'leader' : role;
+  const pending = role !== 'voter' && (replaces ? `replaces member ${replaces}` : wanted_role && 'promotion pending');
+  return h('div', {}, name, pending && h('div', { class: 'quiet small' }, pending));
 }
 
-function row(member, status, lag) {
-  const isOwn = member.id === status.id;
-  const role = member.id === status.leader ? 'leader' : member.role === 'voter' ? 'voter' : member.wanted_role ? 'learner (promotion pending)' : 'learner';
-  const healthy = { true: 'healthy', false: 'unreachable' }[member.healthy] ?? 'unknown';
-  const elsewhere = /^https?:/.test(member.client_url ?? '') && !isOwn;
+function row(member, ownId) {
+  const state = { true: 'healthy', false: member.role === 'voter' || member.client_url ? 'unreachable' : 'not started' }[member.healthy] ?? 'unknown';
+  const hasPage = /^https?:/.test(member.client_url) && member.id !== ownId && !member.witness && member.healthy !== false;
+  const address = (kind, url) => h('div', { class: 'address' }, h('span', { class: 'quiet small' }, kind), h('span', { class: 'key' }, url));
   return h('tr', {},
-    h('th', { scope: 'row' }, `${member.name || 'member'} (${member.id}) `, elsewhere ? link('web UI', `${member.client_url}/ui#/cluster`) : isOwn && h('span', { class: 'quiet' }, 'connected')),
-    h('td', {}, role), h('td', { class: member.healthy === false && 'error' }, healthy),
-    h('td', {}, lag === undefined ? '–' : lag === 1 ? '1 entry' : `${number(lag)} entries`),
-    h('td', {}, !readOnly && memberActions(member, status.leader)));
+    h('th', { scope: 'row' }, `${member.name || 'member'} (${member.id})`, member.id === ownId && h('div', { class: 'quiet small' }, 'connected')),
+    h('td', {}, roleOf(member)), h('td', { class: member.healthy === false && 'error' }, state), h('td', { 'data-lag': member.id }, '–'), h('td', {}, member.version ?? '–'),
+    h('td', {}, h('div', {}, address('client', hasPage ? link(member.client_url, `${member.client_url}/ui#/cluster`) : member.client_url || '–'), address('peer', member.peer_url))),
+    h('td', {}, administers() && memberActions(member, member.leader)));
 }

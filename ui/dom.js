@@ -1,6 +1,6 @@
 // DOM and browser helpers. All elements are created with `h`, so stored data is never parsed as HTML.
 
-const SVG = new Set(['svg', 'g', 'path', 'polyline', 'line', 'text', 'rect']);
+const SVG = new Set(['svg', 'g', 'path', 'line', 'text', 'rect']);
 
 /**
  * Creates an element with attributes, listeners (`onclick`) and children. Null, undefined and false are omitted.
@@ -39,6 +39,25 @@ function refocus(element) {
 
 export const button = (text, onclick, props) => h('button', { type: 'button', onclick, ...props }, text);
 export const link = (text, href, props) => h('a', { href, ...props }, text);
+export const fact = (name, value) => h('div', {}, h('dt', {}, name), h('dd', {}, value));
+
+/**
+ * Creates a table. `show(items, row, empty)` rebuilds the rows only if the items have changed, so that no button is replaced during a click.
+ * A narrow screen stacks the cells and labels them with their columns.
+ */
+export function table(label, columns) {
+  const body = h('tbody');
+  const head = h('thead', {}, h('tr', {}, columns.map(title => h('th', { scope: 'col' }, title))));
+  let shown;
+  function show(items, row, empty) {
+    const content = JSON.stringify(items);
+    if (content === shown) return;
+    shown = content;
+    fill(body, items.length ? items.map(item => row(item)) : h('tr', {}, h('td', { colspan: columns.length, class: 'quiet' }, empty)));
+    for (const cell of body.querySelectorAll('td:not([colspan])')) cell.dataset.label = columns[cell.cellIndex];
+  }
+  return { node: h('div', { class: 'scroll', tabindex: '0', role: 'group', 'aria-label': label }, h('table', { class: 'stacks' }, head, body)), show };
+}
 
 const notifications = h('div', { class: 'notifications' });
 const spoken = h('div', { class: 'hidden', 'aria-live': 'polite' });
@@ -71,29 +90,47 @@ export function announce(text) {
 
 /**
  * Shows a confirmation dialog, then restores the focus. If `typed` is set, the user must enter that text to confirm.
- * @param {{title: string, body: any, yes?: string, no?: string, typed?: string, danger?: boolean}} question
+ * If `act` is set, the confirmation calls it. If it throws, the dialog shows the error and keeps the input.
+ * @param {{title: string, body: any, yes?: string, no?: string, typed?: string, danger?: boolean, act?: () => Promise<any>}} question
  * @returns {Promise<boolean>}
  */
-export function ask({ title, body, yes, no = 'Cancel', typed, danger }) {
+export function ask({ title, body, yes, no = 'Cancel', typed, danger, act }) {
   const before = document.activeElement;
   return new Promise(resolve => {
     const confirm = h('button', { value: 'yes', class: danger ? 'danger' : 'primary', disabled: typed !== undefined }, yes);
     const check = event => (confirm.disabled = event.target.value !== typed);
     const input = typed !== undefined && h('input', { oninput: check, autocomplete: 'off', spellcheck: 'false', class: 'mono' });
+    const failure = h('p', { role: 'alert', class: 'error' });
+    let acting;
+    async function submit(event) {
+      if (!act || event.submitter !== confirm) return;
+      event.preventDefault();
+      confirm.disabled = true;
+      fill(failure);
+      acting = act().then(() => true, problem => {
+        if (dialog.open) fill(failure, problem.message);
+        else notify(problem.message);
+        return false;
+      });
+      if (await acting) dialog.close();
+      confirm.disabled = false;
+    }
     const dialog = h('dialog', { 'aria-labelledby': 'question' },
-      h('form', { method: 'dialog' },
+      h('form', { method: 'dialog', onsubmit: submit },
         h('h2', { id: 'question' }, title),
         body,
         input && h('label', {}, 'Type ', h('strong', { class: 'key' }, typed), ' to confirm', input),
+        failure,
         h('div', { class: 'actions' }, yes && confirm, h('button', { value: 'no', formnovalidate: true, autofocus: typed === undefined }, no))));
     dialog.addEventListener('close', () => {
       dialog.remove();
       refocus(before);
-      resolve(dialog.returnValue === 'yes');
+      // Closing the dialog does not cancel a request in flight.
+      resolve(acting ?? dialog.returnValue === 'yes');
     });
     document.body.append(dialog);
     dialog.showModal();
-    if (input) input.focus();
+    dialog.querySelector('input, select')?.focus();
   });
 }
 
@@ -104,13 +141,20 @@ export async function copy(text, what) {
   } catch {
     const area = h('textarea', { value: text, class: 'hidden' });
     const focused = /** @type {any} */ (document.activeElement);
-    document.body.append(area);
+    // An open dialog makes the rest of the page inert.
+    (document.querySelector('dialog') ?? document.body).append(area);
     area.select();
     document.execCommand('copy');
     area.remove();
     focused?.focus();
   }
   notify(`Copied ${what}.`);
+}
+
+/** Renders a text with a button that copies it. For dialogs, which cover the notifications. */
+export function copyable(text) {
+  const copier = button('Copy', () => copy(text, 'the text').then(() => (copier.textContent = 'Copied')));
+  return [h('pre', { class: 'value', tabindex: '0' }, text), copier];
 }
 
 /** Saves bytes as a file. */

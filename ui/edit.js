@@ -2,10 +2,10 @@
 
 import { get, unchanged, write } from './api.js';
 import { bytesOf, decode, hexdump, readable, sameBytes, size, typedPath, urlOf, valueOf } from './bytes.js';
-import { button, copy, fill, h, link, notify } from './dom.js';
+import { ask, button, copy, fill, h, link, notify } from './dom.js';
 import { merge, showDiff } from './diff.js';
 import { comparable, crumbs, pair, readKey } from './kv.js';
-import { isJson, formatJson } from './syntax.js';
+import { isJson, formatJson, jsonError } from './syntax.js';
 
 /** `#/edit/KEY` edits a key, `#/edit/KEY?from=REVISION` restores a version, and `#/new/PREFIX` creates a key. */
 export function edit(path, query, isNew) {
@@ -29,13 +29,14 @@ export function edit(path, query, isNew) {
   const seconds = h('input', { type: 'number', min: '1', value: '60', 'aria-label': 'Seconds', hidden: true });
   const notice = h('div');
   const difference = h('div');
+  const warning = h('p', { class: 'error small' });
   const state = h('p', { class: 'small', role: 'status' });
   const save = h('button', { class: 'primary' }, 'Save');
   const form = h('form', { onsubmit: submit },
     isNew && h('label', {}, 'Key', name),
-    notice, from ? difference : area,
+    notice, from ? difference : area, warning,
     h('div', { class: 'actions' }, save, link('Cancel', path && !isNew ? `#/value/${path}` : '#/keys', { class: 'button' }),
-      button('Format JSON', () => isJson(area.value) && (setText(formatJson(area.value)), compare())),
+      button('Format JSON', format),
       button('Upload file…', () => upload.click()), upload,
       h('label', { class: 'inline' }, 'Expires ', lifetime, seconds)),
     state, from ? area : difference);
@@ -96,7 +97,23 @@ export function edit(path, query, isNew) {
     timer = setTimeout(compare, 150);
   }
 
+  /** Returns the syntax error of an edit that replaces JSON. A bare number or word counts as plain text. */
+  function brokenJson() {
+    const stored = base?.value ?? '';
+    if (!/^\s*[{["]/.test(stored) || jsonError(stored)) return undefined;
+    const edited = decode(bytes());
+    return edited === undefined ? 'The value is binary' : jsonError(edited);
+  }
+
+  function format() {
+    if (!isJson(area.value)) return fill(warning, `Not formatted: ${jsonError(area.value) ?? 'the value is no JSON object or array'}`);
+    setText(formatJson(area.value));
+    compare();
+  }
+
   function compare() {
+    const error = brokenJson();
+    fill(warning, error && `Invalid JSON: ${error}`);
     save.textContent = base ? `Save over revision ${base.mod_revision}` : 'Save as a new key';
     fill(difference, h('h2', {}, 'Unsaved changes'), isChanged()
       ? showDiff(...pair(comparable(base), content()))
@@ -106,6 +123,9 @@ export function edit(path, query, isNew) {
   async function submit(event) {
     event.preventDefault();
     if (saving || !key()) return;
+    const error = brokenJson();
+    const body = error && h('div', {}, h('p', {}, 'The current value is valid JSON. Programs that read this key may fail.'), h('p', { class: 'error' }, error));
+    if (error && !await ask({ title: 'Save invalid JSON?', body, yes: 'Save anyway', no: 'Keep editing', danger: true })) return;
     saving = new AbortController();
     save.disabled = true;
     const ends = { ttl: `?ttl=${seconds.value}s`, lease: `?lease=${base?.lease}` }[lifetime.value] ?? '';

@@ -1,5 +1,6 @@
-// Search view: a prefix query, and a substring scan of all keys and optionally their values.
+// Search view: a prefix query, and a substring scan of all readable keys and optionally their values.
 
+import { prefixesIn } from './account.js';
 import { get, lines } from './api.js';
 import { bytesOf, decode, keyOf, number, readable, typedPath } from './bytes.js';
 import { announce, button, fill, h, link } from './dom.js';
@@ -18,7 +19,8 @@ export function find(path) {
 
   async function searchPrefix() {
     try {
-      const { kvs, count } = await get(`v1/kv?prefix=${path}&keys_only=true&limit=20`);
+      const pages = await Promise.all(prefixesIn(path).map(prefix => get(`v1/kv?prefix=${prefix}&keys_only=true&limit=20`)));
+      const [kvs, count] = [pages.flatMap(page => page.kvs), pages.reduce((sum, page) => sum + page.count, 0)];
       fill(first, kvs.map(kv => row(kv)), count > kvs.length && h('li', {}, link(`All ${number(count)} keys`, `#/folder/${path}`)),
         !kvs.length && h('li', { class: 'quiet' }, 'No matches. For a deleted key, see the ', link('history', `#/history/${path}`), '.'));
     } catch (problem) {
@@ -38,7 +40,7 @@ export function find(path) {
     const report = (how, ...more) => fill(progress, `${how} ${number(scanned)} keys, ${number(matches)} found${last && `, up to “${last}”`}. `, ...more);
     fill(found);
     try {
-      for await (const batch of lines(`v1/kv?prefix=&keys_only=${!values.checked}`, { signal })) {
+      for await (const batch of readableKeys(values.checked, signal)) {
         for (const line of batch) {
           if (line.startsWith('{"end"')) last = '';
           else scanned++;
@@ -67,6 +69,10 @@ export function find(path) {
       h('h2', {}, 'Prefix matches'), first, h('h2', {}, 'Substring matches'), h('label', { class: 'inline' }, values, ' Include values'), progress, found],
     close: () => scan?.abort(),
   };
+}
+
+async function* readableKeys(withValues, signal) {
+  for (const prefix of prefixesIn('')) yield* lines(`v1/kv?prefix=${prefix}&keys_only=${!withValues}`, { signal });
 }
 
 const isIn = (kv, needle) => (kv.key ?? '').toLowerCase().includes(needle) || (kv.value ?? '').toLowerCase().includes(needle);

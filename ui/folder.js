@@ -1,5 +1,6 @@
 // Folder view: key count, recent changes and recursive deletion.
 
+import { mayList, me, prefixesIn } from './account.js';
 import { get, write } from './api.js';
 import { bytesOf, field, keyOf, number, plural, readable, valueOf } from './bytes.js';
 import { ask, button, fill, h, link, notify } from './dom.js';
@@ -8,8 +9,20 @@ import { serialized } from './live.js';
 
 const PAGE = 30;
 
+/** The view of a prefix that the user cannot read completely. Links to the readable parts. */
+export function restricted(path, view = 'folder') {
+  const item = to => key => h('li', {}, link(readable(key), `#/${to}/${key}`, { class: 'key' }));
+  const items = [...prefixesIn(path).map(item(view)), ...me.keys.filter(key => key.startsWith(path)).map(item('value'))];
+  return {
+    title: path ? readable(path) : 'Keys',
+    node: [path ? crumbs(path) : h('h1', { tabindex: '-1' }, 'Your keys'),
+      h('p', {}, items.length ? 'Your roles can read:' : 'Your roles can read no keys here. An administrator can grant the permission.'), h('ul', { class: 'plain' }, items)],
+  };
+}
+
 /** `#/folder/PREFIX`, and the start page without one. */
 export function folder(path) {
+  if (!mayList(path)) return restricted(path);
   const count = h('div', { class: 'facts' });
   const updates = h('div');
   const changes = h('ol', { class: 'changes' });

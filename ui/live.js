@@ -15,10 +15,11 @@ export const now = {
   /** `GET /members` */ cluster: undefined,
   /** Start of the outage in epoch milliseconds, or 0 */ lostSince: 0,
   leaderlessSince: 0,
+  /** Entries that each member lacks, by ID */ lag: {},
   /** Error of the last poll */ problem: undefined,
   /** Changes per second */ rate: 0,
   busy: false,
-  /** {at, revision, term, rate, lag}, newest last */ samples: [],
+  /** {at, revision, term, leader, rate, lag}, newest last. `rate` and `lag` can be undefined */ samples: [],
 };
 
 const listeners = { state: new Set(), change: new Set() };
@@ -69,26 +70,39 @@ export function serialized(load) {
 }
 
 let every = 2000;
-/** Sets the poll interval. */
-export const setPollInterval = ms => (every = ms);
+let wake = () => {};
+/** The samples have a gap, which the member's own samples can fill. */
+let lacksSamples = true;
+
+/** Sets the poll interval. An interval below the default also loads the members and the member's samples, starting now. */
+export function setPollInterval(ms) {
+  every = ms;
+  lacksSamples = true;
+  if (ms < 2000) wake();
+}
 
 const visible = () => document.visibilityState === 'visible';
 let membersAt = 0;
+let polledRevision;
 
 async function poll() {
   try {
     const wasOld = now.lostSince || connection.stale;
-    const latest = await status();
+    lacksSamples ||= Date.now() - now.samples.at(-1)?.at > 3 * every;
+    const latest = await status(lacksSamples && every < 2000);
+    if (latest.samples) adopt(latest.samples);
     now.problem = latest.quarantined ? { code: 'quarantined', message: latest.quarantined } : undefined;
     now.lostSince = now.problem ? now.lostSince || Date.now() : 0;
     now.leaderlessSince = latest.leader ? 0 : now.leaderlessSince || Date.now();
     connection.leaderless = !latest.leader;
     now.status = latest;
     sample(latest);
-    if (latest.leader && (Date.now() - membersAt > 30000 || every < 2000)) {
+    if (Date.now() - membersAt > 30000 || every < 2000) {
       now.cluster = await get('members');
       membersAt = Date.now();
-      now.samples.at(-1).lag = lags(now.cluster);
+      now.lag = lags(now.cluster);
+      const known = Object.values(now.lag).filter(lag => lag !== undefined);
+      now.samples.at(-1).lag = known.length ? Math.max(...known) : undefined;
     }
     if (wasOld && !now.lostSince && latest.leader) emitChanges(undefined);
     // A healthy watch receives a progress notification every 10 s.
@@ -108,18 +122,31 @@ function lags({ leader, members }) {
   return Object.fromEntries(members.map(member => [member.id, head === undefined ? undefined : Math.max(0, head - (member.match_index ?? 0))]));
 }
 
+/** Replaces the samples by the member's samples. Only a leader records the lag, so the lag that this tab has seen is kept. */
+function adopt(samples) {
+  const [end, own] = [Date.now(), now.samples];
+  lacksSamples = false;
+  now.samples = samples.map(({ age_seconds, lag, ...sample }, index) => {
+    const [at, last] = [end - age_seconds * 1000, samples[index - 1]];
+    const rate = last && Math.max(0, (sample.revision - last.revision) / (last.age_seconds - age_seconds));
+    return { ...sample, at, rate, lag: lag ?? own.find(other => Math.abs(other.at - at) < 1000)?.lag };
+  });
+}
+
 function sample({ revision, term, leader }) {
   const at = Date.now();
   const last = now.samples.at(-1);
   const isNext = last && at - last.at < 3 * every;
-  now.rate = isNext ? Math.max(0, ((revision - last.revision) * 1000) / (at - last.at)) : 0;
-  now.samples.push({ at, revision, term, leader, rate: now.rate, lag: {} });
+  // A very short interval would exaggerate a single change.
+  now.rate = isNext ? Math.max(0, ((revision - last.revision) * 1000) / Math.max(1000, at - last.at)) : 0;
+  now.samples.push({ at, revision, term, leader, rate: isNext ? now.rate : undefined });
   while (now.samples[0].at < at - 300000) now.samples.shift();
   if (now.busy ? now.rate < CALM : now.rate > BUSY) {
     now.busy = !now.busy;
     restart();
   }
-  if (now.busy || (watchedRange === undefined && revision !== last?.revision)) emitChanges(undefined);
+  if (now.busy || (watchedRange === undefined && revision !== polledRevision)) emitChanges(undefined);
+  polledRevision = revision;
 }
 
 let watchedRange = 'prefix=';
@@ -184,13 +211,12 @@ async function run() {
   for (;;) {
     if (visible()) await poll();
     const soon = now.lostSince || now.leaderlessSince;
-    await pause(soon ? Math.min(every, 700) : every);
+    await Promise.race([pause(soon ? Math.min(every, 700) : every), new Promise(resolve => (wake = () => resolve(undefined)))]);
   }
 }
 
 /** Starts the live updates. Call once. */
 export function start() {
   document.addEventListener('visibilitychange', restart);
-  restart();
   run();
 }

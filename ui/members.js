@@ -2,26 +2,20 @@
 
 import { call } from './api.js';
 import { plural } from './bytes.js';
-import { ask, button, h, notify } from './dom.js';
+import { ask, button, copyable, h, notify, storage } from './dom.js';
 import { refreshMembers, now } from './live.js';
+import { effect, healthyOf, spare, voters } from './quorum.js';
 
-const voters = () => now.cluster.members.filter(member => member.role === 'voter');
-const spare = count => Math.ceil(count / 2) - 1;
-const tolerance = count => `${plural(count, 'voter')}, tolerates ${plural(spare(count), 'failure')}`;
-
-/** Describes the fault tolerance before and after the number of voters changes. */
-function majority(after) {
-  const before = voters().length;
-  const now = `Current cluster: ${tolerance(before)}`;
-  return after === before ? `${now}. The quorum does not change.` : `${now}. After the change: ${tolerance(after)}.`;
-}
+/** The start commands of the members that this tab has added. */
+const commands = storage('sessionStorage');
+const commandKey = id => `metcd-command-${now.cluster.cluster_id}-${id}`;
+export const commandOf = id => commands.get(commandKey(id));
+/** A member is promoted only while it runs. */
+const NEW_VOTER = { healthy: true };
 
 /** Returns a warning if the remaining healthy voters would not form a quorum. */
-function danger(rest) {
-  const healthy = rest.filter(member => member.healthy !== false).length;
-  if (healthy > rest.length / 2) return false;
-  return h('p', { class: 'error' }, `Only ${healthy} of the remaining ${plural(rest.length, 'voter')} can be reached, which is not a quorum. The server will reject the change.`);
-}
+const danger = rest => spare(rest) < 0 &&
+  h('p', { class: 'error' }, `Only ${healthyOf(rest).length} of the remaining ${plural(rest.length, 'voter')} can be reached, which is not a quorum with a data member. The server will reject the change.`);
 
 async function run(what, method, path, body) {
   notify(`${what}…`);
@@ -38,61 +32,76 @@ async function run(what, method, path, body) {
 export function memberActions(member, leader) {
   const name = `${member.name || 'member'} (${member.id})`;
   const action = (text, onclick, props) => button(text, onclick, { 'aria-label': `${text} ${name}`, ...props });
-  const isVoter = member.role === 'voter';
+  const [isVoter, isUp] = [member.role === 'voter', member.healthy !== false];
+  const command = !isVoter && !isUp && member.command;
   return h('div', { class: 'actions' },
-    isVoter && member.id !== leader && action('Transfer leadership', () => transfer(member, name)),
-    !isVoter && action('Promote', () => promote(member, name)),
-    isVoter && action('Replace…', () => replace(member, name)),
-    action('Remove…', () => remove(member, name), { class: 'danger' }));
+    isVoter && isUp && !member.witness && member.id !== leader && action('Transfer leadership', () => transfer(member, name)),
+    command && action('Start command…', () => showCommand(member.id, command)),
+    !isVoter && isUp && action('Promote', () => promote(member, name)),
+    isVoter && !member.witness && action('Replace…', () => replace(member, name)),
+    now.cluster.members.length > 1 && action('Remove…', () => remove(member, name), { class: 'danger' }));
 }
 
 async function transfer(member, name) {
-  const body = h('p', {}, 'Writes pause briefly during the transfer. ', majority(voters().length));
+  const body = h('p', {}, 'Writes pause briefly during the transfer. ', effect());
   if (await ask({ title: `Transfer leadership to ${name}?`, body, yes: 'Transfer leadership' })) await run(`Leadership transfer to ${name}`, 'POST', 'leader', { id: member.id });
 }
 
 async function promote(member, name) {
-  const body = h('p', {}, majority(voters().length + 1));
+  const body = h('p', {}, effect([...voters(), member]));
   if (await ask({ title: `Promote ${name} to voter?`, body, yes: 'Promote' })) await run(`Promotion of ${name}`, 'POST', `members/${member.id}/promote`);
 }
 
+const without = member => voters().filter(other => other.id !== member.id);
+
 async function remove(member, name) {
-  const rest = voters().filter(other => other.id !== member.id);
-  const body = h('div', {}, h('p', {}, majority(rest.length), ' The member ID cannot be reused.'), danger(rest));
+  const rest = without(member);
+  const body = h('div', {}, h('p', {}, effect(member.role === 'voter' && rest), ' The member ID cannot be reused.'), danger(rest));
   if (!await ask({ title: `Remove ${name}?`, body, yes: 'Remove', typed: member.name || String(member.id), danger: true })) return;
   await run(`Removal of ${name}`, 'DELETE', `members/${member.id}`);
 }
 
-const url = (name, props) => h('input', { type: 'url', name, placeholder: 'http://host:port', class: 'mono', ...props });
-
-/** Prompts for the peer URL, name and ID of a new member. */
-async function describe(title, yes, words, withRole) {
+/** Prompts for a new member, passes it to `send`, and shows the start command of the response. */
+async function askForMember(title, yes, words, withRole, send) {
+  const scheme = now.cluster.members[0].peer_url.split(':')[0];
   const fields = {
-    peer_url: url('peer_url', { required: true }),
-    name: h('input', { name: 'name', autocomplete: 'off' }),
-    id: h('input', { type: 'number', name: 'id', min: '1', placeholder: 'automatic' }),
+    peer_url: h('input', { type: 'url', class: 'mono', placeholder: `${scheme}://host:3380`, required: true }),
+    client_url: h('input', { type: 'url', class: 'mono', placeholder: 'automatic' }),
+    name: h('input', { autocomplete: 'off' }),
+    id: h('input', { inputmode: 'numeric', pattern: '[1-9][0-9]*', placeholder: 'automatic' }),
   };
   const role = h('select', {}, h('option', { value: 'voter' }, 'voter (promoted after catching up)'), h('option', { value: 'learner' }, 'learner (no automatic promotion)'));
-  const body = h('div', {}, h('p', {}, words), h('label', {}, 'Peer URL', fields.peer_url), h('label', {}, 'Name (optional)', fields.name),
-    h('label', {}, 'ID (optional)', fields.id), withRole && h('label', {}, 'Role', role),
-    h('p', { class: 'quiet small' }, 'Then start the new member: metcd serve --id ID --join ', location.origin));
-  if (!await ask({ title, body, yes })) return undefined;
-  const described = { peer_url: fields.peer_url.value };
-  if (fields.name.value) described.name = fields.name.value;
-  if (fields.id.value) described.id = Number(fields.id.value);
-  if (withRole && role.value === 'learner') described.role = 'learner';
-  return described;
+  const body = h('div', {}, h('p', {}, words), h('label', {}, 'Peer URL', fields.peer_url), h('label', {}, 'Client URL (optional)', fields.client_url),
+    h('label', {}, 'Name (optional)', fields.name), h('label', {}, 'ID (optional)', fields.id), withRole && h('label', {}, 'Role', role),
+    h('p', { class: 'quiet small' }, 'The next step shows the command that starts the member.'));
+  /** @type {any} */
+  let added;
+  const act = async () => {
+    const given = Object.fromEntries(Object.entries(fields).filter(([, input]) => input.value).map(([name, { value }]) => [name, value]));
+    added = await send({ ...given, role: role.value });
+  };
+  if (!await ask({ title, body, yes, act })) return;
+  refreshMembers();
+  if (!added.command) return notify(`Member ${added.id} was added.`);
+  commands.set(commandKey(added.id), added.command);
+  await showCommand(added.id, added.command);
 }
+
+const showCommand = (id, command) => ask({
+  title: `Start member ${id}`,
+  no: 'Close',
+  body: h('div', {}, h('p', {}, 'Run this command on the machine of the new member:'), copyable(command),
+    command.includes('tls.') && h('p', { class: 'quiet small' }, 'The command names the TLS files of the connected member. The new machine needs these files, with a certificate for its own host name.')),
+});
 
 /** Adds a member. It starts as a learner, which does not affect the quorum. */
-export async function addMember() {
-  const words = ['The member starts as a learner and affects the quorum only after its promotion. ', majority(voters().length + 1)];
-  const member = await describe('Add member', 'Add', words, true);
-  if (member) await run(`Adding ${member.peer_url}`, 'POST', 'members', member);
+export function addMember() {
+  const words = ['The member starts as a learner and affects the quorum only after its promotion. ', effect([...voters(), NEW_VOTER])];
+  return askForMember('Add member', 'Add', words, true, member => call('POST', 'members?timeout=30s', member));
 }
 
-async function replace(member, name) {
-  const words = [`The new member catches up, then replaces the old member atomically. `, majority(voters().length)];
-  const add = await describe(`Replace ${name}`, 'Replace', words, false);
-  if (add) await run(`Replacement of ${name}`, 'POST', 'members/replace', { remove: member.id, add });
+function replace(member, name) {
+  const words = ['The new member catches up, then replaces the old member atomically. ', effect([...without(member), NEW_VOTER])];
+  // The new member is not running yet, so the response with the command arrives only at the timeout.
+  return askForMember(`Replace ${name}`, 'Replace', words, false, add => call('POST', 'members/replace?timeout=3s', { remove: member.id, add }));
 }

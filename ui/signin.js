@@ -1,7 +1,6 @@
-// Login dialog and lookup of the user's readable prefixes.
+// Login dialog.
 
-import { call, logIn } from './api.js';
-import { typedPath } from './bytes.js';
+import { logIn } from './api.js';
 import { button, fill, h } from './dom.js';
 
 let isOpen = false;
@@ -36,16 +35,4 @@ export function showLogin(done) {
   });
   document.body.append(dialog);
   dialog.showModal();
-}
-
-/** Returns the readable prefixes of a user with restricted permissions. */
-export async function readableRoots() {
-  const { permissions = [] } = await call('GET', 'v1/auth/me').catch(() => ({}));
-  return permissions.filter(permission => permission.access !== 'write').flatMap(rootOf);
-}
-
-function rootOf({ prefix, key }) {
-  if (prefix !== undefined) return [typedPath(prefix)];
-
-  return key === undefined ? [] : [typedPath(key)];
 }

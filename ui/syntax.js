@@ -6,13 +6,15 @@ const TOKEN = /("(?:[^"\\]|\\.)*")(\s*:)?|(-?\d[\d.eE+-]*)|(true|false|null)|([{
 const MAX_COLOURED = 200000;
 
 /** Whether a text is a JSON object or array. */
-export function isJson(text) {
-  if (!/^\s*[{[]/.test(text)) return false;
+export const isJson = text => /^\s*[{[]/.test(text) && !jsonError(text);
+
+/** Returns the reason why a text is not JSON, or undefined if it is. */
+export function jsonError(text) {
   try {
     JSON.parse(text);
-    return true;
-  } catch {
-    return false;
+    return undefined;
+  } catch (error) {
+    return error.message;
   }
 }
 

@@ -14,40 +14,41 @@ const list = h('div', { class: 'rows' });
 const separator = h('input', { value: delimiter, size: 2, maxlength: 8, class: 'mono', 'aria-label': 'Delimiter', title: 'Delimiter' });
 const hint = h('p', { class: 'quiet small' });
 
-/** @typedef {{prefix: string, ul: HTMLElement, more: HTMLElement, loaded: number, generation: number}} Folder */
+/** @typedef {{prefix: string, ul: HTMLElement, more: HTMLElement, loaded: number, generation: number, loading?: Promise<void>}} Folder */
 /** Open folders by prefix. @type {Map<string, Folder>} */
 const open = new Map();
 let selected = '';
+/** The top level: readable prefixes and single keys. */
+let roots = { prefixes: [''], keys: [] };
+const create = link('New key', '#/new/', { class: 'button' });
 
 export const tree = h('nav', { class: 'tree', 'aria-label': 'Keys', onkeydown: move, onfocusin: event => focusable(event.target) },
-  h('div', { class: 'tools' }, !readOnly && link('New key', '#/new/', { class: 'button' }), h('label', { class: 'small' }, 'Delimiter ', separator)),
+  h('div', { class: 'tools' }, !readOnly && create, h('label', { class: 'small' }, 'Delimiter ', separator)),
   list, hint);
 
 separator.addEventListener('change', () => {
   delimiter = separator.value;
-  reset();
+  reset(roots);
 });
 
-/** Rebuilds the tree from the given prefixes. Returns the error if loading fails. */
-export async function reset(roots = ['']) {
+/** Rebuilds the tree. Prefixes other than the empty prefix appear with their full names. */
+export async function reset({ prefixes, keys }) {
+  roots = { prefixes, keys };
   open.clear();
   fill(list);
-  let error;
-  if (roots.length === 1) {
-    ({ error } = await openFolder(roots[0], list));
-  } else {
-    const ul = h('ul', {}, roots.map(prefix => folderRow(prefix, '')));
-    fill(list, ul);
-  }
-  reveal(selected);
-  return error;
+  fill(hint);
+  create.href = `#/new/${prefixes[0] ?? ''}`;
+  if (prefixes[0] === '') await openFolder('', list);
+  else fill(list, h('ul', {}, prefixes.map(prefix => folderRow(prefix, '')), keys.map(key => keyRow(key, ''))));
+  if (prefixes[0]) await toggle(find(prefixes[0], 'folder'), true);
+  await reveal(selected);
 }
 
 async function openFolder(prefix, parent) {
-  const folder = { prefix, ul: h('ul'), more: h('div'), loaded: 0, generation: 0 };
+  const folder = { prefix, ul: h('ul'), more: h('div'), loaded: 0, generation: 0, loading: undefined };
   parent.append(folder.ul, folder.more);
   open.set(prefix, folder);
-  await load(folder, PAGE);
+  await (folder.loading = load(folder, PAGE));
   return folder;
 }
 
@@ -71,7 +72,6 @@ async function load(folder, limit) {
   try {
     page = await get(`v1/kv?prefix=${folder.prefix}${splits}&keys_only=true&limit=${Math.min(limit, capacity)}`);
   } catch (problem) {
-    folder.error = problem;
     if (generation === folder.generation && !folder.loaded) fill(folder.more, h('p', { class: 'error' }, problem.message));
     return;
   }
@@ -120,7 +120,7 @@ function folderRow(path, prefix) {
 async function toggle(li, wanted) {
   const row = li.firstElementChild;
   const isOpen = row.getAttribute('aria-expanded') === 'true';
-  if (isOpen === wanted) return;
+  if (isOpen === wanted) return open.get(li.dataset.path)?.loading;
   row.setAttribute('aria-expanded', String(!isOpen));
   if (isOpen) return closeFolder(li.dataset.path);
   const folder = await openFolder(li.dataset.path, li);
@@ -130,6 +130,8 @@ async function toggle(li, wanted) {
 /** Opens the listed ancestors of a key and selects the key. */
 export async function reveal(path) {
   selected = path;
+  const root = find(roots.prefixes.find(prefix => path.startsWith(prefix)), 'folder');
+  if (root) await toggle(root, true);
   const split = typedPath(delimiter);
   for (let at = path.indexOf(split); split && at >= 0; at = path.indexOf(split, at + split.length)) {
     const li = find(path.slice(0, at + split.length), 'folder');

@@ -1,7 +1,7 @@
 // Usage view: a treemap and a table of the children of a prefix. A click opens a child.
 
 import { call } from './api.js';
-import { fromBase64, keyOf, number, pathOf, plural, readable, size, typedPath } from './bytes.js';
+import { keyOf, number, pathIn, plural, readable, size } from './bytes.js';
 import { button, fill, h, link } from './dom.js';
 
 const LIMIT = 60;
@@ -56,10 +56,8 @@ function heading(path) {
 }
 
 function child(entry, parent, total) {
-  const isKey = entry.prefix === undefined && entry.prefix_base64 === undefined;
-  let path;
-  if (isKey) path = keyOf(entry);
-  else path = entry.prefix === undefined ? pathOf(fromBase64(entry.prefix_base64)) : typedPath(entry.prefix);
+  const prefix = pathIn(entry, 'prefix');
+  const [isKey, path] = [prefix === undefined, prefix ?? keyOf(entry)];
   const view = entry.keys > 0 ? 'value' : 'history';
   return { ...entry, name: readable(path.slice(parent.length) || path), href: `#/${isKey ? view : 'usage'}/${path}`, share: bytes(entry) / total };
 }

@@ -2,9 +2,12 @@
 
 import assert from 'node:assert/strict';
 
+import { access } from './access.mjs';
 import { area, button, open, put, read, shows, tree } from './helpers.mjs';
 import { looks } from './looks.mjs';
 import { freePairs, pause, until } from './members.mjs';
+import { operations } from './operations.mjs';
+import { origins } from './origins.mjs';
 import { sessions } from './sessions.mjs';
 import { states } from './states.mjs';
 
@@ -137,6 +140,37 @@ export const journeys = {
     await button(page, 'Save over').click();
     await shows(page, /binary · 2 bytes/);
     assert.equal((await read(member, 'bytes/%FF')).value_base64, '/wA=');
+  },
+
+  /** Invalid JSON replaces valid JSON only after a confirmation, also from a file. Plain text needs none. */
+  async invalidJson({ page, cluster: { members: [member] } }) {
+    const dialog = page.getByRole('dialog');
+    const begin = async stored => {
+      await put(member, 'json', stored);
+      await open(page, member, '#/edit/json');
+      await until('the value', async () => (await area(page).inputValue()) === stored);
+    };
+    const saved = async value => {
+      await page.waitForURL(/#\/value\/json/);
+      assert.equal((await read(member, 'json')).value, value);
+    };
+    await begin('{"port":1}');
+    await page.getByLabel('File to upload').setInputFiles({ name: 'x', mimeType: '', buffer: Buffer.from('{"port":2,}') });
+    await shows(page, /^Invalid JSON: /);
+    await button(page, 'Save over').click();
+    await button(dialog, 'Keep editing').click();
+    await area(page).fill('{"port":2');
+    await page.keyboard.press('Control+Enter');
+    await dialog.getByText('Save invalid JSON?').waitFor();
+    assert.equal((await read(member, 'json')).value, '{"port":1}');
+    await button(dialog, 'Save anyway').click();
+    await saved('{"port":2');
+    for (const [stored, value] of [['{"port":2', '{"port":'], ['[1]', '{}'], ['80', 'auto']]) {
+      await begin(stored);
+      await area(page).fill(value);
+      await button(page, 'Save over').click();
+      await saved(value);
+    }
   },
 
   /** A previous version can be restored. */
@@ -275,6 +309,7 @@ export const journeys = {
     await dialog.getByLabel('Name').fill('visitor');
     await dialog.getByLabel('Role').selectOption('learner');
     await dialog.getByRole('button', { name: 'Add' }).click();
+    await button(dialog, 'Close').click();
     await page.getByRole('button', { name: 'Remove… visitor' }).click();
     await dialog.getByRole('textbox').fill('visitor');
     await dialog.getByRole('button', { name: 'Remove' }).click();
@@ -307,7 +342,7 @@ export const journeys = {
       }
       const logins = async () => (await auth('GET', '/tokens')).tokens.filter(({ user }) => user === 'alice').length;
       assert.equal(await logins(), 1);
-      await button(page, 'Sign out').click();
+      await button(page, 'Log out').click();
       await dialog.waitFor();
       await until('the revocation of the login', async () => (await logins()) === 0);
       await dialog.getByLabel('Password or token').fill(root);
@@ -354,6 +389,9 @@ export const journeys = {
 
   ...states,
   ...sessions,
+  ...access,
+  ...operations,
+  ...origins,
   looks,
 };
 
@@ -363,5 +401,7 @@ export const faults = [
   { name: 'a new idempotency key per retry', journey: 'unknown', file: 'api.js', from: 'headers: named,', to: "headers: { ...named, 'Idempotency-Key': newId() }," },
   { name: 'values as HTML', journey: 'browse', file: 'dom.js', from: 'node.append(...present(children));', to: 'node.innerHTML = present(children).map(child => child.outerHTML ?? child).join("");' },
   { name: 'a stream left open when hidden', journey: 'live', file: 'live.js', from: 'watching?.abort();', to: '' },
+  { name: 'a role edit without a condition', journey: 'roleEdit', file: 'roles.js', from: ": { 'If-Match': tag }", to: ': {}' },
+  { name: 'failed members count as healthy', journey: 'tolerance', file: 'quorum.js', from: 'member.healthy !== false', to: 'true' },
   { name: 'a late 401 ends the new session', journey: 'expired', file: 'api.js', from: 'token === session.get(TOKEN)', to: 'true' },
 ];

@@ -7,7 +7,8 @@ import { until } from './members.mjs';
 
 /** URL fragments, each with an optional button or action. */
 const VIEWS = [['#/keys'], ['#/folder/looks/'], ['#/folder/looks/', 'Delete folder'], ['#/value/looks/config'], ['#/value/looks/config', 'Delete'], ['#/edit/looks/config'],
-  ['#/new/looks/'], ['#/history/looks/config'], ['#/find/looks'], ['#/leases'], ['#/usage/looks/'], ['#/cluster'], ['#/cluster', 'Add member'], ['#/keys', 'Keyboard'], ['#/edit/looks/config', conflict]];
+  ['#/new/looks/'], ['#/history/looks/config'], ['#/find/looks'], ['#/leases'], ['#/usage/looks/'], ['#/cluster'], ['#/cluster', 'Add member'], ['#/keys', 'Keyboard'],
+  ['#/locks'], ['#/users'], ['#/users', 'Edit… looks'], ['#/roles'], ['#/roles', 'Edit… looks'], ['#/tokens'], ['#/tokens', 'New token'], ['#/edit/looks/config', conflict]];
 const RULES = ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa', 'best-practice'];
 
 /** Causes an edit conflict. */
@@ -23,6 +24,14 @@ export async function looks({ page, cluster: { members: [member] }, axe, picture
   await put('config', '{"port":80,"hosts":["a","b"],"on":true}');
   await put('config', '{"port":81,"hosts":["a","b"],"on":true}', '?ttl=500s');
   await put(`long-${'name-'.repeat(30)}`, 'x');
+  const send = (method, path, body) => fetch(`${member.url}/v1/${path}`, { method, body: typeof body === 'string' ? body : JSON.stringify(body) });
+  await send('PUT', 'auth/roles/looks', { permissions: [{ access: 'readwrite', prefix: 'looks/' }, { access: 'read', key: 'config/app' }, { access: 'read', start: 'a', end: 'c' }] });
+  await send('PUT', 'auth/users/looks', { roles: ['looks', 'monitor'] });
+  await send('POST', 'auth/tokens', { user: 'looks', label: 'deployment', ttl: '8h' });
+  await send('POST', 'elections/looks/scheduler?ttl=1h', 'worker-1');
+  await send('POST', 'locks/looks/nightly?ttl=1h', '{"host":"db-1","pid":4711,"since":"2026-01-02T03:04:05Z"}');
+  // The request waits until the member stops.
+  send('POST', 'elections/looks/scheduler?wait=1h', 'worker-2').catch(() => {});
   await page.addInitScript(axe);
   const found = [];
   for (const colorScheme of ['light', 'dark']) {
@@ -34,7 +43,7 @@ export async function looks({ page, cluster: { members: [member] }, axe, picture
         await open(page, member, view);
         await page.locator('main h1').waitFor();
         await page.waitForTimeout(500);
-        if (typeof press === 'string') await button(page, press).first().click();
+        if (typeof press === 'string') await button(page, press).first().click().then(() => page.getByRole('dialog').waitFor());
         else await press?.(page, put);
         const name = `${[view.slice(2), press?.name ?? press ?? ''].join(' ').trim().replace(/\W+/g, '-')}-${width}-${colorScheme}`;
         if (pictures) await page.screenshot({ path: `${pictures}/${name}.png`, fullPage: width < 640 && !press });

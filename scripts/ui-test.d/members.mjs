@@ -2,6 +2,7 @@
 
 import { execFileSync, spawn } from 'node:child_process';
 import { mkdtempSync, openSync, readFileSync, rmSync } from 'node:fs';
+import { createServer as createHttpServer } from 'node:http';
 import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -43,12 +44,13 @@ const running = new Set();
 process.on('exit', () => running.forEach(child => child.kill('SIGKILL')));
 
 /** A process of `metcd serve` in a directory. */
-function member(binary, directory, id, port, args) {
+function member(binary, directory, id, port, args, command = 'serve') {
   const url = `http://127.0.0.1:${port}`;
   const one = { id, url, port, process: undefined };
-  one.start = () => {
+  one.log = () => readFileSync(join(directory, `${id}.log`), 'utf8');
+  one.start = (program = binary) => {
     const log = openSync(join(directory, `${id}.log`), 'a');
-    one.process = spawn(binary, ['serve', ...args], { cwd: directory, stdio: ['ignore', log, log] });
+    one.process = spawn(program, [command, ...args], { cwd: directory, stdio: ['ignore', log, log] });
     running.add(one.process);
   };
   one.kill = () => new Promise(resolve => {
@@ -61,6 +63,7 @@ function member(binary, directory, id, port, args) {
 }
 
 const newDirectory = () => mkdtempSync(join(tmpdir(), 'metcd-ui-'));
+const set = settings => settings.flatMap(setting => ['--set', setting]);
 const listens = port => ['--listen-client', `127.0.0.1:${port}`, '--listen-peer', `127.0.0.1:${port + 1}`];
 
 /** Returns a function that stops the members and deletes their data. */
@@ -69,17 +72,25 @@ const cleanup = (directory, members) => async () => {
   rmSync(directory, { recursive: true, force: true });
 };
 
-export async function startCluster(binary) {
+/** Starts three members. `witness` is the ID of a witness. `shell` starts another member with a command line. */
+export async function startCluster(binary, { settings = [], witness } = {}) {
   const directory = newDirectory();
   const ports = await freePairs(3);
   const initialMembers = ports.flatMap((port, at) => ['--member', `${at + 1}=http://127.0.0.1:${port + 1}`]);
-  const members = ports.map((port, at) => member(binary, directory, at + 1, port, ['--id', String(at + 1), '--data-dir', `${at + 1}`, ...listens(port), ...initialMembers]));
+  const members = ports.map((port, at) => member(binary, directory, at + 1, port, ['--id', String(at + 1), '--data-dir', `${at + 1}`, ...listens(port), ...initialMembers,
+    ...set(settings)], at + 1 === witness ? 'witness' : 'serve'));
   for (const one of members) one.start();
   await Promise.all(members.map(one => one.ready()));
+  const started = [...members];
   return {
     members,
+    shell(line) {
+      const one = member('sh', directory, `shell-${started.length}`, 0, [`metcd() { exec "$0" "$@"; }; ${line}`, binary], '-c');
+      one.start();
+      started.push(one);
+    },
     leader: async () => members[(await (await fetch(`${members[0].url}/leader`)).json()).id - 1],
-    stop: cleanup(directory, members),
+    stop: cleanup(directory, started),
   };
 }
 
@@ -87,23 +98,30 @@ export async function startCluster(binary) {
 export async function startAlone(binary, ...options) {
   const directory = newDirectory();
   const [port] = await freePairs(1);
-  const one = member(binary, directory, 1, port, ['--data-dir', 'data', ...listens(port), ...options.flatMap(option => ['--set', option])]);
+  const one = member(binary, directory, 1, port, ['--data-dir', 'data', ...listens(port), ...set(options)]);
   one.start();
   await one.ready();
   return Object.assign(one, { stop: cleanup(directory, [one]) });
 }
 
 /** Starts a member with TLS and authentication. `run` executes a client command as root and returns its output. */
-export async function startSecure(binary) {
+export async function startSecure(binary, ...settings) {
   const directory = newDirectory();
   const [port] = await freePairs(1);
   const url = `https://127.0.0.1:${port}`;
   execFileSync(binary, ['cert', 'new', 'secure', '--member', `1=https://127.0.0.1:${port + 1}`], { cwd: directory });
-  const one = member(binary, directory, 1, port, ['--config', 'secure/member1/metcd.toml']);
+  const one = member(binary, directory, 1, port, ['--config', 'secure/member1/metcd.toml', ...set(settings)]);
   const token = readFileSync(join(directory, 'secure/root.token'), 'utf8').trim();
   const options = { cwd: directory, env: { ...process.env, METCD_TOKEN: token }, stdio: ['ignore', 'pipe', 'pipe'], encoding: 'utf8' };
   const run = (...args) => execFileSync(binary, ['--cacert', 'secure/ca.pem', '--endpoints', url, ...args], options).trim();
   one.start();
   await until('authentication', () => run('auth', 'status', '--timeout', '1s') === 'authentication is enabled');
-  return Object.assign(one, { url, token, run, stop: cleanup(directory, [one]) });
+  return Object.assign(one, { url, token, run, directory, stop: cleanup(directory, [one]) });
+}
+
+/** Serves pages by their paths, from an origin on another site. Other paths are empty pages. */
+export async function startSite(pages) {
+  const server = createHttpServer((request, response) => response.setHeader('Content-Type', 'text/html').end(pages[request.url] ?? '<body>'));
+  await new Promise(resolve => server.listen(0, '127.0.0.1', resolve));
+  return { origin: `http://localhost:${server.address().port}`, stop: () => close([server]) };
 }

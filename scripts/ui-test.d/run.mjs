@@ -5,7 +5,7 @@ import { createRequire } from 'node:module';
 
 import { figures } from './figures.mjs';
 import { faults, journeys } from './journeys.mjs';
-import { startAlone, startCluster, startSecure } from './members.mjs';
+import { startAlone, startCluster, startSecure, startSite } from './members.mjs';
 
 const require = createRequire(`${process.env.TOOLS}/`);
 const { chromium } = require('playwright-core');
@@ -56,12 +56,19 @@ async function run(name, journey, fault) {
   const { context, page, wrong } = await openWindow(fault, journey.options);
   const start = Date.now();
   const own = [];
-  const keep = async starting => own[own.push(await starting) - 1];
-  const [alone, secure] = [(...options) => keep(startAlone(process.env.METCD_BIN, ...options)), () => keep(startSecure(process.env.METCD_BIN))];
+  const keep = async starting => {
+    const server = await starting;
+    own.push(server);
+    return server;
+  };
+  const [alone, secure] = [(...options) => keep(startAlone(process.env.METCD_BIN, ...options)), (...options) => keep(startSecure(process.env.METCD_BIN, ...options))];
+  const ownCluster = options => keep(startCluster(options?.binary ?? process.env.METCD_BIN, options));
+  const site = async pages => (await keep(startSite(pages))).origin;
+  const tolerated = [];
   let error;
   try {
-    await journey({ page, context, cluster, alone, secure, axe, pictures });
-    if (wrong.length) throw new Error(wrong.join('\n'));
+    await journey({ page, context, cluster, alone, secure, ownCluster, site, axe, pictures, tolerate: pattern => tolerated.push(pattern) });
+    if (wrong.some(message => !tolerated.some(pattern => pattern.test(message)))) throw new Error(wrong.join('\n'));
   } catch (found) {
     error = found;
   }
@@ -78,6 +85,8 @@ if (minutes) {
   await figures({ openWindow, binary: process.env.METCD_BIN, minutes }).finally(() => browser.close());
   process.exit();
 }
+const unknown = wanted.filter(name => !journeys[name]);
+if (unknown.length) throw new Error(`unknown journey: ${unknown}. The journeys are: ${Object.keys(journeys).join(' ')}`);
 const cluster = await startCluster(process.env.METCD_BIN);
 try {
   for (const [name, journey] of Object.entries(journeys)) {

@@ -2,36 +2,8 @@
 
 import assert from 'node:assert/strict';
 
-import { area, button, open, put, shows } from './helpers.mjs';
+import { area, button, logIn, open, shows, startWithUsers } from './helpers.mjs';
 import { until } from './members.mjs';
-
-const PASSWORD = 'correct horse';
-
-/** Starts a member with one key and authentication. `auth` sends a request to /v1/auth as root. */
-async function startWithUsers(alone) {
-  const member = await alone();
-  const headers = {};
-  const auth = async (method, path, body) => {
-    const response = await fetch(`${member.url}/v1/auth${path}`, { method, headers, body: JSON.stringify(body) });
-    assert.ok(response.ok, `${method} ${path}: ${response.status}`);
-    return response.status === 204 ? undefined : response.json();
-  };
-  await put(member, 'greeting', 'hello');
-  await auth('PUT', '/users/root', { roles: ['root'] });
-  await auth('PUT', '/users/alice', { roles: ['root'], password: PASSWORD });
-  headers.authorization = `Bearer ${(await auth('POST', '/tokens', { user: 'root' })).token}`;
-  await auth('PUT', '', { enabled: true });
-  const tokens = async () => (await auth('GET', '/tokens')).tokens.filter(({ user }) => user === 'alice');
-  return { member, auth, tokens };
-}
-
-async function logIn(page, user = 'alice', secret = PASSWORD) {
-  const dialog = page.getByRole('dialog');
-  await dialog.getByLabel('User name').fill(user);
-  await dialog.getByLabel('Password or token').fill(secret);
-  await dialog.getByRole('button', { name: 'Log in' }).click();
-  await button(page, 'Sign out').waitFor();
-}
 
 /** Returns a journey that logs in, changes the theme and logs out after `breakStorage` has run in the browser. */
 const withBrokenStorage = breakStorage => async ({ page, alone }) => {
@@ -42,7 +14,7 @@ const withBrokenStorage = breakStorage => async ({ page, alone }) => {
   await shows(page, 'hello');
   await button(page, 'Theme: system').click();
   await button(page, 'Theme: light').waitFor();
-  await button(page, 'Sign out').click();
+  await button(page, 'Log out').click();
   await page.getByRole('dialog').waitFor();
   await until('the revocation of the login', async () => (await tokens()).length === 0);
 };

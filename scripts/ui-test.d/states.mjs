@@ -121,7 +121,7 @@ export const states = {
     await page.waitForURL(/#\/value\/other/);
     assert.equal(run('get', 'other'), 'edited');
 
-    await page.getByRole('button', { name: 'Sign out' }).click();
+    await page.getByRole('button', { name: 'Log out' }).click();
     assert.equal(await page.evaluate(() => sessionStorage.length), 0);
     await logIn(alice);
     await tree(page).getByRole('link', { name: 'port' }).click();
@@ -162,11 +162,16 @@ export const states = {
     const member = await alone('http.ui=read-only');
     await put(member, 'a/b', 'one');
     await put(member, 'a/b', 'two');
-    for (const view of ['#/keys', '#/folder/a/', '#/value/a/b', '#/edit/a/b', '#/new/a/', '#/history/a/b', '#/leases', '#/cluster']) {
+    await fetch(`${member.url}/v1/locks/job`, { method: 'POST' });
+    for (const path of ['users/alice', 'roles/app']) await fetch(`${member.url}/v1/auth/${path}`, { method: 'PUT', body: path.startsWith('users') ? '{}' : '{"permissions":[]}' });
+    await fetch(`${member.url}/v1/auth/tokens`, { method: 'POST', body: '{"user":"alice"}' });
+    const loaded = { '#/cluster': 'Tolerates', '#/locks': 'holder', '#/users': 'alice', '#/roles': 'Built in', '#/tokens': 'alice' };
+    for (const view of ['#/keys', '#/folder/a/', '#/value/a/b', '#/edit/a/b', '#/new/a/', '#/history/a/b', '#/leases', '#/cluster', '#/locks', '#/users', '#/roles', '#/tokens']) {
       await open(page, member, view);
       await page.locator('main h1').waitFor();
       await shows(page, /revision/);
-      assert.equal(await page.getByText(/^(Edit|New key.*|Delete.*|Restore|Save.*|Add member.*|Remove.*|Compact.*)$/).filter({ visible: true }).count(), 0, view);
+      if (loaded[view]) await page.locator('main').locator('td, th, .verdict').getByText(loaded[view]).first().waitFor();
+      assert.equal(await page.getByText(/^(Edit|New key.*|Delete.*|Restore|Save.*|Add .*|New token.*|Edit…|Re(move|voke|lease).*|Compact.*)$/).filter({ visible: true }).count(), 0, view);
     }
     await button(page, 'read-only').click();
     await shows(page, /not access control/);

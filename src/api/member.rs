@@ -1,5 +1,8 @@
 //! Member list, membership changes and leadership. The leader executes a change, and this member responds after applying it.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::access::Request;
@@ -12,6 +15,9 @@ use crate::consensus::PeerProgress;
 use crate::replica::{LeaderReply, LeaderRequest, NewMember};
 use crate::state::command::{Body, MemberRecord, MemberRole, MemberUpdate};
 use crate::state::{LogPosition, level};
+
+/// Time for which [`Api::versions`] waits for a peer.
+const VERSION_WITHIN: Duration = Duration::from_secs(1);
 
 /// The member list according to this member.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,6 +127,22 @@ impl Api {
         let reader = self.0.access.look(&context.caller, Request::Members)?.reader();
         let applied = reader.applied();
         Ok(reader.members().into_iter().map(|record| self.describe(record, &applied)).collect())
+    }
+
+    /// Asks each member for its release. The version of a member that does not respond is `None`.
+    pub async fn versions(&self, context: &Context<'_>, members: &Members) -> Result<Vec<Option<String>>, FailedRequest> {
+        let node = self.0.access.look(&context.caller, Request::Members)?;
+        let timeout = VERSION_WITHIN.min(context.deadline.saturating_duration_since(Instant::now()));
+        // A silent peer does not make this member slow.
+        context.stages.note(|times| times.waited = true);
+        let ask = |id: u64| async move {
+            match id == node.id() {
+                true => Some(env!("CARGO_PKG_VERSION").to_owned()),
+                false => node.version_of(&node.reader().member(id)?.peer_url, timeout).await,
+            }
+        };
+        let ids: Vec<u64> = members.members.iter().map(|(member, _)| member.id).collect();
+        Ok(join_all(ids.into_iter().map(ask)).await)
     }
 
     async fn progress(&self, context: &Context<'_>) -> Result<Vec<PeerProgress>, FailedRequest> {

@@ -30,6 +30,7 @@ mod permissions;
 mod permits;
 mod range;
 mod responder;
+mod samples;
 mod status;
 mod top;
 mod txn;
@@ -62,6 +63,8 @@ use self::node::Node;
 pub use self::node::NodeStatus;
 use self::permits::{Permit, Permits};
 pub use self::range::{CHUNK_BYTES, RangeStream};
+pub use self::samples::Sample;
+use self::samples::Samples;
 pub use self::status::Status;
 pub use self::top::{Load, Top};
 #[cfg(any(feature = "fuzzing", debug_assertions))]
@@ -118,6 +121,7 @@ struct Inner {
     watches: Permits,
     /// Open backups. They share the limit of watches, but a user's own watches do not reduce its share of backups.
     backups: Permits,
+    samples: Samples,
     started: Instant,
 }
 
@@ -133,6 +137,7 @@ impl Api {
             logins: Logins::default(),
             watches: Permits::default(),
             backups: Permits::default(),
+            samples: Samples::default(),
             started: Instant::now(),
         }))
     }

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use prost::Message as _;
 use tokio::sync::oneshot;
@@ -106,6 +107,12 @@ impl Node {
     /// Returns the state that the member's threads share.
     pub fn shared(&self) -> &Arc<NodeShared> {
         &self.shared
+    }
+
+    /// Asks a peer for its release. Returns `None` if it does not respond in time.
+    pub async fn version_of(&self, peer_url: &str, timeout: Duration) -> Option<String> {
+        let table = self.transport.fetch_members(peer_url, timeout).await.ok()?;
+        Some(table["version"].as_str().unwrap_or("<0.3.0").to_owned())
     }
 
     /// Returns the number of pending proposals and its limit, `raft.proposal_queue`.

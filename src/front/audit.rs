@@ -12,6 +12,7 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 
 use super::Frontend;
+use super::secrets::Masked;
 use super::trace::TraceContext;
 use crate::api::{Authenticated, Caller, ClaimedUser};
 use crate::etcd::{self, Kind};
@@ -93,7 +94,7 @@ pub(super) fn note(front: &Frontend, route: Route, parts: &Parts, response: &Res
     if !is_served && !subject.admit_failure(front, matches!(status.as_u16(), 500 | 503 | 504)) {
         return false;
     }
-    let url = front.config.log.audit_keys.then(|| parts.uri.to_string());
+    let url = front.config.log.audit_keys.then(|| Masked(&parts.uri).to_string());
     tracing::info!(
         target: AUDIT_TARGET,
         client = subject.client.map(tracing::field::display),

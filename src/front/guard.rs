@@ -142,7 +142,15 @@ impl Guard {
         if !authority.contains('@') && (is_sure || any_host || self.knows(host) || is_monitoring()) {
             return Ok(authority);
         }
-        let shown: String = host.chars().take(80).collect();
+        // The message is logged, and must be safe to paste into a shell.
+        let plain = |c: char| {
+            if c.is_ascii_alphanumeric() || "-._:[]".contains(c) {
+                c
+            } else {
+                '?'
+            }
+        };
+        let shown: String = host.rsplit('@').next().unwrap_or_default().chars().take(80).map(plain).collect();
         let detail = format!(
             "unknown host name `{shown}`: add it to `http.allowed_hosts` (`--set 'http.allowed_hosts=[\"{shown}\"]'`), or use an \
              IP address"
@@ -239,10 +247,18 @@ fn is_origin_of(origin: &str, authority: &str) -> bool {
 
 fn cross_origin(origin: &str) -> ApiError {
     let shown: String = origin.chars().take(80).collect();
-    Problem::CrossOrigin(format!(
-        "cross-origin request ({shown}) rejected: add the origin to `http.allowed_origins`"
-    ))
-    .into()
+    let remedy = match origin {
+        "null" => "a page from a file has no origin. Serve it over HTTP, and add that origin to `http.allowed_origins`".to_owned(),
+        "cross-site" => {
+            "it has no `Origin`. Use `fetch` or `<script type=\"module\">`, and add the page's origin to `http.allowed_origins`".to_owned()
+        }
+        // The message must be safe to paste into a shell.
+        _ if shown.contains("://") && shown.chars().all(|c| c.is_ascii_alphanumeric() || ":/.-".contains(c)) => {
+            format!("if you trust this page, add the origin to `http.allowed_origins` (`--set http.allowed_origins={shown}`)")
+        }
+        _ => "add the origin to `http.allowed_origins`".to_owned(),
+    };
+    Problem::CrossOrigin(format!("cross-origin request ({shown}) rejected: {remedy}")).into()
 }
 
 /// Adds the CORS headers for an allowed origin.

@@ -12,6 +12,8 @@ mod compress;
 mod guard;
 mod metrics;
 mod monitoring;
+mod rejected_origins;
+mod secrets;
 mod slow;
 mod starting;
 mod trace;
@@ -37,6 +39,8 @@ pub use starting::{Starting, Waiting};
 
 use self::guard::Guard;
 use self::metrics::Metrics;
+use self::rejected_origins::RejectedOrigins;
+use self::secrets::Masked;
 use self::slow::SlowRequests;
 use self::trace::TraceContext;
 use crate::api::{Api, Caller, ClaimedUser, Stages};
@@ -58,6 +62,7 @@ struct Frontend {
     api: Api,
     config: Arc<Config>,
     guard: Guard,
+    rejected_origins: RejectedOrigins,
     member: HeaderValue,
     metrics: Metrics,
     connections: Arc<ServeStats>,
@@ -88,6 +93,7 @@ impl Service {
             etcd: Etcd::new(api.clone(), config.clone()),
             member: HeaderValue::from(api.id()),
             guard: Guard::new(&config),
+            rejected_origins: RejectedOrigins::default(),
             api,
             config,
             metrics: Metrics::default(),
@@ -188,7 +194,10 @@ async fn serve(front: &Arc<Frontend>, request: Request<Body>) -> Response {
         parts.extensions.insert(ClaimedUser::default());
     }
     let (cors, reply) = match (front.check_origin(route, &parts, was_auth_enabled).await, target) {
-        (Err(failed), _) => (None, Err(failed)),
+        (Err(failed), _) => {
+            front.rejected_origins.note(&failed.problem);
+            (None, Err(failed))
+        }
         (Ok(cors), Err(invalid)) => (cors, Err(invalid)),
         (Ok(cors), Ok(target)) => {
             let reply = dispatch(front, &parts, &mut body, target, &stages, arrived);
@@ -197,8 +206,7 @@ async fn serve(front: &Arc<Frontend>, request: Request<Body>) -> Response {
     };
     let received = body.received();
     let is_unread = body.discard();
-    let mutation = !matches!(parts.method, Method::GET | Method::HEAD | Method::OPTIONS);
-    let mut response = reply.unwrap_or_else(|error| error.into_response(mutation));
+    let mut response = reply.unwrap_or_else(|error| error.into_response_to(&parts));
     if let Some(origin) = cors {
         guard::add_cors(response.headers_mut(), origin, &parts.method, route.allow());
     }
@@ -249,7 +257,7 @@ fn resolve(parts: &Parts) -> Result<Target, ApiError> {
 /// Writes an access log line before the response is sent. The length of a stream is unknown at that time.
 fn log_access(parts: &Parts, response: &Response, received: u64, took: Duration, trace: &TraceContext) {
     let client = parts.extensions.get::<Remote>().map(|remote| tracing::field::display(remote.addr));
-    let (method, target, status) = (&parts.method, &parts.uri, response.status().as_u16());
+    let (method, target, status) = (&parts.method, Masked(&parts.uri), response.status().as_u16());
     let sent = response.body().size_hint().exact();
     let micros = took.as_micros() as u64;
     tracing::info!(target: ACCESS_TARGET, client, %method, %target, status, received, sent, micros, trace_id = %trace.trace);

@@ -10,6 +10,7 @@ use http::request::Parts;
 
 use super::Frontend;
 use super::audit::truncated;
+use super::secrets::Masked;
 use super::trace::TraceContext;
 use crate::api::{StageTimes, WalShare};
 use crate::http::route::Route;
@@ -64,7 +65,7 @@ pub(super) fn check(
     if took <= SLOW || !is_slow(route, took, times) || !front.slow.admit(front.started.elapsed().as_secs(), status) {
         return;
     }
-    let (now, target) = (Instant::now(), parts.uri.to_string());
+    let (now, target) = (Instant::now(), Masked(&parts.uri).to_string());
     let replicated = now.checked_sub(times.apply + times.apply_wait).unwrap_or(now);
     let since = replicated.checked_sub(times.replicate).unwrap_or(replicated);
     let wal = if times.replicate.is_zero() {

@@ -12,6 +12,8 @@ use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use tracing::Span;
 
+use super::secrets::Masked;
+
 /// Target of request spans and their final events. Enable it with the filter `info,request=debug`.
 pub(super) const TARGET: &str = "request";
 /// Used in requests and responses.
@@ -73,7 +75,7 @@ impl TraceContext {
             span_id = %format_args!("{:016x}", self.span),
             parent_id = self.parent.map(|parent| tracing::field::display(format!("{parent:016x}"))),
             method = %parts.method,
-            target = %parts.uri,
+            target = %Masked(&parts.uri),
         );
         if self.parent.is_none() {
             self.sampled = logged || !span.is_disabled();

@@ -9,11 +9,11 @@ pub(super) fn of(problem: &Problem) -> String {
         Problem::Refused(rejection) => of_rejection(rejection),
         Problem::InvalidRequest(detail)
         | Problem::InvalidKey(detail)
-        | Problem::UnknownParameter(detail)
         | Problem::CrossOrigin(detail)
         | Problem::UnknownHost(detail)
         | Problem::MethodNotAllowed { detail, .. }
         | Problem::ReservedKey { detail, .. } => detail.clone(),
+        Problem::UnknownParameter { name, hint } => format!("unknown parameter `{name}`{hint}"),
         Problem::NoScheme => "the `Authorization` header needs a scheme and credentials: `Authorization: Bearer TOKEN`".to_owned(),
         Problem::UnknownRoute(None) => "unknown route; `/openapi.json` describes the API".to_owned(),
         Problem::UnknownRoute(Some(meant)) => format!("unknown route; did you mean `{meant}`?"),
@@ -48,7 +48,7 @@ fn of_rejection(rejection: &RequestError) -> String {
         }
         RequestError::State(CommandError::PreconditionFailed { current: None }) => "precondition failed: the key does not exist".to_owned(),
         RequestError::State(CommandError::LeaseNotFound { id }) => {
-            format!("lease {id} not found (a lease created by `?ttl=` cannot be used for other keys)")
+            format!("lease {id} not found: it has expired, was revoked or is not accessible. Grant a new lease with `POST /v1/leases`")
         }
         RequestError::State(CommandError::LeaseExists { id }) => format!("lease {id} already exists"),
         RequestError::State(CommandError::Auth(rejection)) => of_users(rejection),

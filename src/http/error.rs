@@ -6,10 +6,11 @@
 use std::fmt::Write as _;
 
 use axum::response::Response;
-use http::{HeaderValue, StatusCode, header};
+use http::request::Parts;
+use http::{HeaderValue, Method, StatusCode, header};
 
 use super::conditions::Tag;
-use super::{detail, respond};
+use super::{advice, detail, respond};
 use crate::api::{AuthError, CommandError, ConflictCode, FailedRequest, Outcome, RequestError, Unavailable};
 
 /// An error from the member or from the HTTP layer.
@@ -22,7 +23,7 @@ pub(crate) enum Problem {
     /// 400: the key is missing or has an invalid escape.
     InvalidKey(String),
     /// 400: unsupported query parameter.
-    UnknownParameter(String),
+    UnknownParameter { name: String, hint: String },
     /// 401: `Authorization` lacks the scheme or the credentials.
     NoScheme,
     /// 403: cross-origin request.
@@ -57,7 +58,7 @@ impl Problem {
             Problem::Refused(rejection) => of_rejection(rejection),
             Problem::InvalidRequest(_) => (StatusCode::BAD_REQUEST, "invalid_request"),
             Problem::InvalidKey(_) => (StatusCode::BAD_REQUEST, "invalid_key"),
-            Problem::UnknownParameter(_) => (StatusCode::BAD_REQUEST, "unknown_parameter"),
+            Problem::UnknownParameter { .. } => (StatusCode::BAD_REQUEST, "unknown_parameter"),
             Problem::NoScheme => (StatusCode::UNAUTHORIZED, "unauthenticated"),
             Problem::CrossOrigin(_) => (StatusCode::FORBIDDEN, "cross_origin"),
             Problem::UnknownHost(_) => (StatusCode::FORBIDDEN, "unknown_host"),
@@ -239,8 +240,25 @@ impl ApiError {
 
     /// Builds the response. If `mutation` is set, the body includes `outcome`.
     pub(crate) fn into_response(self, mutation: bool) -> Response {
+        self.respond(mutation, self.problem.detail())
+    }
+
+    /// Like [`into_response`](Self::into_response). The message names the request that the client probably meant.
+    pub(crate) fn into_response_to(self, request: &Parts) -> Response {
+        let mutation = !matches!(request.method, Method::GET | Method::HEAD | Method::OPTIONS);
+        self.respond(
+            mutation,
+            advice::detail(&self.problem, request).unwrap_or_else(|| self.problem.detail()),
+        )
+    }
+
+    fn respond(&self, mutation: bool, detail: String) -> Response {
         let (status, _) = self.problem.status_and_code();
-        let mut response = respond::with_body(status, HeaderValue::from_static("application/problem+json"), self.body(mutation));
+        let mut response = respond::with_body(
+            status,
+            HeaderValue::from_static("application/problem+json"),
+            self.body(mutation, detail),
+        );
         let headers = response.headers_mut();
         if let Some(revision) = self.revision {
             headers.insert(&respond::METCD_REVISION, HeaderValue::from(revision));
@@ -260,9 +278,9 @@ impl ApiError {
         response
     }
 
-    fn body(&self, mutation: bool) -> String {
+    fn body(&self, mutation: bool, detail: String) -> String {
         let (status, code) = self.problem.status_and_code();
-        let detail = serde_json::Value::from(self.problem.detail());
+        let detail = serde_json::Value::from(detail);
         let mut body = format!(
             r#"{{"type":"about:blank","title":"{}","status":{},"detail":{detail},"code":"{code}""#,
             status.canonical_reason().unwrap_or("Error"),
@@ -288,7 +306,7 @@ mod tests {
     use crate::api::TimeoutCause;
 
     fn body(error: ApiError, mutation: bool) -> serde_json::Value {
-        serde_json::from_str(&error.body(mutation)).unwrap()
+        serde_json::from_str(&error.body(mutation, error.problem.detail())).unwrap()
     }
 
     #[test]

@@ -17,8 +17,13 @@ use crate::v1;
 
 /// `GET /members`
 pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
+    let with_versions = call.params.flag("versions")?;
     let context = call.finish_read_params()?;
     let found = call.app.api.members(&context).await?;
+    let mut versions = match with_versions {
+        true => Box::pin(call.app.api.versions(&context, &found)).await?.into_iter(),
+        false => Vec::new().into_iter(),
+    };
     let members = found.members.iter().map(|(member, health)| v1::Member {
         healthy: health.healthy,
         match_index: health.match_index,
@@ -36,6 +41,9 @@ pub(super) async fn list(call: &mut HttpCall<'_>) -> Reply {
         // The released type `v1::Member` cannot get new fields.
         if member.witness {
             fields.insert("witness".to_owned(), Value::Bool(true));
+        }
+        if let Some(version) = versions.next() {
+            fields.insert("version".to_owned(), version.into());
         }
     }
     Ok(respond::ok(&body))

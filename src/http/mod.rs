@@ -10,6 +10,7 @@
 //! - `outcome` is never `not_applied` for a proposed command that can still be applied.
 
 pub(crate) mod accept;
+pub(crate) mod advice;
 mod auth;
 mod backup;
 pub(crate) mod body;

@@ -1,7 +1,7 @@
 //! Operational endpoints for operators and dashboards. For uniformity all of them accept `timeout`, even if they never wait.
 
 use axum::response::Response;
-use http::StatusCode;
+use http::{HeaderMap, HeaderValue, StatusCode, header};
 use serde_json::json;
 
 use super::call::{HttpCall, Reply};
@@ -10,7 +10,7 @@ use super::json::invalid;
 use super::member::cluster_id;
 use super::respond;
 use super::route::Route;
-use crate::api::FEATURE_LEVEL;
+use crate::api::{FEATURE_LEVEL, Sample};
 use crate::config::{Config, Ui};
 use crate::telemetry::LogHandle;
 use crate::v1::Compact;
@@ -21,6 +21,27 @@ const OPENAPI: &str = include_str!("openapi.json");
 /// `GET /`
 pub(super) async fn welcome(call: &mut HttpCall<'_>) -> Reply {
     call.finish_params()?;
+    let mut response = match call.app.config.http.ui != Ui::Off && accepts_html(call.headers()) {
+        true => {
+            let mut response = respond::empty(StatusCode::FOUND);
+            // A relative URL also works behind the path prefix of a proxy.
+            response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("ui"));
+            response
+        }
+        false => overview(call),
+    };
+    response.headers_mut().insert(header::VARY, HeaderValue::from_static("Accept"));
+    Ok(response)
+}
+
+/// Returns whether a browser navigates. Browsers put `text/html` first, followed by XHTML. Java's default list continues with images.
+fn accepts_html(headers: &HeaderMap) -> bool {
+    let accept = headers.get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
+    let mut types = accept.unwrap_or_default().split(',').map(str::trim);
+    types.next() == Some("text/html") && types.next() != Some("image/gif")
+}
+
+fn overview(call: &HttpCall<'_>) -> Response {
     let (id, url) = (call.app.api.id(), &call.app.config.advertise.client_url);
     let page = match call.app.config.http.ui {
         Ui::On | Ui::ReadOnly => format!("in a browser      {url}/ui\n"),
@@ -36,15 +57,16 @@ pub(super) async fn welcome(call: &mut HttpCall<'_>) -> Reply {
          {page}\
          everything else   curl {url}/openapi.json\n"
     );
-    Ok(respond::text(text))
+    respond::text(text)
 }
 
 /// `GET /status`
 pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
+    let with_samples = call.params.flag("samples")?;
     call.finish_params()?;
     let status = call.app.api.status(&call.caller)?;
     let node = status.node;
-    let body = json!({
+    let mut body = json!({
         "id": node.id,
         "name": status.name,
         "version": VERSION,
@@ -82,6 +104,13 @@ pub(super) async fn status(call: &mut HttpCall<'_>) -> Reply {
         "uptime_seconds": status.uptime.as_secs(),
         "backup": status.backup.as_ref().map(super::backup::status),
     });
+    if with_samples {
+        let describe = |sample: &Sample| {
+            let age = sample.at.elapsed().as_millis() as f64 / 1000.0;
+            json!({"age_seconds": age, "revision": sample.revision, "term": sample.term, "leader": sample.leader, "lag": sample.lag})
+        };
+        body["samples"] = call.app.api.samples(&call.caller)?.iter().map(describe).collect();
+    }
     Ok(respond::ok(&body))
 }
 

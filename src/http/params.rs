@@ -162,7 +162,7 @@ impl Params {
             _ if self.known.is_empty() => "; this request takes no parameters".to_owned(),
             _ => format!("; this request takes `{}`", self.known.join("`, `")),
         };
-        Err(Problem::UnknownParameter(format!("unknown parameter `{name}`{hint}")).into())
+        Err(Problem::UnknownParameter { name, hint }.into())
     }
 
     /// Encodes the query without one parameter.

@@ -232,11 +232,7 @@ pub(crate) fn reject_method(target: &Target, method: &http::Method, raw_path: &s
         return Problem::InvalidKey("the key is empty: put it after the first `/` of the path".to_owned()).into();
     }
     if matches!(route, Route::ShortKey | Route::Key) {
-        let advice = match *method == http::Method::POST {
-            true => "To write the key, use `curl -X PUT`: `-d` without it sends a POST. Use `POST /v1/txn` for transactions",
-            false => "Use `POST /v1/txn` for transactions and `GET /v1/kv?prefix=` for lists",
-        };
-        let detail = format!("keys support {allow}. {advice}");
+        let detail = format!("keys support {allow}, but not {method}");
         return Problem::MethodNotAllowed { allow, detail }.into();
     }
     if writes {

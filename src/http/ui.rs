@@ -34,12 +34,16 @@ macro_rules! files {
 }
 
 const INDEX: &str = "index.html";
+/// The module for pages of applications. It is not part of the Web UI.
+const CLIENT: &str = "metcd.js";
 const FILES: &[File] = files![
     "index.html": HTML,
     "icon.svg": IMAGE,
     "style.css": CSS,
+    "account.js": SCRIPT,
     "api.js": SCRIPT,
     "app.js": SCRIPT,
+    "backup.js": SCRIPT,
     "bytes.js": SCRIPT,
     "cluster.js": SCRIPT,
     "diff.js": SCRIPT,
@@ -51,12 +55,18 @@ const FILES: &[File] = files![
     "kv.js": SCRIPT,
     "leases.js": SCRIPT,
     "live.js": SCRIPT,
+    "locks.js": SCRIPT,
     "members.js": SCRIPT,
+    "metcd.js": SCRIPT,
     "minutes.js": SCRIPT,
+    "quorum.js": SCRIPT,
+    "roles.js": SCRIPT,
     "signin.js": SCRIPT,
     "syntax.js": SCRIPT,
+    "tokens.js": SCRIPT,
     "tree.js": SCRIPT,
     "usage.js": SCRIPT,
+    "users.js": SCRIPT,
     "value.js": SCRIPT,
 ];
 
@@ -75,7 +85,7 @@ pub(super) async fn page(call: &mut HttpCall<'_>) -> Reply {
     call.finish_params()?;
     let ui = call.app.config.http.ui;
     let name = std::str::from_utf8(&call.argument).unwrap_or_default();
-    if ui == Ui::Off {
+    if ui == Ui::Off && name != CLIENT {
         return Err(Problem::UnknownRoute(None).into());
     }
     // The relative URLs of the Web UI resolve correctly only against `/ui`.

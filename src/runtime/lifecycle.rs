@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::watch;
 
-use crate::replica::Fatal;
+use crate::replica::{Fatal, Verdict};
 
 /// A phase in the lifecycle of the process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,9 +79,13 @@ impl Lifecycle {
 
     /// Records a fatal error. Only the first error is kept.
     pub(crate) fn fail(&self, fatal: Fatal) {
-        let reason = fatal.reason.clone();
+        let (reason, verdict) = (fatal.reason.clone(), fatal.verdict);
         if self.advance(Phase::Failed(fatal), |phase| !matches!(phase, Phase::Failed(_))) {
-            tracing::error!(%reason, "fatal error, this member is stopping");
+            match verdict {
+                // An operator or the leader requested the removal.
+                Verdict::Removed => tracing::info!("{reason}"),
+                Verdict::Startable | Verdict::Outdated => tracing::error!(%reason, "fatal error, this member is stopping"),
+            }
         }
     }
 

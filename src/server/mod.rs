@@ -328,6 +328,7 @@ async fn start(
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = Api::new(node.clone(), config.clone(), administration);
     tokio::spawn(readiness::report(api.clone()));
+    spawn_while_running(&shared, api.clone().take_samples());
     let api = front::Service::new(api, config, clients.stats(), Some(Arc::new(log)));
     let running = Running {
         shared,

@@ -229,6 +229,7 @@ impl PeerService for Service {
         let table = shared.admissions.lock().table(&shared.reader, || shared.view(), stopping);
         let mut table = serde_json::to_value(table).unwrap_or_default();
         table["check"] = serde_json::json!(shared.cluster_check.report());
+        table["version"] = env!("CARGO_PKG_VERSION").into();
         table["is_led"] = shared.is_led().into();
         table["is_current"] = is_current.into();
         table["backup"] = serde_json::json!(shared.backup.get().map(|backup| backup.report_for_peers()));

@@ -120,6 +120,7 @@ async fn cluster_grows_to_five_and_shrinks_to_three_under_load() {
         assert_eq!(ended.code(), Some(1), "a removed member exits with status 1");
         let log = cluster.node(gone).log_text();
         assert!(log.contains(&format!("member {gone} was removed from the cluster")), "{log}");
+        assert!(!log.contains("fatal error"), "{log}");
     }
     let rest: Vec<u64> = cluster.ids().into_iter().filter(|&id| id != leader && id != second).collect();
     voters_are(&cluster, requested, &rest).await;

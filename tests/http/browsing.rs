@@ -138,6 +138,58 @@ fn the_web_ui_can_be_read_only_or_off() {
     for path in ["/ui", "/ui/", "/ui/app.js"] {
         off.get(path).refused(404, "unknown_route");
     }
+    assert_eq!(off.get("/ui/metcd.js").status, 200, "applications import this module");
+    assert_eq!(off.send("GET", "/", &[("Accept", NAVIGATION)], b"").status, 200);
+}
+
+/// The `Accept` header of a browser that opens a page.
+const NAVIGATION: &str = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8";
+
+#[test]
+fn only_a_browser_is_redirected_from_the_overview_to_the_web_ui() {
+    let server = Server::start();
+    let browser = server.send("GET", "/", &[("Accept", NAVIGATION)], b"");
+    assert_eq!((browser.status, browser.header("location")), (302, "ui"));
+    for accept in ["*/*", "text/plain", "text/html, image/gif, image/jpeg, *; q=.2, */*; q=.2"] {
+        let program = server.send("GET", "/", &[("Accept", accept)], b"");
+        assert_eq!((program.status, program.header("vary")), (200, "Accept"), "{accept}");
+    }
+}
+
+#[test]
+fn a_rejected_origin_or_host_is_logged_once_with_the_key_that_allows_it() {
+    let logs = tempfile::tempdir().unwrap();
+    let mut server = Server::start_with(&[&format!("log.directory={}", logs.path().display()), "log.rotation=never"]);
+    let reject = |method, name, value: &str| assert_eq!(server.send(method, "/v1/watch", &[(name, value)], b"").status, 403);
+    for method in ["OPTIONS", "GET", "GET"] {
+        reject(method, "Origin", "http://localhost:5173");
+        reject(method, "Origin", "null");
+        reject(method, "Host", "kv.example");
+    }
+    (0..50).for_each(|number| reject("GET", "Origin", &format!("https://page{number}.example")));
+    server.stop();
+    let log = std::fs::read_to_string(logs.path().join("metcd.log")).unwrap();
+    let warnings = |text: &str| log.lines().filter(|line| line.contains("WARN") && line.contains(text)).count();
+    for text in [
+        "--set http.allowed_origins=http://localhost:5173",
+        "a page from a file",
+        "`http.allowed_hosts`",
+    ] {
+        assert_eq!(warnings(text), 1, "{text}: {log}");
+    }
+    assert_eq!(warnings("http.allowed_"), 20, "{log}");
+}
+
+#[test]
+fn samples_and_versions_are_reported_on_request() {
+    let server = Server::start();
+    let revision = server.put("/a", "1").revision();
+    let samples = || server.get("/status?samples=true").json()["samples"].take();
+    crate::support::wait_until(|| samples().as_array().unwrap().iter().any(|sample| sample["revision"] == revision));
+    assert!(server.get("/status").json().get("samples").is_none());
+    let version = |target| server.get(target).json()["members"][0].get("version").cloned();
+    assert_eq!(version("/members?versions=true"), Some(env!("CARGO_PKG_VERSION").into()));
+    assert_eq!(version("/members"), None);
 }
 
 #[test]
@@ -155,7 +207,7 @@ fn all_web_ui_files_are_served_and_within_the_size_budget() {
         if name.ends_with(".js") {
             // Preloading fetches all modules in parallel.
             assert!(
-                page.contains(&format!("href=\"ui/{name}\"")) || name == "app.js",
+                page.contains(&format!("href=\"ui/{name}\"")) || name == "app.js" || name == "metcd.js",
                 "add {name} to ui/index.html"
             );
             assert!(text.lines().count() <= 300, "{name}");
@@ -164,5 +216,5 @@ fn all_web_ui_files_are_served_and_within_the_size_budget() {
             }
         }
     }
-    assert!(bytes <= 120 << 10, "{bytes} bytes");
+    assert!(bytes <= 170 << 10, "{bytes} bytes");
 }

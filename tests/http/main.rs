@@ -14,6 +14,7 @@ mod browsing;
 mod caching;
 mod conventions;
 mod etcd;
+mod first_mistakes;
 mod history;
 mod keys;
 mod leases;

@@ -235,6 +235,8 @@ fn leases_and_members(judge: &mut Judge) {
     judge.get(404, &format!("/v1/leases/{id}"), one);
 
     judge.get(200, "/members", "/members");
+    judge.get(200, "/members?versions=true", "/members");
+    judge.get(200, "/status?samples=true", "/status");
     let [port] = free_ports();
     let nobody = format!(r#"{{"id":7,"peer_url":"http://127.0.0.1:{port}"}}"#);
     judge.send(201, "POST /members", "/members", &[], &nobody);

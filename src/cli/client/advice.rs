@@ -5,13 +5,14 @@ use clap::Subcommand as _;
 use super::ClientCommand;
 
 /// Remedies in server errors, with their command line equivalents.
-const ADVICE: [(&str, &str); 6] = [
+const ADVICE: [(&str, &str); 7] = [
     // The wording of release 0.1.
     ("there is nothing here; the API is described at `/openapi.json`", UNSUPPORTED),
     ("unknown route; `/openapi.json` describes the API", UNSUPPORTED),
     ("`?timeout=`", "--timeout"),
     ("`?consistency=serializable`", "--serializable"),
     ("`GET /status`", "`metcd status`"),
+    ("`POST /v1/leases`", "`metcd lease grant TTL`"),
     ("`POST /v1/auth/tokens`", "`metcd token new`"),
 ];
 const UNSUPPORTED: &str = "the server does not support this command: check whether it runs an older release";

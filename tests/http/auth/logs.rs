@@ -11,6 +11,7 @@ fn secrets_do_not_appear_in_logs_data_or_responses() {
         "log.rotation=never",
         "log.level=trace",
         "log.access_log=true",
+        "log.audit_keys=true",
         "store.backend=sled",
     ]));
     let alice = guarded.user("alice", &json!([{"access": "read", "prefix": ""}]));
@@ -24,6 +25,16 @@ fn secrets_do_not_appear_in_logs_data_or_responses() {
     let basic = base64("alice:correct horse");
     let authorization = [("Authorization", &*format!("Basic {basic}"))];
     assert_eq!(guarded.server.send("GET", "/v1/kv", &authorization, b"").status, 200);
+    // No URL authenticates. The error names the alternative, and the logs omit the secret.
+    let event_stream = [("Accept", "text/event-stream")];
+    for query in [format!("token={alice}"), format!("t={alice}"), format!("Password={basic}")] {
+        let watch = guarded
+            .server
+            .send("GET", &format!("/v1/watch?prefix=&{query}"), &event_stream, b"");
+        watch.refused(401, "unauthenticated");
+        assert!(watch.text().contains("/ui/metcd.js"), "{}", watch.text());
+    }
+    assert_eq!(guarded.send(&alice, &format!("GET /{alice}/a"), "").status, 404);
     let mut secrets = vec!["correct horse".to_owned(), basic];
     secrets.extend([&guarded.root, &alice, &session, &shared].map(|token| token.rsplit('_').next().unwrap().to_owned()));
     let mut pages = vec![guarded.root("GET /v1/snapshot", "").body];

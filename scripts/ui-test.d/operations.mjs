@@ -1,0 +1,183 @@
+// Journeys in the views Cluster and Locks.
+
+import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { mkdirSync } from 'node:fs';
+
+import { button, logIn, open, put, read, shows } from './helpers.mjs';
+import { freePairs, until } from './members.mjs';
+
+const json = async (member, path) => (await fetch(`${member.url}${path}`)).json();
+const verdict = (page, text) => page.locator('.verdict', { hasText: text }).waitFor();
+const row = (page, name) => page.getByRole('row').filter({ has: page.getByRole('rowheader', { name }) });
+
+/** Completes the dialog for a new member, and runs the command that it shows. */
+async function startNewMember(page, cluster, yes, name) {
+  const dialog = page.getByRole('dialog');
+  const [port] = await freePairs(1);
+  await dialog.getByLabel('Peer URL').fill(`http://127.0.0.1:${port + 1}`);
+  await dialog.getByLabel('Name').fill(name);
+  await dialog.getByRole('button', { name: yes, exact: true }).click();
+  const command = await dialog.locator('pre').textContent();
+  await button(dialog, 'Close').click();
+  await button(page, 'Start command').click();
+  assert.equal(await dialog.locator('pre').textContent(), command);
+  await button(dialog, 'Close').click();
+  cluster.shell(command);
+  await row(page, name).getByRole('cell', { name: /^(voter|leader)$/ }).waitFor({ timeout: 60000 });
+}
+
+export const operations = {
+  /** The view and the dialogs count failed members. A witness votes. */
+  async tolerance({ page, ownCluster }) {
+    const { members: [member, second, witness] } = await ownCluster({ witness: 3 });
+    await open(page, member, '#/cluster');
+    await verdict(page, 'Tolerates 1 failure');
+    const { version } = await json(member, '/status');
+    for (const { id, url, port } of [member, second, witness]) {
+      for (const text of [version, url, `http://127.0.0.1:${port + 1}`]) await row(page, `node${id}`).getByText(text, { exact: true }).waitFor();
+    }
+    await row(page, 'node3').getByRole('cell', { name: 'witness', exact: true }).waitFor();
+    await second.kill();
+    await verdict(page, /Tolerates no further failure.*Unreachable: node2/);
+    await button(page, 'Remove… node3').click();
+    await shows(page, 'Current cluster: 3 voters, 1 unreachable, tolerates no further failure. After the change: 2 voters, 1 unreachable, has no quorum.');
+    await button(page, 'Cancel').click();
+    await witness.kill();
+    await verdict(page, 'No leader');
+    await page.reload();
+    await verdict(page, 'No leader');
+    await row(page, 'node2').waitFor();
+    second.start();
+    witness.start();
+    await verdict(page, 'Tolerates 1 failure');
+    await member.kill();
+    await verdict(page, 'Fault tolerance unknown');
+  },
+
+  /** A cluster that was converted from etcd has 64-bit member IDs, which the web UI shows and sends exactly. */
+  async largeIds({ page, cluster }) {
+    const leader = await cluster.leader();
+    const { id } = cluster.members.find(member => member !== leader);
+    const LARGE = '18446744073709551557';
+    await page.route(/\/members\?/, async route => {
+      const response = await route.fetch();
+      await route.fulfill({ response, body: (await response.text()).replace(`{"id":${id},`, `{"id":${LARGE},`) });
+    });
+    let sent;
+    await page.route(/\/leader\?/, route => route.fulfill({ body: (sent = route.request().postData()) }));
+    await open(page, leader, '#/cluster');
+    await button(page, `Transfer leadership node${id} (${LARGE})`).click();
+    await button(page.getByRole('dialog'), 'Transfer leadership').click();
+    await shows(page, 'done.');
+    assert.equal(sent, `{"id":${LARGE}}`);
+    await page.unrouteAll({ behavior: 'ignoreErrors' });
+  },
+
+  /** The chart has axes, and shows the changes from before the page was opened. */
+  async chart({ page, alone }) {
+    const member = await alone();
+    const sampled = revision => until('a sample', async () => (await json(member, '/status?samples=true')).samples.some(sample => sample.revision === revision));
+    await sampled(1);
+    await Promise.all(Array.from({ length: 60 }, (_, key) => put(member, `chart/${key}`, '')));
+    await sampled(61);
+    await open(page, member, '#/cluster');
+    await page.getByRole('img', { name: /Changes per second, at most [1-9]/ }).waitFor();
+    const labels = await page.locator('main svg text').allTextContents();
+    for (const label of ['changes/s', 'lag', '0', 'now']) assert.ok(labels.includes(label), `${label} in ${labels}`);
+    assert.ok((await page.locator('path.rate').boundingBox()).height > 20);
+  },
+
+  /** The commands for an added and for a replacing member work as shown, also with authentication. */
+  async startCommand({ page, ownCluster }) {
+    const cluster = await ownCluster();
+    const [member, , lost] = cluster.members;
+    await open(page, member, '#/cluster');
+    await button(page, 'Add member').click();
+    await startNewMember(page, cluster, 'Add', "it's $(new)");
+
+    const auth = (method, path, body) => fetch(`${member.url}/v1/auth${path}`, { method, body: JSON.stringify(body) }).then(response => response.json());
+    await auth('PUT', '/users/root', { roles: ['root'] });
+    const { token } = await auth('POST', '/tokens', { user: 'root' });
+    await auth('PUT', '', { enabled: true });
+    await logIn(page, '', token);
+    await lost.kill();
+    await verdict(page, 'Unreachable: node3');
+    await button(page, 'Replace… node3').click();
+    await startNewMember(page, cluster, 'Replace', 'successor');
+    await row(page, 'node3').waitFor({ state: 'detached' });
+  },
+
+  /** A snapshot that is downloaded over TLS with a token can be restored. An incomplete snapshot is not saved. */
+  async snapshot({ page, secure }) {
+    const server = await secure('backup.url=backup');
+    server.run('put', 'saved', 'yes');
+    await open(page, server, '#/cluster');
+    await logIn(page, '', server.token);
+    await shows(page, 'The continuous backup has an error');
+    mkdirSync(`${server.directory}/backup`);
+    await shows(page, /^to revision \d+, .* at risk/);
+    const files = [];
+    page.on('download', file => files.push(file));
+    await page.evaluate(() => {
+      const original = window.fetch;
+      window.fetch = async (path, options) => {
+        if (path !== 'v1/snapshot') return original(path, options);
+        window.fetch = original;
+        return new Response(new ReadableStream({ start: body => body.enqueue(new Uint8Array(9)), pull: body => body.error(new TypeError('aborted')) }));
+      };
+    });
+    await button(page, 'Download snapshot').click();
+    await shows(page, 'No snapshot was saved');
+    await button(page, 'Download snapshot').click();
+    await shows(page, /Saved metcd-\d+\.snapshot/);
+    await until('the file', () => files.length > 0);
+    assert.deepEqual(files.map(file => file.suggestedFilename()), ['metcd-2.snapshot']);
+    execFileSync(process.env.METCD_BIN, ['snapshot', 'restore', await files[0].path(), '--data-dir', 'restored'], { cwd: server.directory, stdio: 'pipe' });
+  },
+
+  /** Holders and queues update live. A release passes the lock to the first waiter. Names and values stay text. */
+  async locks({ page, cluster: { members: [member] } }) {
+    const name = 'locks/../<b>job';
+    const url = `${member.url}/v1/locks/${encodeURIComponent(name)}`;
+    const acquire = async body => (await fetch(`${url}?ttl=5m&wait=2m`, { method: 'POST', body })).json();
+    await put(member, 'locks/no-lock/abc', 'a key without a lease');
+    await open(page, member, '#/locks/locks/');
+    await shows(page, 'No lock is held');
+    const { fencing_token, key } = await acquire('<i>first');
+    await page.getByRole('row', { name: new RegExp(`<b>job holder <i>first ${fencing_token}`) }).waitFor();
+    const second = acquire('second');
+    await page.getByRole('row', { name: 'waiter 1 second' }).waitFor();
+    const third = acquire('third');
+    await page.getByRole('row', { name: 'waiter 2 third' }).waitFor();
+    assert.ok((await fetch(`${member.url}/v1/elections/locks/leader?ttl=5m`, { method: 'POST', body: 'node-7' })).ok);
+    await page.getByRole('row', { name: 'locks/leader holder node-7' }).waitFor();
+    assert.equal(await page.locator('main b, main i').count(), 0);
+
+    await button(page, 'Remove… waiter 2').click();
+    await button(page.getByRole('dialog'), 'Remove').click();
+    assert.equal((await third).code, 'lock_lost');
+    await button(page, `Release… ${name}`).click();
+    await button(page.getByRole('dialog'), 'Release').click();
+    assert.ok((await second).fencing_token > fencing_token);
+    assert.equal(await read(member, encodeURIComponent(key)), undefined);
+    await page.getByRole('row', { name: 'holder second' }).waitFor();
+    await page.getByRole('link', { name: 'locks/leader' }).click();
+    await shows(page, '1 held, 0 waiters.');
+    await fetch(`${member.url}/v1/kv?prefix=locks/`, { method: 'DELETE' });
+    await shows(page, 'No lock is held');
+  },
+
+  // METCD_OLD is the program of the previous release.
+  ...process.env.METCD_OLD && {
+    async olderMember({ page, ownCluster }) {
+      const { members: [member] } = await ownCluster({ binary: process.env.METCD_OLD });
+      await member.kill();
+      member.start(process.env.METCD_BIN);
+      await member.ready();
+      await open(page, member, '#/cluster');
+      await verdict(page, 'Tolerates 1 failure');
+      await row(page, 'node2').getByRole('cell', { name: /^<?0\.\d+\.\d+$/ }).waitFor();
+    },
+  },
+};

@@ -1,0 +1,44 @@
+// The user of this tab and the keys that the user can read. They select what is shown. Only the server enforces permissions.
+
+import { get } from './api.js';
+import { pathIn } from './bytes.js';
+import { readOnly } from './kv.js';
+
+/** Keys that are listed for a permission with `start` and `end`. */
+const RANGE_KEYS = 200;
+
+const unrestricted = () => ({ user: null, roles: ['root'], permissions: [], prefixes: [''], keys: [], problem: undefined });
+
+/** `GET /v1/auth/me`, with the readable `prefixes` and single `keys` as paths. `user` is null while authentication is disabled. */
+export const me = unrestricted();
+
+/** Reloads `me`. After a failure, nothing is hidden, and `me.problem` is set. */
+export async function loadAccount() {
+  try {
+    const found = await get('v1/auth/me');
+    Object.assign(me, unrestricted(), found, found.roles.includes('root') ? {} : await readableOf(found.permissions));
+  } catch (problem) {
+    Object.assign(me, unrestricted(), { problem });
+  }
+}
+
+async function readableOf(permissions) {
+  const granted = permissions.filter(({ access }) => access !== 'write');
+  const paths = (items, name) => [...new Set(items.map(item => pathIn(item, name)).filter(path => path !== undefined))].sort();
+  const all = paths(granted, 'prefix');
+  const prefixes = all.filter(prefix => !all.some(other => other !== prefix && prefix.startsWith(other)));
+  const ranges = await Promise.all(granted.filter(permission => pathIn(permission, 'start') !== undefined).map(async range => {
+    const end = pathIn(range, 'end');
+    return (await get(`v1/kv?start=${pathIn(range, 'start')}${end ? `&end=${end}` : ''}&keys_only=true&limit=${RANGE_KEYS}`)).kvs;
+  }));
+  const keys = paths([...granted, ...ranges.flat()], 'key').filter(key => !prefixes.some(prefix => key.startsWith(prefix)));
+  return { prefixes, keys };
+}
+
+/** Whether the user has a built-in role. `root` includes the others. */
+export const hasRole = role => me.roles.includes('root') || me.roles.includes(role);
+/** Whether to show the controls that change members, users and roles. */
+export const administers = () => !readOnly && hasRole('root');
+export const mayList = prefix => me.prefixes.some(granted => prefix.startsWith(granted));
+/** Returns the readable parts of a prefix. */
+export const prefixesIn = prefix => (mayList(prefix) ? [prefix] : me.prefixes.filter(granted => granted.startsWith(prefix)));

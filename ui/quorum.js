@@ -1,0 +1,33 @@
+// Fault tolerance of a list of voters. Unreachable voters have already failed.
+
+import { plural } from './bytes.js';
+import { now } from './live.js';
+
+export const voters = () => now.cluster.members.filter(member => member.role === 'voter');
+export const quorumOf = members => Math.floor(members.length / 2) + 1;
+export const healthyOf = members => members.filter(member => member.healthy !== false);
+
+/** Returns how many further voters can fail. Negative without a quorum. A witness cannot be the last copy of the data. */
+export function spare(members) {
+  const healthy = healthyOf(members);
+  return Math.min(healthy.length - quorumOf(members), healthy.filter(member => !member.witness).length - 1);
+}
+
+/** Describes the tolerance in lower case. */
+export function tolerates(members) {
+  const failures = spare(members);
+  if (failures < 0) return 'has no quorum';
+  if (failures > 0) return `tolerates ${plural(failures, 'failure')}`;
+  return healthyOf(members).length < members.length ? 'tolerates no further failure' : 'tolerates no failure';
+}
+
+function describe(members) {
+  const down = members.length - healthyOf(members).length;
+  return `${plural(members.length, 'voter')}, ${down ? `${down} unreachable, ` : ''}${tolerates(members)}`;
+}
+
+/** Describes the tolerance now, and with the voters `after` a change. */
+export function effect(after) {
+  const current = `Current cluster: ${describe(voters())}.`;
+  return after ? `${current} After the change: ${describe(after)}.` : `${current} The quorum does not change.`;
+}

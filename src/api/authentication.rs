@@ -13,11 +13,45 @@ use super::context::{Caller, Context};
 use super::error::{FailedRequest, RequestError};
 use super::passwords::{Algorithm, MAX_PASSWORD_BYTES};
 use super::{Api, AuthDone, CommandError, NewToken, Stages, Unavailable};
+use crate::config::{Config, TokenLifetime};
 use crate::state::auth::command::{AuthChange, ChangePassword, CreateToken};
 use crate::state::auth::{AuthError, Credentials};
 
-/// Interval at which an open stream checks whether its token needs renewal.
-const STREAM_INTERVAL: Duration = Duration::from_secs(60);
+/// The periods of the tokens of etcd's clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct TokenTimes {
+    /// The stored TTL. It exceeds the configured lifetime, because not every use is a renewal.
+    ttl: Duration,
+    /// Minimum time between two renewals.
+    renewal: Duration,
+    /// Time for which logins share a token. Also the delay after a failed renewal, and between the checks of an open stream.
+    pause: Duration,
+    /// Otherwise, only an open stream renews a token.
+    is_renewed_by_requests: bool,
+}
+
+impl TokenTimes {
+    /// The state machine allows a renewal after this time, or after half of a shorter TTL.
+    const RENEWAL: Duration = Duration::from_secs(300);
+
+    pub(super) fn of(config: &Config) -> TokenTimes {
+        TokenTimes::new(config.as_etcd.as_ref().map_or_else(TokenLifetime::default, |etcd| etcd.tokens))
+    }
+
+    fn new(lifetime: TokenLifetime) -> TokenTimes {
+        let (TokenLifetime::Idle(time) | TokenLifetime::Fixed(time)) = lifetime;
+        let is_renewed_by_requests = matches!(lifetime, TokenLifetime::Idle(_));
+        let pause = time.min(Self::RENEWAL) / 5;
+        let ttl = time + if is_renewed_by_requests { time.min(Self::RENEWAL) } else { pause };
+        TokenTimes {
+            ttl,
+            // The margin covers the difference between the local clock and cluster time.
+            renewal: (ttl / 2).min(Self::RENEWAL) + pause / 60,
+            pause,
+            is_renewed_by_requests,
+        }
+    }
+}
 
 /// The lifetime of a login token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,12 +59,12 @@ pub enum LoginLifetime {
     /// Twelve hours.
     HalfADay,
     /// Ten minutes, renewed by use. For etcd clients, which log in again automatically. Logins with the same password share one token for
-    /// 60 seconds.
+    /// 60 seconds. etcd's flags can change both times.
     WhileUsed,
 }
 
 impl LoginLifetime {
-    /// Returns the initial TTL.
+    /// Returns the initial TTL without etcd's flags.
     pub fn ttl(self) -> Duration {
         Duration::from_secs(match self {
             LoginLifetime::HalfADay => 12 * 3600,
@@ -51,30 +85,35 @@ pub enum NewPassword<'a> {
 }
 
 /// The earliest time of the next renewal, by token ID.
-#[derive(Default)]
-pub(super) struct Renewals(Mutex<HashMap<u64, Instant>>);
+pub(super) struct Renewals {
+    next: Mutex<HashMap<u64, Instant>>,
+    times: TokenTimes,
+}
 
 impl Renewals {
     /// Above this size, entries that are due are evicted periodically. The cost is at most one extra proposal per token.
     const KEPT: usize = 4096;
-    /// The state machine allows one renewal every five minutes of cluster time.
-    const INTERVAL: Duration = Duration::from_secs(301);
-    /// Delay after an attempt that failed or that another member preceded.
-    const RETRY: Duration = Duration::from_secs(60);
 
-    /// Returns whether to propose a renewal now. If so, other requests skip it for [`Self::RETRY`].
+    pub(super) fn new(times: TokenTimes) -> Renewals {
+        Renewals {
+            next: Mutex::default(),
+            times,
+        }
+    }
+
+    /// Returns whether to propose a renewal now. If so, other requests skip it for [`TokenTimes::pause`].
     fn is_due(&self, token: u64, now: Instant) -> bool {
-        let mut next = self.0.lock();
+        let mut next = self.next.lock();
         let is_due = next.get(&token).is_none_or(|next| *next <= now);
         if is_due {
-            Renewals::wait(&mut next, token, now, Renewals::RETRY);
+            Renewals::wait(&mut next, token, now, self.times.pause);
         }
         is_due
     }
 
     /// Records a successful renewal.
     fn note(&self, token: u64, now: Instant) {
-        Renewals::wait(&mut self.0.lock(), token, now, Renewals::INTERVAL);
+        Renewals::wait(&mut self.next.lock(), token, now, self.times.renewal);
     }
 
     fn wait(next: &mut HashMap<u64, Instant>, token: u64, now: Instant, time: Duration) {
@@ -146,16 +185,20 @@ impl Api {
             return Ok(token.clone());
         }
         let token = self.new_login(&context, lasting).await?;
-        shared.set(token.clone(), Instant::now());
+        shared.set(token.clone(), Instant::now() + self.0.renewals.times.pause);
         Ok(token)
     }
 
     async fn new_login(&self, context: &Context<'_>, lasting: LoginLifetime) -> Result<NewToken, FailedRequest> {
         let name = self.name_of(&context.caller);
+        let ttl = match lasting {
+            LoginLifetime::HalfADay => lasting.ttl(),
+            LoginLifetime::WhileUsed => self.0.renewals.times.ttl,
+        };
         let create = CreateToken {
             user: name.ok_or(RequestError::State(CommandError::Auth(AuthError::WrongCredentials)))?,
             label: "login".to_owned(),
-            ttl_ms: lasting.ttl().as_millis() as u64,
+            ttl_ms: ttl.as_millis() as u64,
             is_login: true,
             is_renewed: lasting == LoginLifetime::WhileUsed,
             ..CreateToken::default()
@@ -201,8 +244,14 @@ impl Api {
 
     // ---- token renewal
 
-    /// Renews a renewable token in the background if the renewal is due.
     fn note_use(&self, caller: &Caller) {
+        if self.0.renewals.times.is_renewed_by_requests {
+            self.renew_if_due(caller);
+        }
+    }
+
+    /// Renews a renewable token in the background.
+    fn renew_if_due(&self, caller: &Caller) {
         let token = self.0.access.renewed_token(caller);
         let Some(token) = token.filter(|token| self.0.renewals.is_due(*token, Instant::now())) else {
             return;
@@ -229,7 +278,7 @@ impl Api {
             loop {
                 tokio::select! {
                     () = open.closed() => return,
-                    () = sleep(STREAM_INTERVAL) => api.note_use(&caller),
+                    () = sleep(api.0.renewals.times.pause) => api.renew_if_due(&caller),
                 }
             }
         });
@@ -242,8 +291,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn token_outlives_its_lifetime_and_can_be_renewed_before_it_expires() {
+        assert_eq!(TokenTimes::new(TokenLifetime::default()).ttl, LoginLifetime::WhileUsed.ttl());
+        for time in [1, 2, 299, 300, 86_400].map(Duration::from_secs) {
+            let [idle, fixed] = [TokenLifetime::Idle(time), TokenLifetime::Fixed(time)].map(TokenTimes::new);
+            assert!(idle.ttl <= 2 * time && idle.ttl - idle.renewal >= time - time / 100, "{idle:?}");
+            assert!(
+                fixed.ttl - fixed.pause == time && fixed.renewal + 2 * fixed.pause < fixed.ttl,
+                "{fixed:?}"
+            );
+        }
+    }
+
+    #[test]
     fn a_token_is_renewed_every_five_minutes_however_often_it_is_used() {
-        let (renewals, begun) = (Renewals::default(), Instant::now());
+        let (renewals, begun) = (Renewals::new(TokenTimes::new(TokenLifetime::default())), Instant::now());
         let after = |seconds| begun + Duration::from_secs(seconds);
         assert!(renewals.is_due(7, begun) && !renewals.is_due(7, begun));
         renewals.note(7, begun);
@@ -259,6 +321,6 @@ mod tests {
         // Unused tokens are evicted.
         (0..10_000).for_each(|token| renewals.note(token, begun));
         (10_000..20_000).for_each(|token| renewals.note(token, after(400)));
-        assert!(renewals.0.lock().len() < 16_384);
+        assert!(renewals.next.lock().len() < 16_384);
     }
 }

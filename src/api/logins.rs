@@ -1,9 +1,8 @@
 //! Cache of login tokens. etcd clients log in at each start and the number of logins per user is limited, so logins with the same password
-//! share one token for 60 seconds.
+//! share one token, by default for 60 seconds.
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -38,20 +37,20 @@ impl Logins {
 }
 
 impl Login {
-    /// Must be much shorter than the TTL of an unused token.
-    const TIME: Duration = Duration::from_secs(60);
-
     pub(super) fn get(&self, now: Instant) -> Option<&NewToken> {
         self.0.as_ref().filter(|(_, until)| now < *until).map(|(token, _)| token)
     }
 
-    pub(super) fn set(&mut self, token: NewToken, now: Instant) {
-        self.0 = Some((token, now + Login::TIME));
+    /// `until` must be long before the expiry of the unused token.
+    pub(super) fn set(&mut self, token: NewToken, until: Instant) {
+        self.0 = Some((token, until));
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -69,7 +68,14 @@ mod tests {
             let login = login.try_lock().unwrap();
             login.get(now).map(|token| token.id)
         };
-        let set = |password: u64, now| logins.of(password, now).unwrap().try_lock().unwrap().set(token(password), now);
+        let set = |password: u64, now: Instant| {
+            logins
+                .of(password, now)
+                .unwrap()
+                .try_lock()
+                .unwrap()
+                .set(token(password), now + Duration::from_secs(60))
+        };
         set(7, begun);
         assert_eq!(
             [given(7, after(59)), given(8, after(59)), given(7, after(60))],

@@ -48,8 +48,8 @@ use tokio::time::Instant;
 use self::access::AuthorizedNode;
 pub use self::access::Request;
 pub use self::auth::{AuthStatus, NewToken};
-use self::authentication::Renewals;
 pub use self::authentication::{LoginLifetime, NewPassword};
+use self::authentication::{Renewals, TokenTimes};
 pub use self::backup::Backup;
 pub use self::context::{Authenticated, Caller, ClaimedUser, Consistency, Context, IdempotencyKey, WriteResult, Written};
 pub use self::error::{FailedRequest, Outcome, RequestError};
@@ -131,9 +131,9 @@ impl Api {
         let Administration { local_token, awaits_auth } = administration;
         Api(Arc::new(Inner {
             access: AuthorizedNode::new(node, config.idempotency.max_entries, awaits_auth),
+            renewals: Renewals::new(TokenTimes::of(&config)),
             config,
             local_token,
-            renewals: Renewals::default(),
             logins: Logins::default(),
             watches: Permits::default(),
             backups: Permits::default(),

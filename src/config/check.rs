@@ -150,7 +150,11 @@ fn tls(config: &Config, problems: &mut Problems<'_>) {
         problems.add(&["tls.client.cert", "tls.client.key"], message);
     }
     let (peer, cluster) = (&config.tls_peer, &config.cluster);
-    let (client_ca, peer_ca) = (("tls.client.ca", client.ca.is_some()), ("tls.peer.ca", peer.ca.is_some()));
+    // Under the name `etcd`, the system's CAs can replace a CA file.
+    let as_etcd = config.as_etcd.as_ref();
+    let has_client_ca = client.ca.is_some() || as_etcd.is_some_and(|etcd| etcd.clients_use_system_cas);
+    let has_peer_ca = peer.ca.is_some() || as_etcd.is_some() && peer.cert.is_some();
+    let (client_ca, peer_ca) = (("tls.client.ca", has_client_ca), ("tls.peer.ca", has_peer_ca));
     let (peer_cert, peer_key) = (("tls.peer.cert", peer.cert.is_some()), ("tls.peer.key", peer.key.is_some()));
     let join_cert = ("cluster.join_cert", cluster.join_cert.is_some());
     let join_key = ("cluster.join_key", cluster.join_key.is_some());

@@ -72,6 +72,9 @@ macro_rules! configuration {
             /// Whether `node.id` was set explicitly and must match the data directory. Otherwise the stored ID is used.
             #[serde(skip)]
             pub id_is_given: bool,
+            /// Set under the name `etcd`.
+            #[serde(skip)]
+            pub as_etcd: Option<super::AsEtcd>,
         }
 
         /// Every key, in the order of `config/metcd.toml`.
@@ -144,7 +147,7 @@ configuration! {
             { id = 1, peer_url = "http://127.0.0.1:3380" },
             { id = 2, peer_url = "http://127.0.0.1:4380" },
             { id = 3, peer_url = "http://127.0.0.1:5380" }
-        ], Members;
+        ], Members(texts::peer_url);
         /// Client URLs of a running cluster to join instead of creating a new cluster. Only an empty data directory can join.
         join: Vec<String>, default [], TextList(texts::join_url);
         /// CA certificate (PEM) of the cluster to join. Required for https URLs if the CA is not in the system trust store.

@@ -32,8 +32,8 @@ pub(super) enum Kind {
     Directory,
     /// A list of validated strings.
     TextList(fn(&str) -> Result<String, String>),
-    /// `[{ id, peer_url }, …]`, or a list of `ID=PEER_URL`.
-    Members,
+    /// `[{ id, peer_url }, …]`, or a list of `ID=PEER_URL`. The function validates a URL.
+    Members(fn(&str) -> Result<String, String>),
 }
 
 pub(super) const fn ms(n: u64) -> Duration {
@@ -83,7 +83,7 @@ impl Kind {
             Self::Text(read) => read(text(value)?).map(Value::from),
             Self::File | Self::Directory => texts::path(text(value)?).map(Value::from),
             Self::TextList(read) => each(value, |item| read(text(item)?).map(Value::from)),
-            Self::Members => each(value, member),
+            Self::Members(url) => each(value, |item| member(item, *url)),
         }
     }
 
@@ -93,7 +93,7 @@ impl Kind {
     /// See [`read`](Self::read).
     pub fn read_text(&self, raw: &str) -> Result<Value, String> {
         let raw = raw.trim();
-        let is_list = matches!(self, Self::TextList(_) | Self::Members);
+        let is_list = matches!(self, Self::TextList(_) | Self::Members(_));
         let value = match raw.chars().next() {
             // Deployment tools often generate JSON. If both parsers fail, report the TOML error.
             Some('[') if is_list => parse_toml_value(raw).or_else(|error| serde_json::from_str(raw).map_err(|_| error))?,
@@ -120,7 +120,7 @@ impl Kind {
             | Self::File
             | Self::Directory
             | Self::TextList(_)
-            | Self::Members => None,
+            | Self::Members(_) => None,
         };
         text.map_or(value, Value::from)
     }
@@ -132,7 +132,7 @@ impl Kind {
             Self::Size(min, max) => Some(format!("{} to {}", format_size(*min), format_size(*max))),
             Self::Duration(min, max) => Some(format!("{} to {}", format_duration(*min), format_duration(*max))),
             Self::Choice(words) => Some(format!("One of {}", quoted(words))),
-            Self::Bool | Self::Text(_) | Self::File | Self::Directory | Self::TextList(_) | Self::Members => None,
+            Self::Bool | Self::Text(_) | Self::File | Self::Directory | Self::TextList(_) | Self::Members(_) => None,
         }
     }
 }
@@ -218,7 +218,7 @@ fn each(value: &Value, read: impl Fn(&Value) -> Result<Value, String>) -> Result
 }
 
 /// Parses an initial member: `{ id = 2, peer_url = "http://10.0.0.2:3380" }` or `2=http://10.0.0.2:3380`.
-fn member(value: &Value) -> Result<Value, String> {
+fn member(value: &Value, read_url: fn(&str) -> Result<String, String>) -> Result<Value, String> {
     let (id, peer_url) = match value {
         Value::Table(table) => member_fields(table)?,
         Value::String(text) => {
@@ -231,7 +231,7 @@ fn member(value: &Value) -> Result<Value, String> {
         }
     };
     let id = in_range(id, 1, MAX_MEMBER_ID, |n| format!("ID {n}"))?;
-    let peer_url = texts::peer_url(peer_url)?;
+    let peer_url = read_url(peer_url)?;
     let fields = [("id".to_owned(), Value::from(id)), ("peer_url".to_owned(), Value::from(peer_url))];
     Ok(Value::Table(fields.into_iter().collect()))
 }

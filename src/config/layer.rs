@@ -122,7 +122,7 @@ impl Layer {
             let Some(name) = name.to_str() else { continue };
             let Some(path) = environment::path_of(name) else { continue };
             let result = match value.to_str() {
-                Some(text) => layer.read_text(&path, &FlagValue::Text(text.to_owned()), name),
+                Some(text) => layer.read_text(&path, &FlagValue::Text(text.to_owned()), name, None),
                 None => Err("the value is not valid UTF-8".to_owned()),
             };
             problems.extend(result.err().map(|message| Problem::new(name, message)));
@@ -133,12 +133,17 @@ impl Layer {
 
     /// Reads the command-line settings. A duplicate key is ambiguous and is rejected.
     pub fn from_flags(flags: &[Flag]) -> Result<Self, ConfigError> {
+        Self::from_flags_with(flags, |_| None)
+    }
+
+    /// Like [`from_flags`](Self::from_flags). `other_kind` can replace the type of a key.
+    pub fn from_flags_with(flags: &[Flag], other_kind: fn(&str) -> Option<Kind>) -> Result<Self, ConfigError> {
         let mut layer = Self::default();
         let mut problems = Vec::new();
         for flag in flags {
             let result = match layer.0.get(flag.path.as_str()) {
                 Some(first) => Err(format!("{} is already given by {}", flag.path, first.origin)),
-                None => layer.read_text(&flag.path, &flag.value, &flag.origin),
+                None => layer.read_text(&flag.path, &flag.value, &flag.origin, other_kind(&flag.path)),
             };
             problems.extend(result.err().map(|message| Problem {
                 is_rejection: names_a_url(flag),
@@ -148,11 +153,12 @@ impl Layer {
         layer.unless(problems)
     }
 
-    fn read_text(&mut self, path: &str, value: &FlagValue, origin: &str) -> Result<(), String> {
+    fn read_text(&mut self, path: &str, value: &FlagValue, origin: &str, kind: Option<Kind>) -> Result<(), String> {
         let key = find(path).ok_or_else(|| names::explain_unknown(path))?;
+        let kind = kind.as_ref().unwrap_or(&key.kind);
         let value = match value {
-            FlagValue::Text(text) => key.kind.read_text(text)?,
-            FlagValue::List(items) => key.kind.read(&Value::from(items.clone()))?,
+            FlagValue::Text(text) => kind.read_text(text)?,
+            FlagValue::List(items) => kind.read(&Value::from(items.clone()))?,
         };
         self.set(key.path, value, origin);
         Ok(())

@@ -5,7 +5,8 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use super::error::ConfigError;
+use super::as_etcd::{AsEtcd, wider_kind};
+use super::error::{ConfigError, Problem};
 use super::keys::KEYS;
 use super::kind::Kind;
 use super::layer::{DEFAULT_ORIGIN, Flag, Layer};
@@ -46,13 +47,35 @@ pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
     Ok(loaded)
 }
 
+/// Like [`load`], for the translated flags of etcd.
+///
+/// # Errors
+/// See [`load`].
+pub fn load_as_etcd(env: &[(OsString, OsString)], flags: &[Flag], as_etcd: AsEtcd) -> Result<Loaded, ConfigError> {
+    let mut loaded = merge_as([Layer::from_env(env)?, Layer::from_flags_with(flags, wider_kind)?], Some(as_etcd))?;
+    loaded.warnings.extend(environment::ignored_variables(env));
+    Ok(loaded)
+}
+
+/// Returns the invalid values among the translated flags of etcd. Unlike [`load_as_etcd`], it accepts an incomplete list.
+pub fn etcd_flag_problems(flags: &[Flag]) -> Vec<Problem> {
+    Layer::from_flags_with(flags, wider_kind)
+        .err()
+        .map_or_else(Vec::new, |error| error.problems)
+}
+
 /// Applies the layers to the defaults and validates the combination.
 pub(super) fn merge(layers: impl IntoIterator<Item = Layer>) -> Result<Loaded, ConfigError> {
+    merge_as(layers, None)
+}
+
+fn merge_as(layers: impl IntoIterator<Item = Layer>, as_etcd: Option<AsEtcd>) -> Result<Loaded, ConfigError> {
     let mut settings = Settings([Layer::defaults()?].into_iter().chain(layers).collect());
     settings.expand_paths()?;
     let mut config = settings
         .build()
         .map_err(|error| ConfigError::one("configuration", error.to_string()))?;
+    config.as_etcd = as_etcd;
     complete(&mut config, &settings)?;
     let warnings = check::between_values(&config, &settings)?;
     let origins = KEYS.iter().map(|key| (key.path, settings.origin(key.path).to_owned())).collect();

@@ -9,6 +9,7 @@
 //! - Unknown keys and out-of-range values are errors, so that a typo never silently selects the default.
 //! - Keys contain the paths of secret files, never the secrets.
 
+mod as_etcd;
 mod backup_url;
 mod bare;
 mod check;
@@ -31,6 +32,7 @@ mod types;
 pub mod units;
 mod witness;
 
+pub use as_etcd::{AsEtcd, GeneratedCertificate, PeersWithoutCa, TokenLifetime, peer_url as parse_etcd_peer_url};
 pub use backup_url::{BackupLocation, BackupUrl, Bucket, Provider};
 pub use error::{ConfigError, Problem};
 pub use filter::parse_filter;
@@ -38,7 +40,7 @@ use home::member_of;
 pub use home::{expand_home, find_home};
 pub use keys::*;
 pub use layer::{Flag, FlagValue};
-pub use load::{Loaded, Sources, load};
+pub use load::{Loaded, Sources, etcd_flag_problems, load, load_as_etcd};
 pub use show::show;
 pub use template::template;
 pub use texts::peer_url as parse_peer_url;

@@ -411,7 +411,8 @@ fn is_ours(entry: &Path, config: &Config) -> bool {
     let is_log = entry
         .zip(logs)
         .is_some_and(|(entry, logs)| logs.starts_with(&entry) || entry.parent() == Some(&logs));
-    is_known || is_log
+    // etcd's `--auto-tls` keeps its certificates here.
+    is_known || is_log || name == "fixtures" && config.as_etcd.is_some()
 }
 
 /// Takes the lock and writes the PID for the error message of other processes.

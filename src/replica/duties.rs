@@ -31,6 +31,8 @@ const PROPOSAL_TICKS: u64 = 200;
 pub(super) struct Duties {
     reconciler: Reconciler,
     checked_ms: u64,
+    /// Start of the current interval of the automatic compaction.
+    compacted_ms: Option<u64>,
     heartbeat: usize,
     /// The pending automatic membership change and its deadline.
     changing: Option<(PendingConfChange, u64)>,
@@ -82,6 +84,8 @@ impl<F> Replica<F> {
             self.report_hash();
             self.compare_states(leads, &view);
             self.ask_whether_member(&view);
+            // The interval also passes on a follower, so that frequent leader changes cannot prevent compaction.
+            self.duties.compacted_ms.get_or_insert(self.now_ms);
         }
         self.publish_self(&view);
         if !leads {
@@ -278,11 +282,16 @@ impl<F> Replica<F> {
 
 impl<F> Replica<F> {
     fn compact_history(&mut self) {
+        let since_ms = self.duties.compacted_ms.unwrap_or(self.now_ms);
+        if self.now_ms.saturating_sub(since_ms) < self.options.compaction_interval_ms {
+            return;
+        }
         let by_count = self.reader.revision().saturating_sub(self.options.retain_revisions);
         let before = self.core.stamp().0.checked_sub(self.options.retain_history_ms);
         let by_age = before.and_then(|stamp_ms| self.reader.revision_before(stamp_ms)).unwrap_or(0);
         let revision = by_count.max(by_age);
         if revision > self.reader.compacted_revision() {
+            self.duties.compacted_ms = Some(self.now_ms);
             self.propose_duty(Body::Compact(Compact { revision }));
         }
     }

@@ -79,6 +79,8 @@ pub struct Options {
     pub retain_history_ms: u64,
     /// `history.retain_revisions`
     pub retain_revisions: u64,
+    /// Minimum time between two automatic compactions, and before the first one.
+    pub compaction_interval_ms: u64,
     /// `idempotency.retain`, in milliseconds.
     pub retain_idempotency_ms: u64,
     /// Configured name and URLs of this member.

@@ -419,6 +419,7 @@ mod tests {
             applies_unsynced: true,
             retain_history_ms: 1_000,
             retain_revisions: 1_000,
+            compaction_interval_ms: 0,
             retain_idempotency_ms: 1_000,
             own: AdvertisedInfo {
                 name: "one".into(),

@@ -189,6 +189,7 @@ fn replica_options(tick: Duration) -> replica::Options {
         applies_unsynced: true,
         retain_history_ms: 3_600_000,
         retain_revisions: 1_000_000,
+        compaction_interval_ms: 0,
         retain_idempotency_ms: 600_000,
         own: AdvertisedInfo {
             name: "one".into(),

@@ -66,6 +66,8 @@ pub struct Acceptor {
     verifier: watch::Sender<Verifier>,
     /// The common name of a client certificate is a user name.
     pub(super) authenticates_users: bool,
+    /// See [`ClientCertificate::identifies_any_peer`].
+    has_separate_peer_certificates: bool,
 }
 
 /// Settings of the peer port.
@@ -96,6 +98,7 @@ impl Acceptor {
             warned_at: Mutex::default(),
             verifier: watch::Sender::new(None),
             authenticates_users: false,
+            has_separate_peer_certificates: false,
         }
     }
 
@@ -108,6 +111,15 @@ impl Acceptor {
         }
     }
 
+    /// Selects whether peers can connect with another certificate than that of their listener.
+    #[must_use]
+    pub fn with_separate_peer_certificates(self, has_separate_peer_certificates: bool) -> Acceptor {
+        Acceptor {
+            has_separate_peer_certificates,
+            ..self
+        }
+    }
+
     /// Verifies the client certificates of open connections with `verifier` from now on. Call it after [`replace`](Self::replace), so that
     /// no handshake with the previous configuration is missed.
     pub fn verify_with(&self, verifier: Arc<dyn ClientCertVerifier>) {
@@ -116,7 +128,7 @@ impl Acceptor {
 
     /// Returns the monitor for a new connection. Call it before the handshake.
     pub(super) fn monitor(&self) -> Monitor {
-        Monitor(self.verifier.subscribe())
+        Monitor(self.verifier.subscribe(), self.has_separate_peer_certificates)
     }
 
     /// Configures the acceptor for the peer port. It shares a thread with Raft, so at most one handshake starts per `pause`. Clients are
@@ -195,7 +207,7 @@ impl Acceptor {
 }
 
 /// Tracks the validity of the client certificate of one connection.
-pub(super) struct Monitor(watch::Receiver<Verifier>);
+pub(super) struct Monitor(watch::Receiver<Verifier>, bool);
 
 impl Monitor {
     /// Returns the client certificate of the connection, if the listener has a CA.
@@ -207,7 +219,8 @@ impl Monitor {
         let Some(chain) = session.peer_certificates() else {
             return Ok(None);
         };
-        let certificate = ClientCertificate::of(chain).ok_or(rustls::CertificateError::BadEncoding)?;
+        let mut certificate = ClientCertificate::of(chain).ok_or(rustls::CertificateError::BadEncoding)?;
+        certificate.can_be_separate = self.1;
         // The handshake of a resumed session verifies no certificate.
         if session.handshake_kind() == Some(HandshakeKind::Resumed) || self.0.has_changed().unwrap_or(false) {
             certificate.verify(&*verifier)?;

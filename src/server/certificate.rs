@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::ServerError;
 use super::reload::Schedule;
-use crate::config::{PlainHttp, TlsClientConfig, TlsVersion};
+use crate::config::{Config, PlainHttp, TlsVersion};
 use crate::serve::{Acceptor, ServeStats};
 use crate::tls::time::seconds_until;
 use crate::tls::{CertFiles, Contents, Policy, Usable};
@@ -19,7 +19,8 @@ pub(super) const DAY: Duration = Duration::from_secs(86_400);
 const WARN_DAYS: i64 = 30;
 
 /// Reads the files if TLS is configured.
-pub(super) fn read(config: &TlsClientConfig) -> Result<Option<(CertFiles, Contents, Usable)>, ServerError> {
+pub(super) fn read(config: &Config) -> Result<Option<(CertFiles, Contents, Usable)>, ServerError> {
+    let (as_etcd, config) = (config.as_etcd.as_ref(), &config.tls_client);
     let (Some(cert), Some(key)) = (config.cert.clone(), config.key.clone()) else {
         return Ok(None);
     };
@@ -32,7 +33,10 @@ pub(super) fn read(config: &TlsClientConfig) -> Result<Option<(CertFiles, Conten
             require_cert: config.require_cert,
             allowed_names: config.allowed_names.clone(),
             require_tls13: config.min_version == TlsVersion::V13,
+            require_tls12: as_etcd.is_some_and(|etcd| etcd.clients_need_tls12),
             cipher_suites: config.cipher_suites.clone(),
+            uses_system_cas: as_etcd.is_some_and(|etcd| etcd.clients_use_system_cas),
+            follows_etcd: as_etcd.is_some(),
         },
     };
     let failed = |error| ServerError::Config(format!("tls.client: {error}"));
@@ -42,15 +46,15 @@ pub(super) fn read(config: &TlsClientConfig) -> Result<Option<(CertFiles, Conten
 }
 
 /// Creates the TLS acceptor, if configured, and starts watching its files.
-pub(super) fn acceptor(config: &TlsClientConfig, stats: &Arc<ServeStats>) -> Result<Option<Arc<Acceptor>>, ServerError> {
+pub(super) fn acceptor(config: &Config, stats: &Arc<ServeStats>) -> Result<Option<Arc<Acceptor>>, ServerError> {
     let Some((files, contents, usable)) = read(config)? else {
         return Ok(None);
     };
     if files.is_key_public() {
         tracing::warn!(key = %files.key.display(), "tls.client.key is readable by all users of this machine: run chmod o= on it");
     }
-    let acceptor = Acceptor::new(usable.config.clone(), config.plain == PlainHttp::Accept);
-    let acceptor = Arc::new(acceptor.authenticating_users(config.cert_auth));
+    let acceptor = Acceptor::new(usable.config.clone(), config.tls_client.plain == PlainHttp::Accept);
+    let acceptor = Arc::new(acceptor.authenticating_users(config.tls_client.cert_auth));
     let expires = install(usable, &acceptor, stats);
     tokio::spawn(keep_current(files, (Some(contents), expires), acceptor.clone(), stats.clone()));
     Ok(Some(acceptor))

@@ -48,7 +48,7 @@ impl Clients {
         let member = Arc::new(AtomicU64::new(id.unwrap_or(0)));
         let api = front::Starting::new(config, member.clone());
         let stats = Arc::new(ServeStats::default());
-        let tls = certificate::acceptor(&config.tls_client, &stats)?;
+        let tls = certificate::acceptor(config, &stats)?;
         let (running, is_running) = oneshot::channel();
         let shutdown = async {
             // The channel is closed if the start fails.

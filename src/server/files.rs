@@ -12,9 +12,13 @@ use crate::tls::{Description, describe_ca_pem, describe_pem, describe_server_pem
 
 /// Returns an error for each unusable file.
 pub fn problems(config: &Config) -> Vec<ServerError> {
+    let unless_generated = |cert: &Option<PathBuf>, result| match &config.as_etcd {
+        Some(etcd) if etcd.will_generate(cert.as_deref()) => Ok(()),
+        Some(_) | None => result,
+    };
     let checks = [
-        certificate::read(&config.tls_client).map(drop),
-        peer_tls::security(config).map(drop),
+        unless_generated(&config.tls_client.cert, certificate::read(config).map(drop)),
+        unless_generated(&config.tls_peer.cert, peer_tls::security(config).map(drop)),
         first_admin::read_root_token(&config.auth).map(drop).map_err(ServerError::Refused),
         backup_destination(config).map(drop),
         // These files may be deleted after the member has joined.

@@ -566,6 +566,10 @@ fn replica_options(config: &Config, identity: &Identity, name: &str, data_dir: &
         applies_unsynced: config.store.backend == crate::config::StoreBackend::Memory,
         retain_history_ms: config.history.retain.as_millis() as u64,
         retain_revisions: config.history.retain_revisions,
+        compaction_interval_ms: config
+            .as_etcd
+            .as_ref()
+            .map_or(0, |etcd| etcd.compaction_interval.as_millis() as u64),
         retain_idempotency_ms: config.idempotency.retain.as_millis() as u64,
         own: told(config, name),
         advertised: Advertised::read(data_dir.path()),

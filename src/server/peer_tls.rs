@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::ServerError;
 use super::certificate::ExpiryWarning;
 use super::reload::Schedule;
-use crate::config::{Config, PeerCredential, PlainHttp};
+use crate::config::{Config, PeerCredential, PeersWithoutCa, PlainHttp};
 use crate::serve::Acceptor;
-use crate::tls::{CertFiles, Gauge, PeerFiles, PeerKeyError, PeerKeys, Policy, Security};
+use crate::tls::{CertFiles, Gauge, PeerFiles, PeerKeyError, PeerKeys, Policy, Security, Verification};
 
 /// Minimum interval between incoming handshakes, which share a thread with Raft.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -28,6 +28,10 @@ pub(super) fn security(config: &Config) -> Result<Security, ServerError> {
     if !tls.is_enabled() {
         return Ok(Security::None);
     }
+    let as_etcd = config.as_etcd.as_ref();
+    let without_ca = as_etcd
+        .filter(|_| tls.cert.is_some() && tls.ca.is_none())
+        .map(|etcd| etcd.peers_without_ca);
     let certificate = tls.cert.clone().zip(tls.key.clone()).map(|(cert, key)| CertFiles {
         cert,
         key,
@@ -35,10 +39,27 @@ pub(super) fn security(config: &Config) -> Result<Security, ServerError> {
         crl: tls.crl.clone(),
         policy: Policy {
             allowed_names: tls.allowed_names.clone(),
+            uses_system_cas: without_ca.is_some_and(|mode| mode != PeersWithoutCa::Unverified),
+            follows_etcd: as_etcd.is_some(),
             ..Policy::default()
         },
     });
+    let client = as_etcd.and_then(|etcd| etcd.peer_client.clone()).map(|(cert, key)| CertFiles {
+        cert,
+        key,
+        policy: Policy {
+            follows_etcd: true,
+            ..Policy::default()
+        },
+        ..CertFiles::default()
+    });
     let files = PeerFiles {
+        client,
+        verification: match without_ca {
+            None | Some(PeersWithoutCa::Mutual) => Verification::Mutual,
+            Some(PeersWithoutCa::ServerOnly) => Verification::ServerOnly,
+            Some(PeersWithoutCa::Unverified) => Verification::None,
+        },
         secret: tls.secret_file.clone(),
         certificate,
         prefers_certificate: tls.present == PeerCredential::Cert,
@@ -57,9 +78,12 @@ pub(super) fn acceptor(security: &Security, config: &Config) -> Result<Option<Ar
         return Ok(None);
     };
     let acceptor = Acceptor::new(keys.server_config().map_err(refused)?, plain.is_some());
+    let as_etcd = config.as_etcd.clone().unwrap_or_default();
+    let acceptor = acceptor.with_separate_peer_certificates(as_etcd.peer_client.is_some());
     let acceptor = Arc::new(acceptor.for_members(PAUSE, config.advertise.client_url.clone()));
     let cert = config.tls_peer.cert.clone();
-    if cert.is_some() {
+    // Without this verifier, only the handshake checks a certificate, and the transport does not see its names.
+    if cert.is_some() && !as_etcd.skips_peer_names {
         acceptor.verify_with(keys.clone());
     }
     tokio::spawn(keep_current(keys.clone(), cert, acceptor.clone()));

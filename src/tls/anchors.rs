@@ -35,6 +35,13 @@ impl Anchors {
         Ok(Anchors { issuers, all })
     }
 
+    /// Returns the system's CAs, without those that cannot be parsed. There can be none.
+    pub fn system() -> Vec<CertificateDer<'static>> {
+        let mut all = rustls_native_certs::load_native_certs().certs;
+        all.retain(|certificate| Anchors::new(vec![certificate.clone()]).is_ok());
+        all
+    }
+
     /// Checks the dates and the usage of a certificate that is in the file. Returns `None` for any other certificate.
     pub fn verify_listed(&self, leaf: &CertificateDer<'_>, usage: Usage, now: UnixTime) -> Option<Result<(), Error>> {
         let check = || {
@@ -43,11 +50,7 @@ impl Anchors {
             if !now.is_some_and(|now| parsed.validity().is_valid_at(now)) {
                 return Err(CertificateError::Expired.into());
             }
-            let usages = parsed.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
-            let is_allowed = usages.is_none_or(|usages| match usage {
-                Usage::Server => usages.value.server_auth,
-                Usage::Client => usages.value.client_auth,
-            });
+            let is_allowed = super::chain::has_usage(&parsed, usage);
             is_allowed.then_some(()).ok_or_else(|| CertificateError::InvalidPurpose.into())
         };
         self.all.iter().any(|listed| listed == leaf).then(check)

@@ -11,6 +11,7 @@ use tokio_rustls::rustls::{self, CertificateError, ServerConfig, SupportedCipher
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
 
+use super::anchors::Anchors;
 use super::revocation::Revoked;
 use super::{CaVerifier, KeyError, RevocationError, pem, provider};
 
@@ -41,8 +42,14 @@ pub struct Policy {
     pub allowed_names: Vec<String>,
     /// TLS 1.2 is rejected.
     pub require_tls13: bool,
+    /// TLS 1.3 is rejected.
+    pub require_tls12: bool,
     /// The cipher suites for TLS 1.2. All are enabled if the list is empty.
     pub cipher_suites: Vec<String>,
+    /// The system's CAs replace the CA file.
+    pub uses_system_cas: bool,
+    /// Certificates that etcd accepts are accepted, also if WebPKI rejects them.
+    pub follows_etcd: bool,
 }
 
 impl Policy {
@@ -159,7 +166,11 @@ impl CertFiles {
     pub fn load(&self, contents: &Contents) -> Result<Usable, CertError> {
         let (own, ends) = self.own(contents)?;
         let verifier = self.verifier(contents)?.map(Arc::new);
-        let versions: &[_] = if self.policy.require_tls13 { &[&TLS13] } else { &[&TLS13, &TLS12] };
+        let versions: &[_] = match (self.policy.require_tls13, self.policy.require_tls12) {
+            (true, _) => &[&TLS13],
+            (false, true) => &[&TLS12],
+            (false, false) => &[&TLS13, &TLS12],
+        };
         let builder = ServerConfig::builder_with_provider(self.policy.provider());
         let builder = builder.with_protocol_versions(versions).map_err(|error| self.unusable(error))?;
         let builder = match verifier.clone() {
@@ -178,34 +189,45 @@ impl CertFiles {
         let missing = || no_certificate(&self.cert, &contents.cert);
         let chain = pem::certificates(&contents.cert).map_err(|_| missing())?;
         let leaf = chain.first().ok_or_else(missing)?;
-        let ends = match parse_x509_certificate(leaf) {
-            Ok((_, certificate)) if certificate.version() != X509Version::V3 => {
+        let (ends, public_key) = match parse_x509_certificate(leaf) {
+            Ok((_, certificate)) if certificate.version() != X509Version::V3 && !self.policy.follows_etcd => {
                 return Err(CertError::Format(self.cert.clone(), VERSION_1));
             }
-            Ok((_, certificate)) => certificate.validity().not_after.timestamp(),
+            Ok((_, certificate)) => (certificate.validity().not_after.timestamp(), certificate.public_key().raw.to_vec()),
             Err(_) => return Err(self.unusable(CertificateError::BadEncoding.into())),
         };
         let key = pem::private_key(&contents.key).map_err(|error| CertError::Key {
             path: self.key.clone(),
             error,
         })?;
-        let own = CertifiedKey::from_der(chain, key, &provider()).map_err(|error| self.unusable(error))?;
+        let key = (provider().key_provider.load_private_key(key)).map_err(|error| self.unusable(error))?;
+        let own = CertifiedKey::new(chain, key);
+        // `keys_match` rejects the certificates that WebPKI cannot parse.
+        if !(self.policy.follows_etcd && own.key.public_key().is_some_and(|key| *key == *public_key)) {
+            own.keys_match().map_err(|error| self.unusable(error))?;
+        }
         Ok((own, ends))
     }
 
     /// Returns the verifier for the other side, if a CA is configured.
     pub(super) fn verifier(&self, contents: &Contents) -> Result<Option<CaVerifier>, CertError> {
-        let (Some(path), Some(ca)) = (&self.ca, &contents.ca) else {
-            return Ok(None);
+        let file = self.ca.as_ref().zip(contents.ca.as_ref());
+        let unusable = || {
+            file.map_or_else(
+                || CertError::Empty("the system's trust store".into()),
+                |(path, ca)| no_certificate(path, ca),
+            )
         };
-        let authorities = pem::certificates(ca).ok().filter(|found| !found.is_empty());
-        let authorities = authorities.ok_or_else(|| no_certificate(path, ca))?;
+        let authorities = match file {
+            Some((_, ca)) => pem::certificates(ca).ok().filter(|found| !found.is_empty()).ok_or_else(unusable)?,
+            None if self.policy.uses_system_cas => Anchors::system(),
+            None => return Ok(None),
+        };
         let revoked = match (&self.crl, &contents.crl) {
             (Some(path), Some(crl)) => Revoked::parse(crl, &authorities).map_err(|error| CertError::RevocationList(path.clone(), error))?,
             _ => Revoked::default(),
         };
-        let verifier = CaVerifier::new(authorities, revoked, self.policy.allowed_names.clone(), self.policy.require_cert);
-        verifier.map(Some).ok_or_else(|| no_certificate(path, ca))
+        CaVerifier::new(authorities, revoked, &self.policy).map(Some).ok_or_else(unusable)
     }
 
     fn unusable(&self, error: rustls::Error) -> CertError {

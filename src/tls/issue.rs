@@ -161,6 +161,20 @@ impl Authority {
     }
 }
 
+/// Issues a self-signed server certificate.
+///
+/// # Errors
+/// Fails if a name is invalid.
+pub fn self_signed(names: &[String], days: u16) -> Result<Issued, IssueError> {
+    let mut params = valid_for("etcd", days.into());
+    params.subject_alt_names = CertificateParams::new(names)?.subject_alt_names;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    let key = new_key()?;
+    Ok(issued(&params.self_signed(&key)?, &key))
+}
+
 fn first(names: &[String]) -> &str {
     names.first().map_or("metcd", String::as_str)
 }

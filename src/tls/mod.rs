@@ -8,6 +8,7 @@
 mod signatures;
 
 mod anchors;
+mod chain;
 mod connect;
 mod curves;
 mod describe;
@@ -29,8 +30,8 @@ use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 pub use connect::{Connection, Connector, Counted, Gauge, Security, Socket, secure};
 pub use describe::{Description, describe, describe_ca_pem, describe_pem, describe_server_pem};
 pub use files::{CertError, CertFiles, Contents, Policy, Usable, cipher_suites};
-pub use issue::{Authority, IssueError, Issued, SERVER_DAYS};
-pub use peer::{PeerFiles, PeerKeyError, PeerKeys};
+pub use issue::{Authority, IssueError, Issued, SERVER_DAYS, self_signed};
+pub use peer::{PeerFiles, PeerKeyError, PeerKeys, Verification};
 pub use pem::{KeyError, private_key};
 pub use probe::presented_by;
 pub use revocation::{RevocationError, expired_lists};

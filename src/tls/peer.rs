@@ -5,6 +5,8 @@
 //!
 //! With a CA, the certificate must be valid for the host of the peer's URL. The handshake checks this for outgoing connections, and the
 //! transport checks it for each incoming request.
+//!
+//! etcd's flags can select less [`Verification`], and a separate certificate for outgoing connections.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -25,6 +27,8 @@ use tokio_rustls::rustls::{
 };
 use x509_parser::parse_x509_certificate;
 
+use super::anchors::{Usage, parse};
+use super::chain::has_usage;
 use super::secret::{PeerSecret, SecretError};
 use super::{CaVerifier, CertError, CertFiles, Contents, provider};
 
@@ -74,10 +78,26 @@ pub struct PeerFiles {
     pub certificate: Option<CertFiles>,
     /// If both are set, this member presents the certificate instead of the secret.
     pub prefers_certificate: bool,
+    /// Replaces `certificate` in outgoing connections. Peers then need only the usage clientAuth to connect.
+    pub client: Option<CertFiles>,
+    /// The sides of a connection that are verified.
+    pub verification: Verification,
+}
+
+/// The sides of a peer connection that must prove their identity.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Verification {
+    /// Both sides.
+    #[default]
+    Mutual,
+    /// Only the accepting side.
+    ServerOnly,
+    /// Neither side.
+    None,
 }
 
 /// The contents of the secret file and of the certificate files.
-type FileContents = (Option<String>, Option<Contents>);
+type FileContents = (Option<String>, Option<Contents>, Option<Contents>);
 
 /// The credentials of this member and the means to verify its peers. They can be reloaded while in use.
 pub struct PeerKeys {
@@ -97,6 +117,8 @@ impl fmt::Debug for PeerKeys {
 
 struct Keys {
     own: Arc<CertifiedKey>,
+    /// Replaces `own` in outgoing connections.
+    client: Option<Arc<CertifiedKey>>,
     /// Public keys of the secrets.
     accepted: Vec<Vec<u8>>,
     ca: Option<CaVerifier>,
@@ -206,10 +228,11 @@ impl PeerKeys {
 impl PeerFiles {
     fn read(&self) -> Result<FileContents, PeerKeyError> {
         let secret = self.secret.as_deref().map(read).transpose()?;
-        Ok((secret, self.certificate.as_ref().map(CertFiles::read).transpose()?))
+        let [certificate, client] = [&self.certificate, &self.client].map(|files| files.as_ref().map(CertFiles::read).transpose());
+        Ok((secret, certificate?, client?))
     }
 
-    fn keys(&self, (secret, certificate): &FileContents) -> Result<Keys, PeerKeyError> {
+    fn keys(&self, (secret, certificate, client): &FileContents) -> Result<Keys, PeerKeyError> {
         let pairs = match self.secret.as_ref().zip(secret.as_ref()) {
             Some((path, text)) => key_pairs(path, text)?,
             None => Vec::new(),
@@ -217,7 +240,7 @@ impl PeerFiles {
         let (mut own, mut ca, mut expires) = (pairs.first().map(wrapped).transpose()?, None, None);
         if let Some((files, contents)) = self.certificate.as_ref().zip(certificate.as_ref()) {
             let (certified, end) = files.own(contents)?;
-            if !certified.cert.first().is_some_and(has_both_usages) {
+            if !files.policy.follows_etcd && !certified.cert.first().is_some_and(has_both_usages) {
                 return Err(CertError::Usage(files.cert.clone()).into());
             }
             if self.prefers_certificate || own.is_none() {
@@ -225,7 +248,10 @@ impl PeerFiles {
             }
             (ca, expires) = (files.verifier(contents)?, Some(end));
         }
+        let client = self.client.as_ref().zip(client.as_ref());
+        let client = client.map(|(files, contents)| files.own(contents)).transpose()?;
         Ok(Keys {
+            client: client.map(|(certified, _)| Arc::new(certified)),
             own: Arc::new(own.ok_or_else(|| PeerKeyError::Key("the file contains no secret".to_owned()))?),
             accepted: pairs.iter().map(|pair| pair.public_key_raw().to_vec()).collect(),
             ca,
@@ -234,12 +260,8 @@ impl PeerFiles {
     }
 }
 
-/// A certificate without the extension has all usages.
 fn has_both_usages(certificate: &CertificateDer<'_>) -> bool {
-    parse_x509_certificate(certificate).is_ok_and(|(_, parsed)| {
-        let usages = parsed.extended_key_usage();
-        usages.is_ok_and(|usages| usages.is_none_or(|usages| usages.value.server_auth && usages.value.client_auth))
-    })
+    parse(certificate).is_ok_and(|parsed| has_usage(&parsed, Usage::Server) && has_usage(&parsed, Usage::Client))
 }
 
 fn read(path: &Path) -> Result<String, PeerKeyError> {
@@ -290,7 +312,8 @@ impl ResolvesServerCert for PeerKeys {
 
 impl ResolvesClientCert for PeerKeys {
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        Some(self.own())
+        let client = self.keys.read().client.clone();
+        client.or_else(|| Some(self.own()))
     }
 
     fn has_certs(&self) -> bool {
@@ -307,6 +330,9 @@ impl ServerCertVerifier for PeerKeys {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if self.files.verification == Verification::None {
+            return Ok(ServerCertVerified::assertion());
+        }
         self.check(own, |ca| ca.verify_server(own, others, name, now))
             .map(|()| ServerCertVerified::assertion())
     }
@@ -315,6 +341,10 @@ impl ServerCertVerifier for PeerKeys {
 }
 
 impl ClientCertVerifier for PeerKeys {
+    fn offer_client_auth(&self) -> bool {
+        self.files.verification == Verification::Mutual
+    }
+
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -326,7 +356,7 @@ impl ClientCertVerifier for PeerKeys {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         // A client certificate of a shared CA can have the host name of a member, but lacks serverAuth.
-        let by_ca = |ca: &CaVerifier| match has_both_usages(own) {
+        let by_ca = |ca: &CaVerifier| match self.files.client.is_some() || has_both_usages(own) {
             true => ca.verify_client_cert(own, others, now).map(drop),
             false => Err(CertificateError::InvalidPurpose.into()),
         };

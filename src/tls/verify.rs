@@ -1,5 +1,6 @@
 //! Verification of the certificates that clients and peers present: CA, revocation list and allowed names.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio_rustls::rustls::client::danger::HandshakeSignatureValid;
@@ -12,9 +13,8 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use super::anchors::{Anchors, Usage, parse};
-use super::connect::server_name;
-use super::provider;
 use super::revocation::Revoked;
+use super::{Policy, chain, provider};
 
 /// Prefix of an allowed name that refers to the common name.
 const COMMON_NAME: &str = "CN=";
@@ -34,25 +34,23 @@ pub struct CaVerifier {
     /// All names are allowed if the list is empty.
     allowed_names: Vec<String>,
     is_required: bool,
+    follows_etcd: bool,
 }
 
 impl CaVerifier {
-    /// Returns `None` if `authorities` is empty or contains an unusable certificate.
-    pub(super) fn new(
-        authorities: Vec<CertificateDer<'static>>,
-        revoked: Revoked,
-        allowed_names: Vec<String>,
-        is_required: bool,
-    ) -> Option<CaVerifier> {
-        let anchors = Anchors::new(authorities).ok().filter(|anchors| !anchors.all.is_empty())?;
+    /// Returns `None` if `authorities` contains an unusable certificate.
+    pub(super) fn new(authorities: Vec<CertificateDer<'static>>, revoked: Revoked, policy: &Policy) -> Option<CaVerifier> {
+        let anchors = Anchors::new(authorities).ok()?;
         let chains = WebPkiClientVerifier::builder_with_provider(Arc::new(anchors.issuers.clone()), provider());
         Some(CaVerifier {
             chains: chains.build().ok(),
-            hints: anchors.hints(),
+            // The names of the system's CAs would fill the handshake.
+            hints: if policy.uses_system_cas { Vec::new() } else { anchors.hints() },
             anchors,
             revoked,
-            allowed_names,
-            is_required,
+            allowed_names: policy.allowed_names.clone(),
+            is_required: policy.require_cert,
+            follows_etcd: policy.follows_etcd,
         })
     }
 
@@ -64,12 +62,29 @@ impl CaVerifier {
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let parsed = ParsedCertificate::try_from(leaf)?;
+        let parsed = || ParsedCertificate::try_from(leaf);
         let algorithms = provider().signature_verification_algorithms.all;
-        let by_issuer = || verify_server_cert_signed_by_trust_anchor(&parsed, &self.anchors.issuers, intermediates, now, algorithms);
-        self.anchors.verify_listed(leaf, Usage::Server, now).unwrap_or_else(by_issuer)?;
-        verify_server_name(&parsed, name)?;
+        let by_issuer = || verify_server_cert_signed_by_trust_anchor(&parsed()?, &self.anchors.issuers, intermediates, now, algorithms);
+        self.check_chain(leaf, intermediates, Usage::Server, now, by_issuer)?;
+        if !(self.follows_etcd && chain::has_host(leaf, &name.to_str())) {
+            verify_server_name(&parsed()?, name)?;
+        }
         self.check_lists(leaf, intermediates)
+    }
+
+    /// `by_issuer` is the verification of WebPKI, whose error is returned.
+    fn check_chain(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        usage: Usage,
+        now: UnixTime,
+        by_issuer: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        match self.anchors.verify_listed(leaf, usage, now).unwrap_or_else(by_issuer) {
+            Err(_) if self.follows_etcd && chain::is_trusted(leaf, intermediates, &self.anchors, usage, now) => Ok(()),
+            verdict => verdict,
+        }
     }
 
     fn check_lists(&self, leaf: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>]) -> Result<(), Error> {
@@ -98,16 +113,11 @@ fn has_name(certificate: &CertificateDer<'_>, name: &str) -> bool {
         return common_name(&parsed).as_deref() == Some(expected);
     }
     let Some(domain) = name.strip_prefix('*') else {
-        return is_valid_for(certificate, name);
+        return chain::has_host(certificate, name);
     };
     let alternatives = parsed.subject_alternative_name().ok().flatten();
     let mut names = alternatives.iter().flat_map(|extension| &extension.value.general_names);
     names.any(|name| matches!(name, GeneralName::DNSName(host) if host.to_ascii_lowercase().ends_with(domain)))
-}
-
-fn is_valid_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
-    let parsed = ParsedCertificate::try_from(certificate).ok().zip(server_name(host).ok());
-    parsed.is_some_and(|(certificate, name)| verify_server_name(&certificate, &name).is_ok())
 }
 
 impl ClientCertVerifier for CaVerifier {
@@ -129,7 +139,7 @@ impl ClientCertVerifier for CaVerifier {
             Some(chains) => chains.verify_client_cert(leaf, intermediates, now).map(drop),
             None => Err(CertificateError::UnknownIssuer.into()),
         };
-        self.anchors.verify_listed(leaf, Usage::Client, now).unwrap_or_else(by_issuer)?;
+        self.check_chain(leaf, intermediates, Usage::Client, now, by_issuer)?;
         self.check_lists(leaf, intermediates).map(|()| ClientCertVerified::assertion())
     }
 
@@ -145,6 +155,8 @@ pub struct ClientCertificate {
     pub common_name: Option<String>,
     /// Expiry time as a Unix timestamp.
     pub expires: i64,
+    /// The listener accepts separate client certificates of peers.
+    pub(crate) can_be_separate: bool,
 }
 
 impl ClientCertificate {
@@ -157,6 +169,7 @@ impl ClientCertificate {
             intermediates: intermediates.to_vec(),
             common_name: common_name(&parsed),
             expires: parsed.validity().not_after.timestamp(),
+            can_be_separate: false,
         })
     }
 
@@ -172,7 +185,14 @@ impl ClientCertificate {
 
     /// Returns whether the holder can act as the peer at `host`. The peer secret is valid for all hosts.
     pub fn identifies_peer(&self, host: &str) -> bool {
-        self.common_name.as_deref() == Some(super::peer::NAME) || is_valid_for(&self.leaf, host)
+        self.common_name.as_deref() == Some(super::peer::NAME) || chain::has_host(&self.leaf, host)
+    }
+
+    /// Returns whether a holder that connects from `address` can act as any peer. As in etcd, a separate client certificate needs either
+    /// that address or no names at all.
+    pub fn identifies_any_peer(&self, address: IpAddr) -> bool {
+        let has_no_names = || parse(&self.leaf).is_ok_and(|parsed| super::describe::names(&parsed).is_empty());
+        self.can_be_separate && (has_no_names() || chain::has_host(&self.leaf, &address.to_canonical().to_string()))
     }
 }
 
@@ -186,8 +206,12 @@ mod tests {
     }
 
     fn verifier(ca: &Issued, revoked: Revoked, names: &[&str]) -> CaVerifier {
-        let names = names.iter().map(|name| (*name).to_owned()).collect();
-        CaVerifier::new(pem::leading_certificates(ca.cert.as_bytes()), revoked, names, true).unwrap()
+        let policy = Policy {
+            allowed_names: names.iter().map(|name| (*name).to_owned()).collect(),
+            require_cert: true,
+            ..Policy::default()
+        };
+        CaVerifier::new(pem::leading_certificates(ca.cert.as_bytes()), revoked, &policy).unwrap()
     }
 
     #[test]

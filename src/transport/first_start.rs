@@ -9,9 +9,8 @@ use axum::http::request::Parts;
 use axum::http::{Request, StatusCode};
 
 use super::SenderIdentity;
-use super::inbound::{PeerResponse, Problem, is_valid_for_sender, json_response};
+use super::inbound::{PeerResponse, Problem, certificate_with_names, is_valid_for_sender, json_response};
 use super::wire::Addressing;
-use crate::serve::Remote;
 
 /// Error code of a member that belongs to no cluster yet. All releases treat its status, 503, like an unreachable peer.
 pub const NO_CLUSTER: &str = "no_cluster";
@@ -32,7 +31,7 @@ pub struct FirstStartServer(pub Arc<dyn FirstStartService>);
 impl FirstStartServer {
     fn answer(&self, head: &Parts) -> Result<PeerResponse, Problem> {
         let Addressing { sender, to } = Addressing::parse(&head.headers).ok_or_else(Problem::unknown_route)?;
-        let certificate = head.extensions.get::<Remote>().and_then(|remote| remote.certificate.as_deref());
+        let certificate = certificate_with_names(&head.extensions);
         if certificate.is_some_and(|certificate| !is_valid_for_sender(certificate, &sender)) {
             let detail = "the certificate of the sender is not valid for its peer URL";
             return Err(Problem::new(StatusCode::PRECONDITION_FAILED, "certificate_mismatch", detail));

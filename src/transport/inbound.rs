@@ -206,7 +206,7 @@ impl Inner {
         }
         let addressing =
             Addressing::parse(&head.headers).ok_or_else(|| Problem::invalid("the metcd-peer header is missing or malformed"))?;
-        if let Some(certificate) = head.extensions.get::<Remote>().and_then(|remote| remote.certificate.as_deref()) {
+        if let Some(certificate) = certificate_with_names(&head.extensions) {
             self.check_certificate(&addressing, certificate)?;
         }
         self.check_cluster(&addressing)?;
@@ -409,6 +409,12 @@ impl Inner {
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         answer
     }
+}
+
+/// Returns the certificate of the connection if its names must match the sender.
+pub(super) fn certificate_with_names(extensions: &::http::Extensions) -> Option<&ClientCertificate> {
+    let remote = extensions.get::<Remote>()?;
+    (remote.certificate.as_deref()).filter(|certificate| !certificate.identifies_any_peer(remote.addr.ip()))
 }
 
 /// Whether the certificate is valid for the URL that the sender advertises.

@@ -2,6 +2,7 @@
 
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use metcd::tls::{Authority, Issued};
 use serde_json::{Value, json};
@@ -37,6 +38,17 @@ impl Node {
             metrics_url: format!("http://{metrics}"),
             flags: flags.split(' ').map(str::to_owned).collect(),
         }
+    }
+
+    /// Removes the flags that start with one of the prefixes, and adds `flags`.
+    fn with(mut self, prefixes: &[&str], flags: &str) -> Node {
+        self.flags.retain(|flag| !prefixes.iter().any(|prefix| flag.starts_with(prefix)));
+        self.flags.extend(flags.split_whitespace().map(str::to_owned));
+        self
+    }
+
+    fn log(&self, dir: &Path) -> String {
+        std::fs::read_to_string(dir.join(format!("{}.log", self.name))).unwrap()
     }
 
     fn command(&self, dir: &Path) -> std::process::Command {
@@ -76,13 +88,15 @@ fn curl(dir: &Path, args: &[&str]) -> Option<String> {
     (done.code == 0).then(|| done.text())
 }
 
+fn save(dir: &Path, name: &str, issued: &Issued) {
+    std::fs::write(dir.join(format!("{name}.crt")), &issued.cert).unwrap();
+    std::fs::write(dir.join(format!("{name}.key")), &issued.key).unwrap();
+}
+
 fn prepare() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_metcd"), dir.path().join("etcd")).unwrap();
-    let save = |name: &str, issued: &Issued| {
-        std::fs::write(dir.path().join(format!("{name}.crt")), &issued.cert).unwrap();
-        std::fs::write(dir.path().join(format!("{name}.key")), &issued.key).unwrap();
-    };
+    let save = |name: &str, issued: &Issued| save(dir.path(), name, issued);
     let (authority, ca) = Authority::create().unwrap();
     save("ca", &ca);
     save("member", &authority.sign_peer(&["127.0.0.1".to_owned()], 365).unwrap());
@@ -185,6 +199,117 @@ fn restore_without_a_member_list_accepts_no_write_under_the_unchanged_list() {
             .contains("contains a single-member cluster")
     });
     assert_eq!(node.call(dir, "kv/put", &json!({"key": "YQ==", "value": "Yg=="})), None);
+}
+
+/// Starts two initial members that have `flags` instead of the TLS flags for peers, and waits until they are ready.
+fn start_pair(dir: &Path, flags: &str) -> ([Node; 2], [Running; 2]) {
+    let nodes = [1, 2].map(Node::new);
+    let flags = format!("{flags} --initial-cluster=node1={},node2={}", nodes[0].peer_url, nodes[1].peer_url);
+    let nodes = nodes.map(|node| node.with(&["--peer-"], &flags));
+    let running = nodes.each_ref().map(|node| node.start(dir));
+    nodes.iter().for_each(|node| node.wait_until_ready(dir));
+    (nodes, running)
+}
+
+#[test]
+fn generated_certificates_connect_members_and_outlive_a_restart() {
+    let dir = prepare();
+    let dir = dir.path();
+    let ([first, second], [_running, stopped]) = start_pair(dir, "--peer-auto-tls");
+    first.call(dir, "kv/put", &json!({"key": "YQ==", "value": "Yg=="})).unwrap();
+    assert!(
+        first
+            .log(dir)
+            .contains("--peer-auto-tls encrypts connections, but authenticates neither")
+    );
+    let certificate = || std::fs::read(dir.join("node2/fixtures/peer/cert.pem")).unwrap();
+    let before = certificate();
+    drop(stopped);
+    let second = second.with(&["--cert-file", "--key-file"], "--auto-tls");
+    let _running = second.start(dir);
+    second.wait_until_ready(dir);
+    assert_eq!(certificate(), before);
+    let url = format!("{}/v3/kv/range", second.client_url);
+    let read = curl(
+        dir,
+        &["--cacert", "node2/fixtures/client/cert.pem", "-d", r#"{"key":"YQ=="}"#, &url],
+    );
+    assert!(read.unwrap().contains("Yg=="));
+}
+
+#[test]
+fn separate_client_certificate_of_a_peer_needs_its_address_or_no_name() {
+    let dir = prepare();
+    let dir = dir.path();
+    let (authority, ca) = Authority::create().unwrap();
+    std::fs::write(dir.join("peers.crt"), ca.cert).unwrap();
+    for (name, issued) in [
+        ("server", authority.sign_server(&["127.0.0.1".to_owned()], 1)),
+        ("nameless", authority.sign_client("peer", 1)),
+        ("elsewhere", authority.sign_peer(&["10.0.0.1".to_owned()], 1)),
+    ] {
+        save(dir, name, &issued.unwrap());
+    }
+    let flags = |name: &str| format!("--peer-client-cert-file={name}.crt --peer-client-key-file={name}.key");
+    let common = "--peer-cert-file=server.crt --peer-key-file=server.key --peer-trusted-ca-file=peers.crt";
+    let ([first, second], [running, stopped]) = start_pair(dir, &format!("{common} {}", flags("nameless")));
+    drop(stopped);
+    let second = second.with(&["--peer-client-"], &flags("elsewhere"));
+    let _running = second.start(dir);
+    until("the certificate is rejected", || {
+        (first.log(dir) + &second.log(dir)).contains("certificate of the sender is not valid")
+    });
+    drop(running);
+    let first = first.with(&[], "--peer-skip-client-san-verification");
+    let _running = first.start(dir);
+    second.wait_until_ready(dir);
+}
+
+#[test]
+fn token_expires_when_unused_and_history_is_kept_until_the_interval_ends() {
+    let dir = prepare();
+    let dir = dir.path();
+    let flags = "--auth-token-ttl=1 --auto-compaction-mode=revision --auto-compaction-retention=1";
+    let node = Node::new(1).with(&["--client-cert-auth"], flags);
+    let _running = node.start(dir);
+    node.wait_until_ready(dir);
+    let (put, root) = (json!({"key": "YQ=="}), json!({"name": "root", "password": "secret"}));
+    for (path, body) in [
+        ("kv/put", &put),
+        ("kv/put", &put),
+        ("kv/put", &put),
+        ("auth/user/add", &root),
+        ("auth/user/grant", &json!({"user": "root", "role": "root"})),
+        ("auth/enable", &json!({})),
+    ] {
+        node.call(dir, path, body).unwrap();
+    }
+    let login = || {
+        node.call(dir, "auth/authenticate", &root).unwrap()["token"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let read_first_revision = |token: &str| {
+        let (header, url) = (format!("Authorization: {token}"), format!("{}/v3/kv/range", node.client_url));
+        let body = r#"{"key":"YQ==","revision":2}"#;
+        curl(
+            dir,
+            &["--cert", "client.crt", "--key", "client.key", "-H", &header, "-d", body, &url],
+        )
+        .is_some()
+    };
+    until("a token in use outlives its stored TTL", || {
+        let (token, begun) = (login(), Instant::now());
+        let mut times = std::iter::from_fn(|| Some(begun.elapsed()).filter(|_| read_first_revision(&token)));
+        times.any(|time| time > Duration::from_millis(2_500))
+    });
+    let token = login();
+    until("an unused token expires", || {
+        std::thread::sleep(Duration::from_millis(2_500));
+        !read_first_revision(&token)
+    });
+    until("the first revision is readable", || read_first_revision(&login()));
 }
 
 #[test]

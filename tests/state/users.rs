@@ -356,6 +356,27 @@ fn login_is_renewed_at_most_every_five_minutes() {
     assert_eq!((node.reader().auth().1, node.reader().next_token_end()), (revision, ends(&node)));
 }
 
+#[test]
+fn token_with_a_short_ttl_is_renewed_after_half_of_it_from_level_4() {
+    for (level, is_renewed) in [(3, false), (4, true)] {
+        let mut node = guarded_at(level);
+        let create = CreateToken {
+            user: "alice".to_owned(),
+            hash: vec![7; 32].into(),
+            ttl_ms: 4_000,
+            is_login: true,
+            is_renewed: true,
+            ..CreateToken::default()
+        };
+        let made = done(&run_as(&mut node, ALICE, auth(AuthChange::CreateToken(create)))).token;
+        let renewed = [1_000, 1_000].map(|after_ms| {
+            node.time_ms += after_ms;
+            done(&run_as(&mut node, ALICE, auth(AuthChange::RenewToken(made)))).token == made
+        });
+        assert_eq!(renewed, [false, is_renewed], "level {level}");
+    }
+}
+
 // ---- permission model
 
 /// The alphabet of keys.

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use Effect::{Ignored, Rejected, Translated};
-use Kind::{Bool, Duration, Number, Text};
+use Kind::{Bool, Duration, Number, Obsolete, Text};
 
 /// The syntax of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -13,6 +13,8 @@ pub(super) enum Kind {
     /// Go's syntax, such as `1m30s`.
     Duration,
     Text,
+    /// Any text, which can follow only after `=`.
+    Obsolete,
 }
 
 /// The effect of a flag.
@@ -22,7 +24,7 @@ pub(super) enum Effect {
     Translated(&'static str),
     /// The flag is logged with this reason and has no effect.
     Ignored(&'static str),
-    /// The flag cannot be honoured safely. Any value except `false`, `off` and the empty string is an error with this remedy.
+    /// For a new member, any value except `false`, `off` and the empty string is an error with this remedy. Later, etcd ignores it too.
     Rejected(&'static str),
 }
 
@@ -60,16 +62,22 @@ const GROUPS: &[Group] = &[
     (Translated("tls.client"), &[
         ("cert-file", Text), ("key-file", Text), ("trusted-ca-file", Text), ("client-cert-auth", Bool), ("client-crl-file", Text),
         ("client-cert-allowed-cn", Text), ("client-cert-allowed-hostname", Text), ("cipher-suites", Text), ("tls-min-version", Text),
+        ("tls-max-version", Text),
     ]),
     (Translated("tls.peer"), &[
         ("peer-cert-file", Text), ("peer-key-file", Text), ("peer-trusted-ca-file", Text), ("peer-client-cert-auth", Bool),
         ("peer-crl-file", Text), ("peer-cert-allowed-cn", Text), ("peer-cert-allowed-hostname", Text),
+        ("peer-client-cert-file", Text), ("peer-client-key-file", Text), ("peer-skip-client-san-verification", Bool),
     ]),
+    (Translated("a self-signed certificate in the data directory, which authenticates nobody"), &[
+        ("auto-tls", Bool), ("peer-auto-tls", Bool), ("self-signed-cert-validity", Number),
+    ]),
+    (Translated("the lifetime of login tokens"), &[("auth-token", Text), ("auth-token-ttl", Number)]),
     (Translated("http.allowed_origins"), &[("cors", Text)]),
     (Translated("http.allowed_hosts"), &[("host-whitelist", Text)]),
     (Translated("log.level"), &[("log-level", Text), ("debug", Bool)]),
     (Translated("log.format"), &[("log-format", Text)]),
-    (Ignored("metcd issues its own replicated tokens"), &[("auth-token", Text), ("auth-token-ttl", Number), ("bcrypt-cost", Number)]),
+    (Ignored("metcd hashes passwords with fixed costs"), &[("bcrypt-cost", Number)]),
     (Ignored("the log is stored in the data directory"), &[("wal-dir", Text)]),
     (Ignored("metcd schedules snapshots by the size of the log and of the store"), &[
         ("snapshot-count", Number), ("max-snapshots", Number), ("max-wals", Number),
@@ -98,10 +106,12 @@ const GROUPS: &[Group] = &[
     (Ignored("the JSON gateway is always enabled and checks the same credentials as gRPC"), &[
         ("enable-grpc-gateway", Bool), ("client-cert-file", Text), ("client-key-file", Text),
     ]),
-    (Ignored("a member presents --peer-cert-file in both directions, and the remote address is not checked"), &[
-        ("peer-client-cert-file", Text), ("peer-client-key-file", Text), ("peer-skip-client-san-verification", Bool),
+    (Ignored("etcd ignores it too"), &[
+        ("cluster-active-size", Obsolete), ("cluster-remove-delay", Obsolete), ("cluster-sync-interval", Obsolete), ("config", Obsolete),
+        ("force", Obsolete), ("max-result-buffer", Obsolete), ("max-retry-attempts", Obsolete), ("peer-heartbeat-interval", Obsolete),
+        ("peer-election-timeout", Obsolete), ("retry-interval", Obsolete), ("snapshot", Obsolete), ("v", Obsolete), ("vv", Obsolete),
+        ("test.coverprofile", Obsolete), ("test.outputdir", Obsolete),
     ]),
-    (Ignored("TLS 1.3 is always enabled"), &[("tls-max-version", Text)]),
     (Ignored("metcd does not serve the v2 API"), &[("enable-v2", Bool), ("v2-deprecation", Text), ("enable-v2v3", Text)]),
     (Ignored("all metrics are always exported"), &[("metrics", Text)]),
     (Ignored("metcd has no profiler and exports no traces"), &[
@@ -113,7 +123,7 @@ const GROUPS: &[Group] = &[
         ("log-rotation-config-json", Text), ("warning-unary-request-duration", Duration), ("warning-apply-duration", Duration),
     ]),
     (Ignored("it applies only to a mode that metcd rejects"), &[
-        ("self-signed-cert-validity", Number), ("discovery-fallback", Text), ("discovery-proxy", Text), ("discovery-srv-name", Text),
+        ("discovery-fallback", Text), ("discovery-proxy", Text), ("discovery-srv-name", Text),
         ("discovery-dial-timeout", Duration), ("discovery-request-timeout", Duration), ("discovery-keepalive-time", Duration),
         ("discovery-keepalive-timeout", Duration), ("discovery-insecure-transport", Bool), ("discovery-insecure-skip-tls-verify", Bool),
         ("discovery-cert", Text), ("discovery-key", Text), ("discovery-cacert", Text), ("discovery-user", Text), ("discovery-password", Text),
@@ -124,8 +134,6 @@ const GROUPS: &[Group] = &[
         ("discovery", Text), ("discovery-srv", Text), ("discovery-token", Text), ("discovery-endpoints", Text),
     ]),
     (Rejected("run `metcd recover --force-new-cluster --data-dir DIR` once, then start without this flag"), &[("force-new-cluster", Bool)]),
-    (Rejected("set --cert-file and --key-file"), &[("auto-tls", Bool)]),
-    (Rejected("set --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or METCD__TLS__PEER__SECRET_FILE"), &[("peer-auto-tls", Bool)]),
     (Rejected("connect the clients to the members, which all serve every request"), &[("proxy", Text)]),
 ];
 
@@ -152,7 +160,7 @@ pub(super) fn help() -> String {
         let heading = match effect {
             Translated(keys) => format!("Sets {keys}"),
             Ignored(reason) => format!("No effect, because {reason}"),
-            Rejected(remedy) => format!("Not supported: {remedy}"),
+            Rejected(remedy) => format!("Not supported for a new member: {remedy}"),
         };
         // Writing into a string cannot fail.
         let _ = writeln!(text, "\n{heading}");

@@ -1,13 +1,13 @@
 //! Reads etcd's flags, its `ETCD_*` variables and its configuration file.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
+use std::iter::Peekable;
 use std::path::Path;
-use std::time::Duration;
-
-use serde_norway::Value;
 
 use super::flags::{self, Definition, Kind};
+use super::go::{parse_bool, parse_duration, parse_integer};
+use super::yaml::Node;
 use crate::cli::CliError;
 
 const VARIABLE_PREFIX: &str = "ETCD_";
@@ -31,7 +31,7 @@ pub(super) enum Request {
 #[derive(Debug, Clone)]
 pub(super) struct Given {
     pub flag: Definition,
-    /// The value. A boolean is `true` or `false`.
+    /// The value. A boolean is `true` or `false`, and a number is decimal.
     pub value: String,
     /// `--name`, `ETCD_NAME` or `etcd.yml: name`.
     pub origin: String,
@@ -42,20 +42,33 @@ pub(super) struct Given {
 pub(super) struct Input {
     pub given: BTreeMap<&'static str, Given>,
     pub warnings: Vec<String>,
+    /// The values come from a configuration file.
+    pub is_file: bool,
+    /// The rejected flags, variables and keys.
+    errors: Vec<String>,
 }
 
 impl Input {
     /// Validates and stores a value. A later value replaces an earlier one.
-    fn set(&mut self, flag: Definition, value: &str, origin: String) -> Result<(), CliError> {
-        let invalid = |expected: &str| CliError::Usage(format!("{origin}: {value:?} is not {expected}"));
+    fn set(&mut self, flag: Definition, value: &str, origin: String) -> Result<(), String> {
+        let invalid = |expected: &str| format!("{origin}: {value:?} is not {expected}");
         let value = match flag.kind {
             Kind::Bool => parse_bool(value).ok_or_else(|| invalid("true or false"))?.to_string(),
-            Kind::Number if value.parse::<i64>().is_err() => return Err(invalid("an integer")),
+            Kind::Number => parse_integer(value).ok_or_else(|| invalid("an integer"))?.to_string(),
             Kind::Duration if parse_duration(value).is_none() => return Err(invalid("a duration, such as 5s or 1m30s")),
-            Kind::Number | Kind::Duration | Kind::Text => value.to_owned(),
+            Kind::Duration | Kind::Text | Kind::Obsolete => value.to_owned(),
         };
         self.given.insert(flag.name, Given { flag, value, origin });
         Ok(())
+    }
+
+    /// Fails with one line for each error.
+    fn checked(self, error: fn(String) -> CliError) -> Result<Input, CliError> {
+        if self.errors.is_empty() {
+            Ok(self)
+        } else {
+            Err(error(self.errors.join("\n")))
+        }
     }
 
     /// Returns a flag unless it is missing or empty.
@@ -90,8 +103,14 @@ pub(super) fn read(args: &[OsString], env: &[(OsString, OsString)]) -> Result<Re
     if has(&["-h", "-help", "--help"]) {
         return Ok(Request::Help);
     }
-    if has(&["-version", "--version"]) {
+    if has(&["-version", "--version", "-version=true", "--version=true"]) {
         return Ok(Request::Version);
+    }
+    if let Some(command) = args.first().filter(|first| *first == "gateway" || *first == "grpc-proxy") {
+        return Err(CliError::Failed(format!(
+            "`etcd {}` is not supported: connect the clients to the members, or run the proxy with etcd's program",
+            command.display()
+        )));
     }
     let mut input = from_flags(args)?;
     let variable = env.iter().find(|(name, value)| name == "ETCD_CONFIG_FILE" && !value.is_empty());
@@ -100,8 +119,11 @@ pub(super) fn read(args: &[OsString], env: &[(OsString, OsString)]) -> Result<Re
         .map(OsString::from)
         .or(variable.map(|(_, value)| value.clone()));
     let Some(file) = file else {
-        add_variables(&mut input, env)?;
-        return Ok(Request::Serve(input));
+        for (variable, value) in env {
+            let result = add_variable(&mut input, &variable.to_string_lossy(), value);
+            input.errors.extend(result.err());
+        }
+        return input.checked(CliError::Failed).map(Request::Serve);
     };
     let name = Path::new(&file).display().to_string();
     let text = crate::text::read_file(Path::new(&file)).map_err(|error| CliError::Failed(format!("{name}: cannot be read: {error}")))?;
@@ -125,43 +147,61 @@ pub(super) fn read(args: &[OsString], env: &[(OsString, OsString)]) -> Result<Re
 /// Parses Go's syntax: one or two dashes, and a value after `=` or in the next argument. A boolean takes its value only after `=`.
 pub(super) fn from_flags(args: &[OsString]) -> Result<Input, CliError> {
     let mut input = Input::default();
-    let mut args = args.iter().map(|arg| {
+    let args = args.iter().map(|arg| {
         let not_utf8 = || CliError::Usage(format!("the argument {} is not valid UTF-8", arg.display()));
         arg.to_str().ok_or_else(not_utf8)
     });
-    while let Some(arg) = args.next().transpose()? {
-        let Some(body) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')) else {
-            return Err(CliError::Usage(format!(
-                "{arg:?} is not a flag: write a boolean as --flag=false, and see --help for the supported flags"
-            )));
-        };
-        let (name, value) = body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value)));
-        let flag = flags::find(name).ok_or_else(|| CliError::Usage(format!("unknown flag --{name}{}", suggestion(name, "--"))))?;
-        let value = match value {
-            Some(value) => value,
-            None if flag.kind == Kind::Bool => "true",
-            None => args.next().ok_or_else(|| CliError::Usage(format!("--{name} needs a value")))??,
-        };
-        input.set(flag, value, format!("--{name}"))?;
+    let mut args = args.collect::<Result<Vec<_>, _>>()?.into_iter().peekable();
+    while let Some(arg) = args.next() {
+        if ["-version=false", "--version=false"].contains(&arg) || arg == "--" && args.peek().is_none() {
+            continue;
+        }
+        let result = add_flag(&mut input, arg, &mut args);
+        input.errors.extend(result.err());
     }
-    Ok(input)
+    input.checked(CliError::Usage)
+}
+
+fn add_flag<'a>(input: &mut Input, arg: &'a str, rest: &mut Peekable<impl Iterator<Item = &'a str>>) -> Result<(), String> {
+    let Some(body) = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-')) else {
+        return Err(format!(
+            "{arg:?} is not a flag: write a boolean as --flag=false, and see --help for the supported flags"
+        ));
+    };
+    let (name, value) = body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value)));
+    let Some(flag) = flags::find(name) else {
+        // The value of an unknown flag is no second error.
+        rest.next_if(|next| value.is_none() && !next.starts_with('-'));
+        return Err(format!("unknown flag --{name}{}", suggestion(name, "--")));
+    };
+    let value = match value {
+        Some(value) => value,
+        None if matches!(flag.kind, Kind::Bool | Kind::Obsolete) => "true",
+        None => rest.next().ok_or_else(|| format!("--{name} needs a value"))?,
+    };
+    input.set(flag, value, format!("--{name}"))
 }
 
 fn suggestion(name: &str, prefix: &str) -> String {
-    let nearest = flags::all().find(|flag| name.len() < 64 && strsim::damerau_levenshtein(flag.name, name) <= 2);
+    let nearest =
+        flags::all().find(|flag| flag.kind != Kind::Obsolete && name.len() < 64 && strsim::damerau_levenshtein(flag.name, name) <= 2);
     nearest.map_or_else(String::new, |flag| format!(": did you mean {prefix}{}?", flag.name))
 }
 
-/// Without its member list, each member would create a cluster of its own.
-fn reject_misspelled_cluster_setting(name: &str, origin: &str) -> Result<(), CliError> {
+/// Returns the name that `name` resembles, if any.
+fn misspelled<'a>(name: &str, names: &[&'a str]) -> Option<&'a str> {
     let letters = |text: &str| text.to_lowercase().replace(['-', '_'], "");
-    let is_meant = |flag: &&str| name.len() < 64 && strsim::damerau_levenshtein(&letters(flag), &letters(name)) <= 2;
-    match ["initial-cluster", "initial-cluster-state"].into_iter().find(is_meant) {
-        Some(flag) => Err(CliError::Failed(format!(
+    let is_meant = |other: &&str| name.len() < 64 && strsim::damerau_levenshtein(&letters(other), &letters(name)) <= 2;
+    names.iter().copied().find(is_meant)
+}
+
+/// Without its member list, each member would create a cluster of its own.
+fn reject_misspelled_cluster_setting(name: &str, origin: &str) -> Result<(), String> {
+    misspelled(name, &["initial-cluster", "initial-cluster-state"]).map_or(Ok(()), |flag| {
+        Err(format!(
             "{origin} is not a setting of etcd, so this member could create a second cluster: did you mean {flag}?"
-        ))),
-        None => Ok(()),
-    }
+        ))
+    })
 }
 
 /// `name` has no prefix.
@@ -169,80 +209,95 @@ fn flag_of_variable(name: &str) -> Option<Definition> {
     flags::find(&name.to_lowercase().replace('_', "-"))
 }
 
-fn add_variables(input: &mut Input, env: &[(OsString, OsString)]) -> Result<(), CliError> {
-    for (variable, value) in env {
-        let variable = variable.to_string_lossy();
-        let Some(name) = variable.strip_prefix(VARIABLE_PREFIX).filter(|_| !value.is_empty()) else {
-            continue;
-        };
-        // Kubernetes sets variables such as ETCD_PORT for a Service named etcd, so an unknown variable is no error.
-        let Some(flag) = flag_of_variable(name) else {
-            reject_misspelled_cluster_setting(name, &variable)?;
-            input.warnings.push(format!("{variable} is not a setting of etcd and is ignored"));
-            continue;
-        };
-        if let Some(other) = input.given.get(flag.name) {
-            return Err(CliError::Failed(format!(
-                "{variable} conflicts with {}: remove one of them",
-                other.origin
-            )));
+fn add_variable(input: &mut Input, variable: &str, value: &OsStr) -> Result<(), String> {
+    let Some(name) = variable.strip_prefix(VARIABLE_PREFIX).filter(|_| !value.is_empty()) else {
+        return Ok(());
+    };
+    // Kubernetes sets variables such as ETCD_PORT for a Service named etcd, so an unknown variable is no error.
+    let Some(flag) = flag_of_variable(name) else {
+        reject_misspelled_cluster_setting(name, variable)?;
+        input.warnings.push(format!("{variable} is not a setting of etcd and is ignored"));
+        return Ok(());
+    };
+    if let Some(other) = input.given.get(flag.name).map(|other| other.origin.clone()) {
+        let is_old = |origin: &str| origin.to_lowercase().contains("experimental");
+        match (is_old(variable), is_old(&other)) {
+            // etcd 3.7 knows only the name without the prefix.
+            (false, true) => {}
+            (true, false) => {
+                input.warnings.push(format!("{variable} is ignored, because {other} is set"));
+                return Ok(());
+            }
+            _ => return Err(format!("{variable} conflicts with {other}: remove one of them")),
         }
-        let value = value
-            .to_str()
-            .ok_or_else(|| CliError::Usage(format!("{variable} is not valid UTF-8")))?;
-        input.set(flag, value, variable.into_owned())?;
     }
-    Ok(())
+    let value = value.to_str().ok_or_else(|| format!("{variable} is not valid UTF-8"))?;
+    input.set(flag, value, variable.to_owned())
 }
 
-/// Parses a configuration file. As in etcd, an unknown key is no error, unless it could weaken TLS.
+/// Parses a configuration file. As in etcd, an unknown key is no error, unless it is a misspelled protection.
 pub(super) fn from_yaml(file: &str, text: &str) -> Result<Input, CliError> {
-    let document: Value = serde_norway::from_str(text).map_err(|error| CliError::Failed(format!("{file}: not valid YAML: {error}")))?;
-    let mut input = Input::default();
-    add_section(&mut input, file, "", &document)?;
-    Ok(input)
+    let document = Node::parse(text).map_err(|error| CliError::Failed(format!("{file}: not valid YAML: {error}")))?;
+    let mut input = Input {
+        is_file: true,
+        ..Input::default()
+    };
+    add_section(&mut input, file, "", &document);
+    input.checked(CliError::Failed)
 }
 
-fn add_section(input: &mut Input, file: &str, section: &str, entries: &Value) -> Result<(), CliError> {
+fn add_section(input: &mut Input, file: &str, section: &str, entries: &Node) {
     let entries = match entries {
-        Value::Null => return Ok(()),
-        Value::Mapping(entries) => entries,
-        Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Sequence(_) | Value::Tagged(_) => {
-            return Err(CliError::Failed(format!(
-                "{file}: {section}expected lines of the form `name: value`"
-            )));
+        Node::Null => return,
+        Node::Map(entries) => entries,
+        Node::Number(_) | Node::Text(_) | Node::List(_) => {
+            return input
+                .errors
+                .push(format!("{file}: {section}expected lines of the form `name: value`"));
         }
     };
-    for (key, value) in entries {
-        // etcd matches keys without regard to case.
-        let key = scalar(key).unwrap_or_default().to_lowercase();
-        let origin = format!("{file}: {section}{key}");
-        if SECTIONS.contains(&format!("{section}{key}").as_str()) {
-            add_section(input, file, &format!("{section}{key}: "), value)?;
-            continue;
-        }
-        let Some(flag) = flags::find(&flag_of(section, &key)) else {
-            if section.contains("security") && !value.is_null() {
-                return Err(CliError::Failed(format!(
-                    "{origin} is not a known TLS setting: correct or remove it"
-                )));
-            }
-            reject_misspelled_cluster_setting(&key, &origin)?;
-            input
-                .warnings
-                .push(format!("{origin} is not a setting of etcd and is ignored{}", suggestion(&key, "")));
-            continue;
-        };
-        let text = match value {
-            Value::Null => continue,
-            Value::Number(nanoseconds) if flag.kind == Kind::Duration => Some(format!("{nanoseconds}ns")),
-            Value::Sequence(items) => items.iter().map(scalar).collect::<Option<Vec<_>>>().map(|items| items.join(",")),
-            Value::Bool(_) | Value::Number(_) | Value::String(_) | Value::Mapping(_) | Value::Tagged(_) => scalar(value),
-        };
-        let text = text.ok_or_else(|| CliError::Failed(format!("{origin}: expected a value or a list of values")))?;
-        input.set(flag, &text, origin)?;
+    // etcd matches keys without regard to case.
+    let entries = entries.iter().map(|(key, value)| (key.to_lowercase(), value));
+    let (sections, keys): (Vec<_>, Vec<_>) = entries.partition(|(key, _)| SECTIONS.contains(&format!("{section}{key}").as_str()));
+    for (key, value) in keys {
+        let result = add_key(input, format!("{file}: {section}{key}"), section, &key, value);
+        input.errors.extend(result.err());
     }
-    Ok(())
+    // A section takes precedence over the name of a flag at the top level, which etcd ignores.
+    for (key, value) in sections {
+        add_section(input, file, &format!("{section}{key}: "), value);
+    }
+}
+
+fn add_key(input: &mut Input, origin: String, section: &str, key: &str, value: &Node) -> Result<(), String> {
+    const PROTECTIONS: [&str; 4] = ["client-cert-auth", "trusted-ca-file", "allowed-cn", "allowed-hostname"];
+    if *value == Node::Null {
+        return Ok(());
+    }
+    // The name `experimental-…` does not replace the current name.
+    let is_replaced = |flag: &Definition| key.starts_with("experimental-") && input.given.contains_key(flag.name);
+    let Some(flag) = flags::find(&flag_of(section, key)).filter(|flag| !is_replaced(flag)) else {
+        if let Some(meant) = misspelled(key, &PROTECTIONS).filter(|_| section.contains("security")) {
+            return Err(format!("{origin} is not a known TLS setting: did you mean {meant}?"));
+        }
+        reject_misspelled_cluster_setting(key, &origin)?;
+        let suggestion = if section.is_empty() { suggestion(key, "") } else { String::new() };
+        input
+            .warnings
+            .push(format!("{origin} is not a setting of etcd and is ignored{suggestion}"));
+        return Ok(());
+    };
+    let text = match value {
+        Node::Number(nanoseconds) if flag.kind == Kind::Duration => Some(format!("{nanoseconds}ns")),
+        Node::List(items) => items
+            .iter()
+            .map(Node::scalar)
+            .collect::<Option<Vec<_>>>()
+            .map(|items| items.join(",")),
+        Node::Null | Node::Number(_) | Node::Text(_) | Node::Map(_) => value.scalar().map(str::to_owned),
+    };
+    let text = text.ok_or_else(|| format!("{origin}: expected a value or a list of values"))?;
+    input.set(flag, &text, origin)
 }
 
 /// Returns the name of the flag for a key of the file.
@@ -254,51 +309,5 @@ fn flag_of(section: &str, key: &str) -> String {
         ("peer", "allowed-cn" | "allowed-hostname") => format!("peer-cert-{key}"),
         (prefix @ ("peer" | "socket" | "discovery"), _) => format!("{prefix}-{key}"),
         _ => key.to_owned(),
-    }
-}
-
-fn scalar(value: &Value) -> Option<String> {
-    match value {
-        Value::Bool(value) => Some(value.to_string()),
-        Value::Number(value) => Some(value.to_string()),
-        Value::String(value) => Some(value.clone()),
-        Value::Null | Value::Sequence(_) | Value::Mapping(_) | Value::Tagged(_) => None,
-    }
-}
-
-/// Accepts Go's spellings, and the booleans of YAML 1.1, which etcd's file uses.
-fn parse_bool(text: &str) -> Option<bool> {
-    match text.to_ascii_lowercase().as_str() {
-        "true" | "t" | "1" | "yes" | "on" => Some(true),
-        "false" | "f" | "0" | "no" | "off" => Some(false),
-        _ => None,
-    }
-}
-
-/// Parses Go's syntax: `0`, or a sequence of decimal numbers with units, such as `1h30m` or `0.5s`.
-pub(super) fn parse_duration(text: &str) -> Option<Duration> {
-    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
-    if text == "0" {
-        return Some(Duration::ZERO);
-    }
-    let (mut rest, mut seconds) = (text, 0.0);
-    loop {
-        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
-        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
-        let units = [
-            ("ns", 1e-9),
-            ("us", 1e-6),
-            ("µs", 1e-6),
-            ("ms", 1e-3),
-            ("s", 1.0),
-            ("m", 60.0),
-            ("h", 3600.0),
-        ];
-        let (_, factor) = units.iter().find(|(name, _)| *name == unit)?;
-        seconds += number.parse::<f64>().ok()? * factor;
-        if after.is_empty() {
-            return Duration::try_from_secs_f64(seconds).ok();
-        }
-        rest = after;
     }
 }

@@ -6,16 +6,20 @@
 //! As in etcd, the exit code is 2 for a command line that cannot be parsed, and 1 for a rejected configuration.
 
 mod flags;
+mod go;
 mod input;
+mod network;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod translate;
+mod yaml;
 
 use std::ffi::OsString;
 use std::path::Path;
 
 use super::{CliError, print, serve};
-use crate::config::{self, Loaded, Sources};
+use crate::config::{self, Loaded};
 use input::{Input, Request};
 
 const NAME: &str = "etcd";
@@ -42,17 +46,22 @@ pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
         )),
         Request::Serve(input) => {
             let (loaded, notes) = load(&input, env).map_err(CliError::Failed)?;
+            tls::generate(&loaded.config).map_err(CliError::Failed)?;
             serve::run_with(loaded, &notes).map_err(CliError::failed)
         }
     }
 }
 
-/// Returns the configuration, and a note for each flag that has no effect.
+/// Returns the configuration, and a note for each flag that has no effect. Changes nothing. The error has one line per problem.
 fn load(input: &Input, env: Vec<(OsString, OsString)>) -> Result<(Loaded, Vec<String>), String> {
-    let (flags, notes) = translate::translate(input, &env)?;
-    let mut loaded = config::load(&Sources { file: None, env, flags }).map_err(|error| error.to_string())?;
+    let translated = translate::translate(input, &env)?;
+    let mut loaded = config::load_as_etcd(&env, &translated.flags, translated.as_etcd).map_err(|error| {
+        let lines: Vec<String> = error.problems.iter().map(ToString::to_string).collect();
+        lines.join("\n")
+    })?;
+    loaded.warnings.extend(translated.warnings);
     loaded.warnings.extend_from_slice(&input.warnings);
-    Ok((loaded, notes))
+    Ok((loaded, translated.notes))
 }
 
 /// Entry point for the fuzzer. Lines that start with `-` are flags. Other input is a configuration file.
@@ -64,6 +73,6 @@ pub(crate) fn fuzz(text: &str) {
         false => input::from_yaml("fuzz.yml", text),
     };
     if let Ok(input) = input {
-        let _ = translate::settings(&input, &[], None);
+        let _ = translate::settings(&input, &[], None, false, network::Network::OFFLINE);
     }
 }

@@ -1,8 +1,9 @@
 use std::time::Duration;
 
 use super::flags::Effect;
+use super::network::Network;
 use super::*;
-use crate::config::{Config, TlsVersion};
+use crate::config::{AsEtcd, Config, PeersWithoutCa, TlsVersion, TokenLifetime};
 
 /// The command line that kubeadm writes for the second node.
 const KUBEADM: &str = "--advertise-client-urls=https://10.0.0.2:2379 --cert-file=/pki/server.crt --client-cert-auth=true \
@@ -195,15 +196,20 @@ fn errors_name_the_flag_and_have_the_exit_code_of_etcd() {
         ("--initial-cluster=other=http://a:1", 1, "does not contain default="),
         ("--initial-cluster-state=existing", 1, "other members"),
         ("--election-timeout=400", 1, "five times"),
-        ("--max-txn-ops=0", 1, "--max-txn-ops"),
+        ("--max-txn-ops=-1", 1, "--max-txn-ops"),
+        ("--auth-token=oauth", 1, "simple or jwt"),
+        ("--tls-min-version=TLS1.3 --tls-max-version=TLS1.2", 1, "is above"),
+        ("grpc-proxy start", 1, "`etcd grpc-proxy` is not supported"),
         (
-            "--auto-compaction-mode=revision --auto-compaction-retention=1h",
+            "--auto-compaction-mode=revision --auto-compaction-retention=many",
             1,
             "number of revisions",
         ),
-        (&tls("--client-cert-auth"), 1, "--trusted-ca-file"),
-        (&tls("--client-crl-file=crl"), 1, "--client-crl-file"),
-        (&tls("--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA"), 1, "no supported cipher suite"),
+        (
+            &tls("--cipher-suites=TLS_RSA_WITH_AES_128_CBC_SHA --tls-max-version=TLS1.2"),
+            1,
+            "no supported cipher suite",
+        ),
     ] {
         let error = try_load(line, &[]).expect_err(line);
         assert!(error.exit_code() == code && error.to_string().contains(expected), "{line}: {error}");
@@ -225,7 +231,7 @@ fn each_flag_is_unique_and_rejected_or_noted_as_declared() {
 }
 
 #[test]
-fn unknown_tls_setting_in_the_file_is_an_error() {
+fn misspelled_tls_setting_in_the_file_is_an_error() {
     let error = input::from_yaml("etcd.yml", "client-transport-security:\n  allowed-nc: [api]\n").unwrap_err();
     assert!(error.to_string().contains("allowed-nc is not a known TLS setting"), "{error}");
 }
@@ -242,12 +248,14 @@ fn setting_that_describes_a_cluster_is_never_dropped() {
         ("initial_cluster: a=http://a:1\n", "did you mean initial-cluster?"),
     ] {
         let input = input::from_yaml("etcd.yml", file).map_err(|error| error.to_string());
-        let error = input.and_then(|input| translate::settings(&input, &[], None)).unwrap_err();
+        let error = input
+            .and_then(|input| translate::settings(&input, &[], None, false, Network::OFFLINE))
+            .unwrap_err();
         assert!(error.contains(message), "{error}");
     }
     let unused = input::from_yaml("etcd.yml", "discovery-config:\n  token: ''\n  client:\n    endpoints: []\n").unwrap();
-    translate::settings(&unused, &[], None).unwrap();
-    let one_name = "--name=e --initial-advertise-peer-urls=http://a:1 --initial-cluster=e=http://a:1,e=http://b:1,e=http://c:1";
+    translate::settings(&unused, &[], None, false, Network::OFFLINE).unwrap();
+    let one_name = "--name=e --initial-advertise-peer-urls=http://a:1 --initial-cluster=e=http://a:1,e=http://b:2,e=http://c:3";
     assert!(try_load(one_name, &[]).is_err_and(|error| error.to_string().contains("its own --name")));
     config("--name=e --initial-advertise-peer-urls=http://a:1,http://b:1 --initial-cluster=e=http://a:1,e=http://b:1");
     assert!(try_load("", &[("ETCD_INITIAL_CLUSTERS", "a=http://a:1")]).is_err());
@@ -275,6 +283,7 @@ fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
     assert_eq!(config(&format!("{common} {initial}")), first);
     for (flags, peers) in [
         ("", 0),
+        ("--discovery-srv=cluster.invalid --initial-cluster=b,c=unix://c", 0),
         ("--initial-cluster=b=http://b:7,c=http://c:7 --initial-cluster-token=two", 1),
     ] {
         let later = config(&format!("{common} {flags}"));
@@ -297,10 +306,195 @@ fn data_directory_of_etcd_is_rejected_with_the_command_that_converts_it() {
 
 #[test]
 fn durations_have_the_syntax_of_go() {
-    for (text, millis) in [("0", 0), ("5s", 5_000), ("1m30s", 90_000), ("0.5h", 1_800_000), ("2000000ns", 2)] {
-        assert_eq!(input::parse_duration(text), Some(Duration::from_millis(millis)), "{text}");
+    for (text, millis) in [
+        ("0", 0),
+        ("5s", 5_000),
+        ("1m30s", 90_000),
+        ("0.5h", 1_800_000),
+        ("2000000ns", 2),
+        ("-1s", 0),
+        ("+.5s", 500),
+    ] {
+        assert_eq!(go::parse_duration(text), Some(Duration::from_millis(millis)), "{text}");
     }
-    for text in ["", "5", "s", "1d", "-1s", "1.2.3s", "1s5", "1e400s"] {
-        assert_eq!(input::parse_duration(text), None, "{text}");
+    for text in ["", "5", "s", "1d", "1.2.3s", "1s5", "1e400s"] {
+        assert_eq!(go::parse_duration(text), None, "{text}");
     }
+}
+
+#[test]
+fn integers_have_the_syntax_of_go() {
+    for (text, number) in [
+        ("0", 0),
+        ("-1", -1),
+        ("+7", 7),
+        ("0x1F", 31),
+        ("010", 8),
+        ("1_000", 1_000),
+        ("18446744073709551615", i64::MAX),
+    ] {
+        assert_eq!(go::parse_integer(text), Some(number), "{text}");
+    }
+    for text in ["", "08", "0x", "_1", "--1", "0x-1", "1e3", "8G", "18446744073709551616"] {
+        assert_eq!(go::parse_integer(text), None, "{text}");
+    }
+}
+
+#[test]
+fn all_rejected_flags_are_reported() {
+    for (line, flags) in [
+        (
+            "--nmae a --snapshot-count=x --pre-vote=2",
+            &["--nmae", "--snapshot-count", "--pre-vote"][..],
+        ),
+        (
+            "--discovery-srv=a --proxy=on --listen-peer-urls=https://127.0.0.1:1 --election-timeout=1 --max-txn-ops=-1",
+            &[
+                "--discovery-srv",
+                "--proxy",
+                "--peer-cert-file",
+                "--election-timeout",
+                "--max-txn-ops",
+            ],
+        ),
+    ] {
+        let error = try_load(line, &[]).unwrap_err().to_string();
+        let is_reported = error.lines().zip(flags).all(|(line, flag)| line.contains(flag));
+        assert!(is_reported && error.lines().count() == flags.len(), "{error}");
+    }
+}
+
+#[test]
+fn advertised_urls_can_have_a_wildcard_port_0_or_a_default_port() {
+    for (url, peer_url) in [
+        ("http://0.0.0.0:0", "http://0.0.0.0:0"),
+        ("http://[::]:7", "http://[::]:7"),
+        ("https://a:443", "http://a:443"),
+        ("http://a:80", "http://a"),
+    ] {
+        let config = config(&format!(
+            "--advertise-client-urls={url} --initial-advertise-peer-urls={url} --initial-cluster=default={url}"
+        ));
+        assert_eq!((&*config.advertise.client_url, &*config.advertise.peer_url), (url, peer_url));
+        assert_eq!(config.cluster.members[0].peer_url, peer_url);
+    }
+}
+
+#[test]
+fn own_entry_is_found_by_its_address() {
+    let network = Network {
+        resolve: |url| {
+            let known = [("pod", 1), ("10.0.0.1", 1), ("other", 2)];
+            let known = known.into_iter().filter(|(host, _)| url.host_str() == Some(host));
+            known.map(|(_, last)| ([10, 0, 0, last], 7).into()).collect()
+        },
+        default_host: || Some([10, 0, 0, 1].into()),
+        ..Network::OFFLINE
+    };
+    let peer_url = |line: &str| {
+        let input = input::from_flags(&line.split(' ').map(OsString::from).collect::<Vec<_>>()).unwrap();
+        let translated = translate::settings(&input, &[], None, false, network).ok()?;
+        let loaded = config::load_as_etcd(&[], &translated.flags, translated.as_etcd).unwrap();
+        Some(loaded.config.advertise.peer_url)
+    };
+    let (explicit, detected) = (
+        "--initial-advertise-peer-urls=http://10.0.0.1:7",
+        "--listen-peer-urls=http://0.0.0.0:7",
+    );
+    for flag in [explicit, detected] {
+        for (list, expected) in [
+            ("a=http://pod:7,b=http://other:7", Some("http://pod:7")),
+            ("default=http://localhost:2380", Some("http://10.0.0.1:7")),
+            ("a=http://pod:8", None),
+            ("a=http://other:7", None),
+            ("a=http://unknown:7", None),
+        ] {
+            assert_eq!(
+                peer_url(&format!("--name=a {flag} --initial-cluster={list}")).as_deref(),
+                expected,
+                "{flag} {list}"
+            );
+        }
+    }
+    let added = "--name=a --initial-cluster-state=existing --initial-cluster=a=http://unknown:7,b=http://other:7";
+    assert_eq!(peer_url(added).as_deref(), Some("http://unknown:7"));
+}
+
+#[test]
+fn values_beyond_the_ranges_of_metcd_are_accepted() {
+    let line = "--max-txn-ops=16384 --max-request-bytes=104857600 --heartbeat-interval=10 --election-timeout=50000 --data-dir=~/absent";
+    let Loaded { config, warnings, .. } = try_load(line, &[]).unwrap().0;
+    assert_eq!((config.limits.max_txn_ops, config.etcd.max_request_bytes), (16_384, 32 << 20));
+    assert_eq!(config.raft.tick * config.raft.election_ticks as u32, Duration::from_secs(50));
+    assert_eq!(config.node.data_dir, Path::new("./~/absent"));
+    assert!(
+        warnings.len() == 1 && warnings[0].starts_with("--max-request-bytes is above"),
+        "{warnings:?}"
+    );
+}
+
+#[test]
+fn file_is_read_as_in_etcd() {
+    let yaml = "name: first\nname: 7\nquota-backend-bytes: 8.589934592e+09\nsnapshot-count: 010\nlisten-client-urls: http://127.0.0.1:1\n\
+        client-transport-security: &tls\n  ca-file: old\n  cert-file: !!str c\npeer-transport-security:\n  <<: *tls\n  peer-client-cert-auth: true\n\
+        ---\nname: second\n";
+    let input = input::from_yaml("etcd.yml", yaml).unwrap();
+    let values = ["name", "quota-backend-bytes", "snapshot-count", "peer-cert-file"].map(|flag| input.text(flag).unwrap());
+    assert_eq!(values, ["7", "8589934592", "8", "c"]);
+    assert_eq!(input.warnings.len(), 3, "{:?}", input.warnings);
+    assert_eq!(
+        load(&input, Vec::new()).unwrap().0.config.advertise.client_url,
+        "http://localhost:2379"
+    );
+}
+
+#[test]
+fn lifetimes_and_intervals_are_those_of_etcd() {
+    let (of, seconds) = (|line: &str| config(line).as_etcd.unwrap(), Duration::from_secs);
+    assert_eq!(of("--auth-token-ttl=0"), AsEtcd::default());
+    for (line, tokens) in [
+        ("--auth-token-ttl=2", TokenLifetime::Idle(seconds(2))),
+        ("--auth-token-ttl=2 --auth-token=jwt,priv-key=k", TokenLifetime::Fixed(seconds(300))),
+        ("--auth-token=jwt,priv-key=k,ttl=1h", TokenLifetime::Fixed(seconds(3_600))),
+    ] {
+        assert_eq!(of(line).tokens, tokens, "{line}");
+    }
+    for (mode, retention, interval) in [
+        ("revision", "10", 300),
+        ("revision", "5m", 300),
+        ("periodic", "5s", 5),
+        ("periodic", "72", 3_600),
+    ] {
+        let line = format!("--auto-compaction-mode={mode} --auto-compaction-retention={retention}");
+        assert_eq!(of(&line).compaction_interval, seconds(interval), "{line}");
+    }
+}
+
+#[test]
+fn tls_without_authentication_causes_a_warning_and_no_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let common = format!("--listen-peer-urls=https://127.0.0.1:1 --data-dir={}", directory.path().display());
+    let files = "--peer-cert-file=c --peer-key-file=k";
+    for (flags, mode, warning) in [
+        (
+            "--peer-auto-tls --peer-trusted-ca-file=ca".to_owned(),
+            PeersWithoutCa::Unverified,
+            "has no effect with --peer-auto-tls",
+        ),
+        (
+            format!("{files} --peer-auto-tls"),
+            PeersWithoutCa::ServerOnly,
+            "does not authenticate",
+        ),
+        (
+            format!("{files} --peer-client-cert-auth"),
+            PeersWithoutCa::Mutual,
+            "all CAs of this system",
+        ),
+    ] {
+        let Loaded { config, warnings, .. } = try_load(&format!("{common} {flags}"), &[]).unwrap().0;
+        assert_eq!((config.as_etcd.unwrap().peers_without_ca, config.tls_peer.ca), (mode, None));
+        assert!(warnings.iter().any(|text| text.contains(warning)), "{warnings:?}");
+    }
+    assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }

@@ -7,11 +7,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::flags::Effect;
-use super::input::{Input, parse_duration};
-use crate::config::{Flag, FlagValue, InitialMember, ListenUrl, parse_peer_url};
+use super::go::parse_duration;
+use super::input::Input;
+use super::network::Network;
+use crate::config::{self, AsEtcd, Flag, FlagValue, InitialMember, ListenUrl, TokenLifetime, parse_etcd_peer_url as parse_peer_url};
 use crate::datadir::advertised::Advertised;
 use crate::datadir::origin::Origin;
 use crate::datadir::{Identity, initial_cluster_id};
+use crate::member_url::{Flaw, MemberUrl};
 
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
@@ -19,6 +22,12 @@ const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// The upper bounds of `history.retain` and `history.retain_revisions`, which disable automatic compaction in practice.
 const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 86_400);
 const MAX_REVISIONS: u64 = 1_000_000_000_000;
+/// The upper bounds of `limits.max_store_bytes` and `raft.keep_entries`.
+const MAX_QUOTA_BYTES: i64 = 1 << 50;
+const MAX_KEPT_ENTRIES: i64 = 1_000_000_000;
+/// etcd's intervals of the automatic compaction. A shorter periodic retention is its own interval.
+const REVISION_INTERVAL: Duration = Duration::from_secs(300);
+const PERIODIC_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Defaults of metcd that a larger `--max-request-bytes` must raise.
 const MAX_VALUE_BYTES: i64 = 2 << 20;
 const MAX_REQUEST_BYTES: i64 = 8 << 20;
@@ -32,8 +41,15 @@ pub(super) struct Directory {
     fingerprint: Option<u64>,
 }
 
-/// metcd's settings, and a note for each flag that has no effect.
-type Translated = (Vec<Flag>, Vec<String>);
+/// metcd's settings.
+#[derive(Debug)]
+pub(super) struct Translated {
+    pub flags: Vec<Flag>,
+    pub as_etcd: AsEtcd,
+    /// A note for each flag that has no effect.
+    pub notes: Vec<String>,
+    pub warnings: Vec<String>,
+}
 
 /// Translates the flags for the data directory that they name.
 pub(super) fn translate(input: &Input, env: &[(OsString, OsString)]) -> Result<Translated, String> {
@@ -51,60 +67,124 @@ pub(super) fn translate(input: &Input, env: &[(OsString, OsString)]) -> Result<T
         identity,
         peer_url: Advertised::read(Path::new(&path)).peer_url().map(str::to_owned),
     });
-    settings(input, env, directory.as_ref())
+    let is_member = directory.is_some() || Path::new(&path).join("member/snap/db").exists();
+    settings(input, env, directory.as_ref(), is_member, Network::SYSTEM)
 }
 
 fn name(input: &Input) -> &str {
     input.text("name").unwrap_or("default")
 }
 
+fn with_lowercase_scheme(url: &str) -> String {
+    url.split_once(':')
+        .map_or_else(|| url.to_owned(), |(scheme, rest)| format!("{}:{rest}", scheme.to_lowercase()))
+}
+
+/// Returns the distinct IP addresses of the listeners.
+fn hosts(urls: &[ListenUrl]) -> Vec<String> {
+    let hosts: std::collections::BTreeSet<String> = urls.iter().map(|url| url.address.ip().to_string()).collect();
+    hosts.into_iter().collect()
+}
+
+/// Returns the form that browsers send, which has no default port.
+fn origin(url: &str) -> String {
+    let origin = url::Url::parse(url).map(|url| url.origin()).ok().filter(url::Origin::is_tuple);
+    origin.map_or_else(|| url.to_owned(), |origin| origin.ascii_serialization())
+}
+
+fn is_wildcard(url: &str) -> bool {
+    MemberUrl::parse(url).and_then(MemberUrl::reachable) == Err(Flaw::Wildcard)
+}
+
 fn is_same(a: &str, b: &str) -> bool {
     parse_peer_url(a).is_ok_and(|a| Ok(a) == parse_peer_url(b))
 }
 
-fn data_dir(input: &Input) -> String {
-    input
-        .text("data-dir")
-        .map_or_else(|| format!("{}.etcd", name(input)), str::to_owned)
+pub(super) fn data_dir(input: &Input) -> String {
+    input.text("data-dir").map_or_else(|| path(&format!("{}.etcd", name(input))), path)
 }
 
-/// Like [`translate`], without access to the disk.
-pub(super) fn settings(input: &Input, env: &[(OsString, OsString)], directory: Option<&Directory>) -> Result<Translated, String> {
+/// etcd does not expand `~`. metcd 0.2.0 did, so a path that exists only in the home directory stays in use.
+pub(super) fn path(text: &str) -> String {
+    let literal = Path::new(text);
+    if !literal.starts_with("~") {
+        return text.to_owned();
+    }
+    let expanded = config::expand_home(literal)
+        .ok()
+        .filter(|expanded| expanded.exists() && !literal.exists());
+    expanded.map_or_else(|| format!("./{text}"), |expanded| expanded.display().to_string())
+}
+
+/// Like [`translate`], without reading the data directory. `is_member` is set if it has the data of metcd or etcd.
+pub(super) fn settings(
+    input: &Input,
+    env: &[(OsString, OsString)],
+    directory: Option<&Directory>,
+    is_member: bool,
+    network: Network,
+) -> Result<Translated, String> {
     let mut translation = Translation {
         input,
         env,
+        network,
         flags: Vec::new(),
+        as_etcd: AsEtcd::default(),
         notes: Vec::new(),
+        warnings: Vec::new(),
+        errors: Vec::new(),
     };
-    translation.unsupported()?;
+    translation.unsupported(is_member);
     translation.set("name", "node.name", name(input));
     translation.set("data-dir", "node.data_dir", data_dir(input));
-    translation.clients()?;
-    translation.peers()?;
-    translation.cluster(directory)?;
-    translation.raft()?;
-    translation.history()?;
+    translation.attempt(Translation::tls_versions);
+    translation.attempt(Translation::clients);
+    translation.attempt(Translation::peers);
+    translation.attempt(|translation| translation.cluster(directory));
+    translation.attempt(Translation::raft);
+    translation.attempt(Translation::history);
     translation.limits();
-    translation.logs()?;
-    Ok((translation.flags, translation.notes))
+    translation.attempt(Translation::tokens);
+    translation.attempt(Translation::logs);
+    if !translation.errors.is_empty() {
+        let of_values = config::etcd_flag_problems(&translation.flags);
+        translation.errors.extend(of_values.iter().map(ToString::to_string));
+        return Err(translation.errors.join("\n"));
+    }
+    Ok(Translated {
+        flags: translation.flags,
+        as_etcd: translation.as_etcd,
+        notes: translation.notes,
+        warnings: translation.warnings,
+    })
 }
 
-struct Translation<'a> {
-    input: &'a Input,
+pub(super) struct Translation<'a> {
+    pub input: &'a Input,
     env: &'a [(OsString, OsString)],
+    network: Network,
     flags: Vec<Flag>,
+    pub as_etcd: AsEtcd,
     notes: Vec<String>,
+    warnings: Vec<String>,
+    pub errors: Vec<String>,
 }
 
 impl<'a> Translation<'a> {
-    fn origin(&self, flag: &str) -> String {
+    /// Runs a step and keeps its error, so that later steps can report their own.
+    pub(super) fn attempt(&mut self, step: impl FnOnce(&mut Self) -> Result<(), String>) {
+        let result = step(self);
+        self.errors.extend(result.err());
+    }
+
+    pub(super) fn origin(&self, flag: &str) -> String {
         self.input
             .get(flag)
             .map_or_else(|| format!("--{flag}"), |given| given.origin.clone())
     }
 
     /// Returns whether a `METCD__` variable sets this key.
-    fn has_variable(&self, key: &str) -> bool {
+    pub(super) fn has_variable(&self, key: &str) -> bool {
         let variable = format!("METCD__{}", key.to_uppercase().replace('.', "__"));
         self.env.iter().any(|(name, _)| *name == *variable)
     }
@@ -117,55 +197,85 @@ impl<'a> Translation<'a> {
         }
     }
 
-    fn set(&mut self, flag: &str, key: &str, value: impl Display) {
+    pub(super) fn set(&mut self, flag: &str, key: &str, value: impl Display) {
         // Without quotes, the loader would remove quotes and spaces from the value.
         let quoted = toml::Value::from(value.to_string()).to_string();
         self.push(flag, key, FlagValue::Text(quoted));
     }
 
-    fn set_list(&mut self, flag: &str, key: &str, items: impl IntoIterator<Item = impl Display>) {
+    pub(super) fn set_list(&mut self, flag: &str, key: &str, items: impl IntoIterator<Item = impl Display>) {
         let items: Vec<String> = items.into_iter().map(|item| item.to_string()).collect();
         if !items.is_empty() {
             self.push(flag, key, FlagValue::List(items));
         }
     }
 
-    /// Sets a key to the value of a flag, if the flag is given.
-    fn copy(&mut self, flag: &str, key: &str) {
-        if let Some(value) = self.input.text(flag) {
-            self.set(flag, key, value);
-        }
-    }
-
-    fn note(&mut self, flag: &str, text: impl Display) {
+    pub(super) fn note(&mut self, flag: &str, text: impl Display) {
         self.notes.push(format!("{} {text}", self.origin(flag)));
     }
 
-    fn unsupported(&mut self) -> Result<(), String> {
+    pub(super) fn warn(&mut self, flag: &str, text: impl Display) {
+        self.warnings.push(format!("{} {text}", self.origin(flag)));
+    }
+
+    /// Notes each of these flags that is set.
+    pub(super) fn ignore(&mut self, flags: &[&str], reason: &str) {
+        let input = self.input;
+        for flag in flags.iter().filter(|flag| input.text(flag).is_some_and(|value| value != "false")) {
+            self.note(flag, format_args!("has no effect: {reason}"));
+        }
+    }
+
+    fn unsupported(&mut self, is_member: bool) {
         for given in self.input.given.values().filter(|given| !given.value.is_empty()) {
             match given.flag.effect {
                 Effect::Ignored(reason) => self.note(given.flag.name, format_args!("has no effect: {reason}")),
-                Effect::Rejected(remedy) if !["false", "off"].contains(&given.value.as_str()) => {
-                    return Err(format!("{} is not supported: {remedy}", given.origin));
+                Effect::Rejected(_) if ["false", "off"].contains(&given.value.as_str()) => {}
+                Effect::Rejected(_) if is_member && given.flag.name != "force-new-cluster" => {
+                    self.note(given.flag.name, "has no effect: the data directory belongs to a cluster");
                 }
-                Effect::Rejected(_) | Effect::Translated(_) => {}
+                Effect::Rejected(remedy) => self.errors.push(format!("{} is not supported: {remedy}", given.origin)),
+                Effect::Translated(_) => {}
             }
         }
-        // With only a public key, etcd issues no tokens and accepts the tokens of another issuer.
-        let tokens = self.input.text("auth-token").unwrap_or_default();
-        if tokens.starts_with("jwt") && !tokens.contains("priv-key=") {
-            let origin = self.origin("auth-token");
-            return Err(format!(
-                "{origin}: metcd cannot verify tokens of another issuer: use passwords or client certificates"
-            ));
-        }
+    }
+
+    fn tokens(&mut self) -> Result<(), String> {
+        let origin = self.origin("auth-token");
+        let options = self.input.list("auth-token");
+        let option = |name: &str| options.iter().find_map(|option| option.strip_prefix(name)?.strip_prefix('='));
+        let default = TokenLifetime::default();
+        self.as_etcd.tokens = match options.first().copied() {
+            None | Some("simple") => {
+                let seconds = self.input.number("auth-token-ttl").filter(|seconds| *seconds > 0);
+                seconds.map_or(default, |seconds| {
+                    TokenLifetime::Idle(Duration::from_secs(seconds.unsigned_abs()).min(MAX_RETENTION))
+                })
+            }
+            // With only a public key, etcd issues no tokens and accepts the tokens of another issuer.
+            Some("jwt") if option("priv-key").is_none() => {
+                return Err(format!(
+                    "{origin}: metcd cannot verify tokens of another issuer: use passwords or client certificates"
+                ));
+            }
+            Some("jwt") => {
+                let text = option("ttl").filter(|text| !text.is_empty()).unwrap_or("5m");
+                let ttl = parse_duration(text).ok_or_else(|| format!("{origin}: ttl={text:?} is not a duration, such as 10m"))?;
+                self.note(
+                    "auth-token",
+                    "sets only the lifetime: metcd issues its own replicated tokens instead of JWT",
+                );
+                TokenLifetime::Fixed(ttl.clamp(Duration::from_secs(1), MAX_RETENTION))
+            }
+            Some(other) => return Err(format!("{origin}: {other:?} is not simple or jwt")),
+        };
         Ok(())
     }
 
     fn listen_urls(&self, flag: &str, default: &str) -> Result<Vec<ListenUrl>, String> {
         let urls = Some(self.input.list(flag)).filter(|urls| !urls.is_empty());
         let urls = urls.unwrap_or_else(|| default.split_terminator(',').collect());
-        let urls: Result<Vec<ListenUrl>, String> = urls.into_iter().map(str::parse).collect();
+        let urls: Result<Vec<ListenUrl>, String> = urls.into_iter().map(|url| with_lowercase_scheme(url).parse()).collect();
         urls.map_err(|error| format!("{}: {error}", self.origin(flag)))
     }
 
@@ -176,6 +286,18 @@ impl<'a> Translation<'a> {
             self.note(flag, "has several URLs: a metcd member advertises only one");
         }
         urls.first().copied().unwrap_or(default)
+    }
+
+    /// Returns the URL that replaces the default of an advertised URL. As in etcd, a listener on 0.0.0.0 has the address of the default route.
+    fn detected_url(&self, listen_flag: &str) -> Option<String> {
+        let first = self
+            .listen_urls(listen_flag, "")
+            .ok()?
+            .into_iter()
+            .min_by_key(ToString::to_string)?
+            .address;
+        let host = (first.is_ipv4() && first.ip().is_unspecified()).then(self.network.default_host)??;
+        Some(format!("http://{}", std::net::SocketAddr::new(host, first.port())))
     }
 
     fn clients(&mut self) -> Result<(), String> {
@@ -191,11 +313,7 @@ impl<'a> Translation<'a> {
         self.set("listen-client-urls", "listen.client", first.address);
         self.set_list("listen-client-urls", "listen.extra_client_urls", others);
         self.set_list("listen-metrics-urls", "listen.metrics_urls", metrics);
-        if input.get("listen-client-urls").is_some() && input.get("advertise-client-urls").is_none() {
-            return Err("--listen-client-urls requires --advertise-client-urls: set it to a URL that clients can reach".to_owned());
-        }
-        let advertised = self.advertised("advertise-client-urls", DEFAULT_CLIENT_URL);
-        self.set("advertise-client-urls", "advertise.client_url", advertised);
+        self.advertise_to_clients();
         for (flag, key) in [("cors", "http.allowed_origins"), ("host-whitelist", "http.allowed_hosts")] {
             let items = input.list(flag);
             match items.contains(&"*") {
@@ -203,73 +321,32 @@ impl<'a> Translation<'a> {
                     flag,
                     "is \"*\", which has no effect: metcd accepts only listed origins and host names",
                 ),
+                false if flag == "cors" => self.set_list(flag, key, items.into_iter().map(origin)),
                 false => self.set_list(flag, key, items),
             }
         }
         if first.is_secure {
-            return self.client_tls();
+            return self.client_tls(hosts(&urls));
         }
-        if input.get("cert-file").is_some() || input.is_true("client-cert-auth") {
+        if input.get("cert-file").is_some() || input.is_true("client-cert-auth") || input.is_true("auto-tls") {
             let text = "has no https URL: the TLS flags for clients have no effect, and clients need no certificate";
             self.note("listen-client-urls", text);
         }
         Ok(())
     }
 
-    fn client_tls(&mut self) -> Result<(), String> {
+    fn advertise_to_clients(&mut self) {
+        const FLAG: &str = "advertise-client-urls";
         let input = self.input;
-        self.require("an https URL in --listen-client-urls", &["cert-file", "key-file"])?;
-        self.copy("cert-file", "tls.client.cert");
-        self.copy("key-file", "tls.client.key");
-        self.copy("client-crl-file", "tls.client.crl");
-        self.allowed_names("client")?;
-        if input.is_true("client-cert-auth") {
-            self.require("--client-cert-auth", &["trusted-ca-file"])?;
+        // etcd does not apply this rule to a file, or to an empty flag.
+        if !input.is_file && input.get("listen-client-urls").is_some() && !input.given.contains_key(FLAG) {
+            let error = "--listen-client-urls requires --advertise-client-urls: set it to a URL that clients can reach";
+            self.errors.push(error.to_owned());
         }
-        // etcd requires certificates whenever a CA is set. Their names are users only with --client-cert-auth.
-        if input.get("trusted-ca-file").is_some() {
-            self.copy("trusted-ca-file", "tls.client.ca");
-            self.set("trusted-ca-file", "tls.client.require_cert", true);
-            self.set("client-cert-auth", "tls.client.cert_auth", input.is_true("client-cert-auth"));
-        }
-        if let Some(version) = input.text("tls-min-version") {
-            self.set("tls-min-version", "tls.client.min_version", version.to_lowercase());
-        }
-        self.cipher_suites()
-    }
-
-    /// Keeps the supported suites. Omitting unsupported suites only makes the policy stricter.
-    fn cipher_suites(&mut self) -> Result<(), String> {
-        const TLS13_PREFIXES: [&str; 2] = ["TLS_AES_", "TLS_CHACHA20_"];
-        let listed = self.input.list("cipher-suites");
-        let mut suites = crate::tls::cipher_suites();
-        // Go also has the ChaCha20 suites without the suffix.
-        suites.retain(|suite| {
-            listed
-                .iter()
-                .any(|name| name == suite || suite.strip_suffix("_SHA256") == Some(name))
-        });
-        if suites.is_empty()
-            && listed
-                .iter()
-                .any(|name| !TLS13_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
-        {
-            let (origin, supported) = (self.origin("cipher-suites"), crate::tls::cipher_suites().join(", "));
-            return Err(format!("{origin} contains no supported cipher suite: choose from {supported}"));
-        }
-        if suites.is_empty() && !listed.is_empty() {
-            self.flags.retain(|flag| flag.path != "tls.client.min_version");
-            self.set("cipher-suites", "tls.client.min_version", "tls1.3");
-        }
-        self.set_list("cipher-suites", "tls.client.cipher_suites", suites);
-        Ok(())
-    }
-
-    fn require(&self, cause: &str, flags: &[&str]) -> Result<(), String> {
-        match flags.iter().find(|flag| self.input.get(flag).is_none()) {
-            Some(missing) => Err(format!("{cause} requires --{missing}: set it too")),
-            None => Ok(()),
-        }
+        let advertised = self.advertised(FLAG, DEFAULT_CLIENT_URL);
+        let is_default = advertised == DEFAULT_CLIENT_URL && input.list(FLAG).len() <= 1;
+        let detected = is_default.then(|| self.detected_url("listen-client-urls")).flatten();
+        self.set(FLAG, "advertise.client_url", detected.as_deref().unwrap_or(advertised));
     }
 
     fn peers(&mut self) -> Result<(), String> {
@@ -285,54 +362,58 @@ impl<'a> Translation<'a> {
         self.set("listen-peer-urls", "listen.peer", first.address);
         self.set_list("listen-peer-urls", "listen.extra_peers", others.iter().map(|url| url.address));
         if !first.is_secure {
-            if input.get("peer-cert-file").is_some() || input.is_true("peer-client-cert-auth") {
+            if input.get("peer-cert-file").is_some() || input.is_true("peer-client-cert-auth") || input.is_true("peer-auto-tls") {
                 let text = "has no https URL: the TLS flags for peers have no effect, and peers are not authenticated";
                 self.note("listen-peer-urls", text);
             }
             return Ok(());
         }
-        if self.has_variable("tls.peer.secret_file") && input.get("peer-cert-file").is_none() {
-            return Ok(());
-        }
-        let files = ["peer-cert-file", "peer-key-file", "peer-trusted-ca-file"];
-        self.require("an https URL in --listen-peer-urls", &files)?;
-        for (flag, key) in files.into_iter().zip(["tls.peer.cert", "tls.peer.key", "tls.peer.ca"]) {
-            self.copy(flag, key);
-        }
-        self.copy("peer-crl-file", "tls.peer.crl");
-        self.allowed_names("peer")
+        self.peer_tls(hosts(&urls))
     }
 
-    /// `side` is `client` or `peer`.
-    fn allowed_names(&mut self, side: &str) -> Result<(), String> {
-        let [by_name, by_host] = ["cn", "hostname"].map(|kind| format!("{side}-cert-allowed-{kind}"));
-        let (common_names, hosts) = (self.input.list(&by_name), self.input.list(&by_host));
-        if !common_names.is_empty() && !hosts.is_empty() {
-            let (one, other) = (self.origin(&by_name), self.origin(&by_host));
-            return Err(format!("{one} and {other} exclude each other: remove one of them"));
+    /// Returns the entries of `--initial-cluster` as names and URLs. As in etcd, the default list also stands for a member with a name.
+    fn initial_entries(&self) -> Result<Vec<(&'a str, &'a str)>, String> {
+        let entries = self.input.list("initial-cluster");
+        if entries == [format!("default={DEFAULT_PEER_URL}")] && name(self.input) != "default" {
+            return Ok(Vec::new());
         }
-        let key = format!("tls.{side}.allowed_names");
-        self.set_list(&by_name, &key, common_names.iter().map(|name| format!("CN={name}")));
-        self.set_list(&by_host, &key, hosts);
-        Ok(())
-    }
-
-    /// Returns the first URL of each member in `--initial-cluster`, by name.
-    fn initial_cluster(&self, own_url: &'a str) -> Result<BTreeMap<&'a str, &'a str>, String> {
-        let mut members = BTreeMap::new();
-        for entry in self.input.list("initial-cluster") {
+        let split = |entry: &'a str| {
             let invalid = || format!("{}: {entry:?} is not NAME=PEER_URL", self.origin("initial-cluster"));
-            let (name, url) = entry.split_once('=').ok_or_else(invalid)?;
-            // The smallest URL does not depend on the order of the list, which can differ between members.
-            members
-                .entry(name)
-                .and_modify(|first: &mut &str| *first = url.min(first))
-                .or_insert(url);
+            entry.split_once('=').map(|(name, url)| (name, url.trim())).ok_or_else(invalid)
+        };
+        entries.into_iter().map(split).collect()
+    }
+
+    /// Returns the URL from `--initial-advertise-peer-urls`, or its default.
+    fn own_peer_url(&mut self, last_url: Option<&'a str>) -> String {
+        const FLAG: &str = "initial-advertise-peer-urls";
+        let advertised = self.advertised(FLAG, last_url.unwrap_or(DEFAULT_PEER_URL));
+        let is_default = advertised == DEFAULT_PEER_URL && self.input.list(FLAG).len() <= 1;
+        match is_default.then(|| self.detected_url("listen-peer-urls")).flatten() {
+            // The address of a container changes, and only a changed flag moves a member.
+            Some(detected) => last_url.map_or(detected, str::to_owned),
+            // Peers cannot reach a member that moves to a wildcard.
+            None if is_wildcard(advertised) && self.input.list("initial-cluster").len() > 1 => last_url.unwrap_or(advertised).to_owned(),
+            None => advertised.to_owned(),
         }
-        if members.is_empty() {
-            members.insert(name(self.input), own_url);
+    }
+
+    /// Whether an entry of `--initial-cluster` is one of the advertised URLs. As in etcd, a host name matches its addresses.
+    fn is_own_entry(&self, entry: &str, own_urls: &[&str], directory: Option<&Directory>) -> bool {
+        if own_urls.iter().any(|own| is_same(entry, own)) {
+            return true;
         }
-        Ok(members)
+        let Some(directory) = directory else {
+            return own_urls
+                .iter()
+                .any(|own| self.network.is_same_address(entry, own, true) == Some(true));
+        };
+        // A member keeps the URL of its first start, also while a name does not resolve.
+        let is_registered = directory.peer_url.as_deref().is_some_and(|last| is_same(entry, last));
+        is_registered
+            && own_urls
+                .iter()
+                .any(|own| self.network.is_same_address(entry, own, false) != Some(false))
     }
 
     fn cluster(&mut self, directory: Option<&'a Directory>) -> Result<(), String> {
@@ -345,11 +426,27 @@ impl<'a> Translation<'a> {
         {
             return Err("the data directory does not record the peer URL of this member: set --initial-advertise-peer-urls".to_owned());
         }
-        let advertised = self.advertised("initial-advertise-peer-urls", last_url.unwrap_or(DEFAULT_PEER_URL));
-        let members = self.initial_cluster(advertised)?;
-        let own_urls = input.list("initial-advertise-peer-urls");
+        let advertised = &self.own_peer_url(last_url);
+        let mut entries = match self.initial_entries() {
+            // etcd does not read the list after the first start.
+            Err(_) if directory.is_some() => Vec::new(),
+            entries => entries?,
+        };
+        entries.retain(|(_, url)| directory.is_none() || parse_peer_url(url).is_ok());
+        if entries.is_empty() {
+            entries.push((own_name, advertised));
+        }
+        let mut members: BTreeMap<&str, &str> = BTreeMap::new();
+        for (name, url) in entries.iter().copied() {
+            // The smallest URL does not depend on the order of the list, which can differ between members.
+            members.entry(name).and_modify(|first| *first = url.min(first)).or_insert(url);
+        }
+        let own_urls = [input.list("initial-advertise-peer-urls"), vec![advertised]].concat();
+        // The URL of a joining member is the one that `member add` has registered, so it needs no flag.
+        let is_added = directory.is_none() && input.text("initial-cluster-state") == Some("existing");
+        let is_added = is_added && input.text("initial-advertise-peer-urls").is_none_or(is_wildcard);
         let listed = members.get(own_name).copied();
-        let listed = listed.filter(|url| is_same(url, advertised) || own_urls.iter().any(|own| is_same(url, own)));
+        let listed = listed.filter(|url| is_added || self.is_own_entry(url, &own_urls, directory));
         self.set("initial-advertise-peer-urls", "advertise.peer_url", listed.unwrap_or(advertised));
         let is_joining = match input.text("initial-cluster-state") {
             None | Some("new") => false,
@@ -398,7 +495,14 @@ impl<'a> Translation<'a> {
                 self.origin(FLAG)
             ));
         }
-        self.check_own_entries(&own_urls, advertised)?;
+        // Several entries with one name are one member with several URLs. As in etcd, the member must advertise all of them.
+        let mut further = entries.iter().filter(|(name, url)| *name == own_name && Some(*url) != listed);
+        if let Some((_, url)) = further.find(|(_, url)| !is_added && !self.is_own_entry(url, &own_urls, None)) {
+            return Err(format!(
+                "{} lists {own_name}={url}, which is not in --initial-advertise-peer-urls: give each member its own --name",
+                self.origin(FLAG)
+            ));
+        }
         if is_joining && members.len() == 1 {
             return Err("--initial-cluster-state=existing requires the other members in --initial-cluster".to_owned());
         }
@@ -413,23 +517,11 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// Several entries with one name are one member with several URLs. As in etcd, the member must advertise all of them.
-    fn check_own_entries(&self, own_urls: &[&str], advertised: &str) -> Result<(), String> {
-        let own_name = name(self.input);
-        let entries = self.input.list("initial-cluster");
-        let mut listed = entries.iter().filter_map(|entry| entry.strip_prefix(own_name)?.strip_prefix('='));
-        match listed.find(|url| !own_urls.iter().chain([&advertised]).any(|own| is_same(url, own))) {
-            Some(url) => Err(format!(
-                "{} lists {own_name}={url}, which is not in --initial-advertise-peer-urls: give each member its own --name",
-                self.origin("initial-cluster")
-            )),
-            None => Ok(()),
-        }
-    }
-
     fn raft(&mut self) -> Result<(), String> {
         let input = self.input;
-        self.copy("snapshot-catchup-entries", "raft.keep_entries");
+        if let Some(entries) = input.number("snapshot-catchup-entries") {
+            self.set("snapshot-catchup-entries", "raft.keep_entries", entries.min(MAX_KEPT_ENTRIES));
+        }
         if input.is_true("unsafe-no-fsync") {
             self.set("unsafe-no-fsync", "wal.sync", false);
         }
@@ -440,8 +532,8 @@ impl<'a> Translation<'a> {
                 "--election-timeout={election} must be at least five times --heartbeat-interval={heartbeat}, and at most 50000"
             ));
         }
-        // `raft.heartbeat_ticks` is at most 100.
-        let tick = heartbeat.clamp(10, 50).max(heartbeat / 100);
+        // `raft.heartbeat_ticks` is at most 100, and `raft.election_ticks` at most 1000.
+        let tick = heartbeat.clamp(10, 50).max((heartbeat + 99) / 100).max((election + 999) / 1_000);
         self.set("heartbeat-interval", "raft.tick", format_args!("{tick}ms"));
         self.set("heartbeat-interval", "raft.heartbeat_ticks", (heartbeat / tick).max(1));
         self.set("election-timeout", "raft.election_ticks", (election / tick).max(5));
@@ -460,13 +552,27 @@ impl<'a> Translation<'a> {
                 let age = hours.or_else(|| parse_duration(retention));
                 (age.ok_or_else(|| invalid("a number of hours or a duration"))?, 0)
             }
-            Some("revision") => (Duration::ZERO, count.ok_or_else(|| invalid("a number of revisions"))?),
+            Some("revision") => {
+                // etcd reads the nanoseconds of a duration as revisions.
+                let nanoseconds = parse_duration(retention).map(|time| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX));
+                let revisions = count.or(nanoseconds).ok_or_else(|| invalid("a number of revisions"))?;
+                if count.is_none() {
+                    let text = format!("= {retention} retains {revisions} revisions, as in etcd: use the mode periodic for a duration");
+                    self.warn(FLAG, text);
+                }
+                (Duration::ZERO, revisions)
+            }
             Some(other) => {
                 return Err(format!(
                     "{}: {other:?} is not periodic or revision",
                     self.origin("auto-compaction-mode")
                 ));
             }
+        };
+        self.as_etcd.compaction_interval = if revisions > 0 {
+            REVISION_INTERVAL
+        } else {
+            age.min(PERIODIC_INTERVAL)
         };
         let age = if age.is_zero() { MAX_RETENTION } else { age.min(MAX_RETENTION) };
         let revisions = if revisions == 0 {
@@ -486,10 +592,19 @@ impl<'a> Translation<'a> {
         self.set(
             "quota-backend-bytes",
             "limits.max_store_bytes",
-            quota.unwrap_or(DEFAULT_QUOTA_BYTES).max(0),
+            quota.unwrap_or(DEFAULT_QUOTA_BYTES).clamp(0, MAX_QUOTA_BYTES),
         );
-        self.copy("max-txn-ops", "limits.max_txn_ops");
-        if let Some(bytes) = input.number("max-request-bytes") {
+        if let Some(operations) = input.number("max-txn-ops") {
+            self.set("max-txn-ops", "limits.max_txn_ops", operations.min(u32::MAX.into()));
+        }
+        if let Some(requested) = input.number("max-request-bytes") {
+            let bytes = requested.min(config::MAX_VALUE_BYTES as i64);
+            if bytes < requested {
+                self.warn(
+                    "max-request-bytes",
+                    format_args!("is above the maximum of metcd: requests are limited to {bytes} bytes"),
+                );
+            }
             self.set("max-request-bytes", "etcd.max_request_bytes", bytes);
             self.set("max-request-bytes", "limits.max_value_bytes", bytes.max(MAX_VALUE_BYTES));
             self.set("max-request-bytes", "limits.max_request_bytes", bytes.max(MAX_REQUEST_BYTES));

@@ -12,7 +12,7 @@ use crate::state::log::auth_command::{
 };
 use crate::state::log::auth_outcome::{AuthDone, AuthError};
 use crate::state::log::command::{Conditions, hold_at};
-use crate::state::log::level::THIRD;
+use crate::state::log::level::{FOURTH, THIRD};
 use crate::state::log::needs::BuiltIn;
 use crate::state::log::outcome::{CommandError, Success};
 
@@ -76,7 +76,7 @@ impl Auth {
             Some(AuthChange::DeleteRole(delete)) => self.delete_role(delete).map(done),
             Some(AuthChange::CreateToken(create)) => self.create_token(create, at).map(|token| AuthDone { token, ..nothing }),
             Some(AuthChange::DeleteToken(id)) => self.delete_token(*id).map(done),
-            Some(AuthChange::RenewToken(id)) => self.renew_token(*id, at.now_ms).map(|token| AuthDone { token, ..nothing }),
+            Some(AuthChange::RenewToken(id)) => self.renew_token(*id, at).map(|token| AuthDone { token, ..nothing }),
             Some(AuthChange::ChangePassword(change)) => self.change_password(change).map(done),
             Some(AuthChange::AddBcrypt(add)) => self.add_bcrypt(add).map(done),
             Some(AuthChange::EndTokens(until_ms)) => {
@@ -322,10 +322,16 @@ impl Auth {
     }
 
     /// Returns the token ID if the token was renewed, or 0.
-    fn renew_token(&mut self, id: u64, now_ms: u64) -> Result<u64, AuthError> {
+    fn renew_token(&mut self, id: u64, Moment { now_ms, level, .. }: Moment) -> Result<u64, AuthError> {
         let token = self.tokens.get(&id).filter(|token| !token.is_over(now_ms));
         let mut record = TokenRecord::clone(token.ok_or(AuthError::NoSuchToken(id))?);
-        if !record.is_renewed || now_ms < record.begun_ms() + RENEWED_AFTER_MS {
+        // A token with a short TTL would expire before its first renewal.
+        let after_ms = if level >= FOURTH {
+            RENEWED_AFTER_MS.min(record.ttl_ms / 2)
+        } else {
+            RENEWED_AFTER_MS
+        };
+        if !record.is_renewed || now_ms < record.begun_ms() + after_ms {
             return Ok(0);
         }
         record.ends_ms = now_ms + self.capped_ttl(record.ttl_ms, record.parent, now_ms);

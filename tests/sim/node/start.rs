@@ -142,6 +142,7 @@ impl Process {
             applies_unsynced: plan.applies_unsynced,
             retain_history_ms: 3_600_000,
             retain_revisions: plan.retain_revisions,
+            compaction_interval_ms: 0,
             retain_idempotency_ms: plan.idempotency_retain_ms,
             own: AdvertisedInfo {
                 name: machine.name.clone(),

@@ -1,0 +1,143 @@
+//! What differs in the configuration under the name `etcd`: wider ranges of some keys, and settings that only etcd's flags can change.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use url::Url;
+
+use super::kind::Kind;
+use super::{MAX_VALUE_BYTES, texts};
+use crate::member_url::without_password;
+
+/// The settings without a key. The default has the behavior of `metcd serve`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AsEtcd {
+    /// Self-signed certificates that the start creates if they are missing.
+    pub generated: Vec<GeneratedCertificate>,
+    /// The system's CAs replace `tls.client.ca`.
+    pub clients_use_system_cas: bool,
+    /// The client listeners reject TLS 1.3.
+    pub clients_need_tls12: bool,
+    /// Verification of peers without `tls.peer.ca`.
+    pub peers_without_ca: PeersWithoutCa,
+    /// Certificate and key for outgoing peer connections, instead of `tls.peer.cert`.
+    pub peer_client: Option<(PathBuf, PathBuf)>,
+    /// The certificate of a connecting peer can have any host name.
+    pub skips_peer_names: bool,
+    /// Minimum time between automatic compactions, and before the first one.
+    pub compaction_interval: Duration,
+    /// Lifetime of the tokens of etcd's `Authenticate`.
+    pub tokens: TokenLifetime,
+}
+
+/// A certificate of `--auto-tls` or `--peer-auto-tls`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GeneratedCertificate {
+    /// The certificate file.
+    pub cert: PathBuf,
+    /// The key file.
+    pub key: PathBuf,
+    /// Host names and IP addresses.
+    pub names: Vec<String>,
+    /// Validity period.
+    pub days: u16,
+}
+
+/// Verification of peers that have certificates but no CA file.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum PeersWithoutCa {
+    /// The system's CAs verify both sides of a connection.
+    #[default]
+    Mutual,
+    /// The system's CAs verify the accepting side. Anyone can connect.
+    ServerOnly,
+    /// Connections are only encrypted.
+    Unverified,
+}
+
+/// The minimum lifetime of a login token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TokenLifetime {
+    /// Measured from the last request.
+    Idle(Duration),
+    /// Measured from the login. Only an open stream extends it.
+    Fixed(Duration),
+}
+
+impl Default for TokenLifetime {
+    fn default() -> Self {
+        TokenLifetime::Idle(Duration::from_secs(300))
+    }
+}
+
+impl AsEtcd {
+    /// Whether the start will create this certificate.
+    pub fn will_generate(&self, cert: Option<&Path>) -> bool {
+        self.generated.iter().any(|one| Some(&*one.cert) == cert && !one.exists())
+    }
+}
+
+impl GeneratedCertificate {
+    /// Whether an earlier start of metcd or etcd has created both files.
+    pub fn exists(&self) -> bool {
+        self.cert.exists() && self.key.exists()
+    }
+}
+
+/// Returns the type of a key that accepts more values from etcd's flags.
+pub(super) fn wider_kind(path: &str) -> Option<Kind> {
+    Some(match path {
+        "advertise.client_url" => Kind::Text(client_url),
+        "advertise.peer_url" => Kind::Text(peer_url),
+        "cluster.members" => Kind::Members(peer_url),
+        "cluster.join_peers" => Kind::TextList(peer_url),
+        "limits.max_txn_ops" => Kind::Integer(0, u32::MAX.into()),
+        "etcd.max_request_bytes" => Kind::Size(0, MAX_VALUE_BYTES),
+        _ => return None,
+    })
+}
+
+/// Like [`super::parse_peer_url`], but accepts a wildcard host and port 0.
+///
+/// # Errors
+/// Returns a message with the expected format.
+pub fn peer_url(text: &str) -> Result<String, String> {
+    if text.starts_with("unix") {
+        return Err(format!("{text:?}: peers cannot use Unix sockets: use an http or https URL"));
+    }
+    let (_, host, port) = parts(text)?;
+    Ok(match port {
+        None | Some(80) => format!("http://{host}"),
+        Some(port) => format!("http://{host}:{port}"),
+    })
+}
+
+/// Keeps a default port, because etcd's clients need it.
+fn client_url(text: &str) -> Result<String, String> {
+    if text.starts_with("unix:") || text.starts_with("unixs:") {
+        return Ok(text.to_owned());
+    }
+    let (scheme, host, port) = parts(text)?;
+    Ok(format!(
+        "{scheme}://{host}{}",
+        port.map(|port| format!(":{port}")).unwrap_or_default()
+    ))
+}
+
+/// Returns the scheme, the host and the explicit port.
+fn parts(text: &str) -> Result<(String, String, Option<u16>), String> {
+    let mut url = Url::parse(text).map_err(|error| {
+        let shown = without_password(text);
+        format!("{shown:?} is not a URL ({error}): use the format \"http://10.0.0.1:2380\"")
+    })?;
+    let has_port = (text.trim_end_matches('/').rsplit_once(':')).is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let port = url.port().or(url.port_or_known_default().filter(|_| has_port));
+    // All other rules are those of `metcd serve`.
+    let without_port_zero = if port == Some(0) && url.set_port(None).is_ok() {
+        url.as_str()
+    } else {
+        text
+    };
+    texts::join_url(without_port_zero)?;
+    Ok((url.scheme().to_owned(), url.host_str().unwrap_or_default().to_owned(), port))
+}

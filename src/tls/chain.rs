@@ -1,0 +1,118 @@
+//! Accepts the certificates that etcd accepts and WebPKI rejects: version 1, `CA:TRUE`, the usage `anyExtendedKeyUsage`, critical
+//! certificate policies, and a wildcard for a single label such as `*.etcd`.
+//!
+//! *Invariant*: a chain with an extension that is not evaluated here, such as name constraints, is rejected.
+
+use std::net::IpAddr;
+
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::{GeneralName, ParsedExtension};
+use x509_parser::oid_registry::OID_X509_EXT_NAME_CONSTRAINTS;
+use x509_parser::time::ASN1Time;
+use x509_parser::x509::X509Version;
+
+use super::anchors::{Anchors, Usage, can_sign, parse};
+use super::provider;
+use super::signatures::{element, is_signed};
+
+/// Bounds the signature checks for one handshake.
+const MAX_INTERMEDIATES: usize = 6;
+
+/// Whether a CA among the anchors has issued `leaf`, directly or through some of the intermediates.
+pub(super) fn is_trusted(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    anchors: &Anchors,
+    usage: Usage,
+    now: UnixTime,
+) -> bool {
+    let Some(now) = i64::try_from(now.as_secs()).ok().and_then(|now| ASN1Time::from_timestamp(now).ok()) else {
+        return false;
+    };
+    let is_usable = |certificate: &X509Certificate<'_>| is_usable(certificate, usage, now);
+    let mut subject = leaf;
+    // `below` counts the intermediates between the leaf and the next issuer.
+    for below in 0..=MAX_INTERMEDIATES {
+        let Some(parsed) = parse(subject).ok().filter(is_usable) else {
+            return false;
+        };
+        let has_issued = |issuer: &X509Certificate<'_>| is_usable(issuer) && has_issued(issuer, subject, &parsed, below);
+        if anchors
+            .all
+            .iter()
+            .any(|anchor| parse(anchor).is_ok_and(|anchor| has_issued(&anchor)))
+        {
+            return true;
+        }
+        // Only an anchor can be a CA of version 1.
+        let mut candidates = intermediates.iter().take(MAX_INTERMEDIATES).filter(|one| *one != subject);
+        match candidates.find(|one| parse(one).is_ok_and(|one| one.version() == X509Version::V3 && has_issued(&one))) {
+            Some(issuer) => subject = issuer,
+            None => return false,
+        }
+    }
+    false
+}
+
+fn is_usable(certificate: &X509Certificate<'_>, usage: Usage, now: ASN1Time) -> bool {
+    let is_understood = certificate.extensions().iter().all(|extension| {
+        let is_known = matches!(
+            extension.parsed_extension(),
+            ParsedExtension::BasicConstraints(_)
+                | ParsedExtension::KeyUsage(_)
+                | ParsedExtension::ExtendedKeyUsage(_)
+                | ParsedExtension::SubjectAlternativeName(_)
+                | ParsedExtension::CertificatePolicies(_)
+        );
+        is_known || !extension.critical && extension.oid != OID_X509_EXT_NAME_CONSTRAINTS
+    });
+    is_understood && has_usage(certificate, usage) && certificate.validity().is_valid_at(now)
+}
+
+/// A certificate without the extension has all usages.
+pub(super) fn has_usage(certificate: &X509Certificate<'_>, usage: Usage) -> bool {
+    certificate.extended_key_usage().is_ok_and(|usages| {
+        usages.is_none_or(|usages| match usage {
+            Usage::Server => usages.value.any || usages.value.server_auth,
+            Usage::Client => usages.value.any || usages.value.client_auth,
+        })
+    })
+}
+
+fn has_issued(issuer: &X509Certificate<'_>, encoded: &[u8], subject: &X509Certificate<'_>, below: usize) -> bool {
+    if issuer.subject().as_raw() != subject.issuer().as_raw() || !can_sign(issuer) {
+        return false;
+    }
+    let limit = (issuer.basic_constraints().ok().flatten()).and_then(|constraints| constraints.value.path_len_constraint);
+    let signature_type = element(encoded, 1);
+    let algorithms = provider().signature_verification_algorithms.all.iter().copied();
+    let algorithms = algorithms.filter(|algorithm| signature_type == Some(algorithm.signature_alg_id().as_ref()));
+    limit.is_none_or(|limit| below <= limit as usize)
+        && is_signed(
+            algorithms,
+            issuer.public_key(),
+            subject.tbs_certificate.as_ref(),
+            &subject.signature_value.data,
+        )
+}
+
+/// Whether an alternative name matches the host name or IP address.
+pub(super) fn has_host(certificate: &CertificateDer<'_>, host: &str) -> bool {
+    let Ok(parsed) = parse(certificate) else { return false };
+    let Ok(Some(names)) = parsed.subject_alternative_name() else {
+        return false;
+    };
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+    let host = host.trim_end_matches('.');
+    let domain = host.split_once('.').map(|(_, domain)| domain);
+    names.value.general_names.iter().any(|name| match (name, address) {
+        (GeneralName::IPAddress(bytes), Some(IpAddr::V4(address))) => **bytes == address.octets(),
+        (GeneralName::IPAddress(bytes), Some(IpAddr::V6(address))) => **bytes == address.octets(),
+        (GeneralName::DNSName(name), None) => match name.strip_prefix("*.") {
+            Some(expected) => domain.is_some_and(|domain| domain.eq_ignore_ascii_case(expected)),
+            None => name.eq_ignore_ascii_case(host),
+        },
+        _ => false,
+    })
+}

@@ -111,6 +111,11 @@ impl ClientError {
         matches!(status, Some(404 | 412)) && self.code() != Some("unknown_route")
     }
 
+    /// Whether the same request can succeed later.
+    pub(super) fn is_transient(&self) -> bool {
+        !matches!(self, Self::Invalid(_)) && self.problem().is_none_or(|problem| problem.status >= 500 || problem.status == 429)
+    }
+
     /// Marks the outcome as unknown, because an earlier attempt may have been applied.
     pub(super) fn unsettle(mut self) -> ClientError {
         match &mut self {

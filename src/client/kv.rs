@@ -158,7 +158,7 @@ impl Client {
         }
         target.set_number("lease", options.lease);
         target.set_flag("prev", options.prev);
-        let call = options.condition.apply(ClientRequest::keyed(Method::PUT, target, value))?;
+        let call = options.condition.apply(self.writing(Method::PUT, target, value))?;
         let response = self.send(&call).await?;
         let WithPrev { revision, prev } = match options.prev {
             true => response.json()?,
@@ -218,7 +218,7 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn delete(&self, key: &[u8], condition: Condition) -> Result<Option<Deleted>, ClientError> {
-        let call = ClientRequest::keyed(Method::DELETE, Target::key(check(key)?), Bytes::new());
+        let call = self.writing(Method::DELETE, Target::key(check(key)?), Bytes::new());
         let response = self.send(&condition.apply(call)?).await;
         let revision = found(response.and_then(|response| response.revision()))?;
         Ok(revision.map(|revision| Deleted { revision, deleted: 1 }))
@@ -231,7 +231,7 @@ impl Client {
     pub async fn delete_range(&self, range: &Range) -> Result<Deleted, ClientError> {
         let mut target = Target::new("/v1/kv");
         range.set(&mut target);
-        self.fetch(&ClientRequest::keyed(Method::DELETE, target, Bytes::new())).await
+        self.fetch(&self.writing(Method::DELETE, target, Bytes::new())).await
     }
 
     /// Returns one page of a key range.
@@ -278,7 +278,16 @@ impl Client {
 
     /// Like [`txn`](Client::txn), for JSON text that is sent unchanged.
     pub(crate) async fn txn_text(&self, text: impl Into<Bytes>) -> Result<Value, ClientError> {
-        self.fetch(&ClientRequest::keyed(Method::POST, Target::new("/v1/txn"), text)).await
+        self.fetch(&self.writing(Method::POST, Target::new("/v1/txn"), text)).await
+    }
+
+    /// Builds a write of keys with this client's fence.
+    fn writing(&self, method: Method, mut target: Target, body: impl Into<Bytes>) -> ClientRequest {
+        if let Some((name, token)) = &self.fence {
+            target.set("lock", name);
+            target.set_number("fencing_token", Some(*token));
+        }
+        ClientRequest::keyed(method, target, body)
     }
 
     /// Builds a read with this client's consistency level.

@@ -33,8 +33,11 @@ mod endpoint;
 mod error;
 mod history;
 mod json;
+mod kept_lease;
 mod kv;
 mod lease;
+mod local_copy;
+mod lock;
 mod request;
 mod scan;
 mod stream;
@@ -51,6 +54,8 @@ pub(crate) use error::NO_PROBLEM;
 pub use error::{ClientError, Outcome, Problem};
 pub use history::HistoryOptions;
 pub use kv::{Condition, GetOptions, ListOptions, Put, PutOptions, Range, Waited, delete_operation, put_operation};
+pub use local_copy::LocalCopy;
+pub use lock::{Lock, LockError, Observer};
 pub use scan::Scan;
 pub use stream::ByteStream;
 
@@ -79,6 +84,8 @@ pub struct Client {
     sends_idempotency_keys: bool,
     /// Value of the `Authorization` header.
     authorization: Option<HeaderValue>,
+    /// The name of the lock and the fencing token that writes require.
+    fence: Option<(Vec<u8>, u64)>,
 }
 
 impl Client {
@@ -96,6 +103,7 @@ impl Client {
             serializable: false,
             sends_idempotency_keys: true,
             authorization: None,
+            fence: None,
         })
     }
 
@@ -162,6 +170,14 @@ impl Client {
     #[must_use]
     pub fn with_serializable_reads(mut self, serializable: bool) -> Client {
         self.serializable = serializable;
+        self
+    }
+
+    /// Applies puts, deletes and transactions only while a fencing token holds a lock. Otherwise they fail with `lock_lost`. Members of
+    /// 0.2.0 reject these writes.
+    #[must_use]
+    pub fn with_fence(mut self, name: &[u8], fencing_token: u64) -> Client {
+        self.fence = Some((name.to_vec(), fencing_token));
         self
     }
 

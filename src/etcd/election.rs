@@ -1,63 +1,62 @@
 //! The `Election` service. The first candidate in the queue is the leader, and its value identifies it.
 
-use bytes::Bytes;
+use std::time::Duration;
+
 use futures_util::{StreamExt as _, stream};
+use tokio::time::Instant;
 
 use super::Front;
 use super::header::{pair, signed};
+use super::lock::{failed, lock_failed};
 use super::message::Stream;
 use super::proto::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest, ProclaimResponse, ResignRequest,
     ResignResponse,
 };
-use super::queue::{failed, is_created_at, operation, pass};
 use super::status::Status;
-use crate::api::{FailedRequest, KeySpan, KeyValue, Put, Txn, TxnOpBody};
+use crate::api::{FailedRequest, Lock, Queue};
+
+/// Interval at which an unchanged election is read again, which also checks the observer's permission.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 impl Front {
     pub(super) async fn campaign(&self, request: CampaignRequest) -> Result<CampaignResponse, Status> {
         let CampaignRequest { name, lease, value } = request;
-        let place = self.queue_up(name.clone(), lease, value.clone()).await?;
-        let mut leader = LeaderKey {
+        let acquired = self.acquire(name.clone(), lease, Some(value)).await;
+        let acquired = acquired.map_err(|error| lock_failed(error, "election: session is expired"))?;
+        let leader = LeaderKey {
             name,
-            key: place.key.clone(),
-            rev: signed(place.created),
-            lease: signed(place.lease),
+            key: acquired.entry.key,
+            rev: signed(acquired.entry.create_revision),
+            lease: signed(acquired.entry.lease),
         };
-        if place.value.as_ref().is_some_and(|there| *there != value) {
-            self.proclaim_value(&leader, value).await?;
-        }
-        let (place, revision) = place.turn().await?;
-        if !place.is_kept().await? {
-            return Err(Status::unknown("election: session is expired"));
-        }
-        leader.rev = signed(place.created);
         Ok(CampaignResponse {
-            header: self.header(revision),
+            header: self.header(acquired.revision),
             leader: Some(leader),
         })
     }
 
     pub(super) async fn proclaim(&self, request: ProclaimRequest) -> Result<ProclaimResponse, Status> {
-        let ProclaimRequest { leader, value } = request;
-        let revision = self.proclaim_value(&given(leader)?, value).await?;
+        let LeaderKey { name, key, rev, lease } = given(request.leader)?;
+        let election = self.lock_named(name);
+        let revision = election
+            .proclaim(&key, rev.cast_unsigned(), Some(lease.cast_unsigned()), request.value)
+            .await;
         Ok(ProclaimResponse {
-            header: self.header(revision),
+            header: self.header(revision.map_err(|error| lock_failed(error, "election: not leader"))?),
         })
     }
 
     pub(super) async fn leader(&self, request: LeaderRequest) -> Result<LeaderResponse, Status> {
-        match self.first(&request.name).await.map_err(failed)? {
-            (revision, Some(kv)) => Ok(self.leads(revision, kv)),
-            (_, None) => Err(Status::unknown("election: no leader")),
-        }
+        let queue = self.lock_named(request.name).queue().await.map_err(failed)?;
+        self.leader_of(&queue).ok_or_else(|| Status::unknown("election: no leader"))
     }
 
     /// Streams the current leader, then each change.
     pub(super) fn observe(&self, request: LeaderRequest) -> Stream<LeaderResponse> {
         let observer = Observer {
             front: self.clone(),
-            name: request.name,
+            election: self.lock_named(request.name),
             seen: None,
         };
         let leaders = stream::unfold(observer, |mut observer| async {
@@ -69,10 +68,17 @@ impl Front {
     }
 
     pub(super) async fn resign(&self, request: ResignRequest) -> Result<ResignResponse, Status> {
-        let leader = given(request.leader)?;
-        let revision = self.leave(&leader.key, leader.rev.cast_unsigned()).await;
+        let LeaderKey { name, key, rev, .. } = given(request.leader)?;
+        let revision = self.lock_named(name).remove(&key, rev.cast_unsigned()).await;
         Ok(ResignResponse {
             header: self.header(revision.map_err(failed)?),
+        })
+    }
+
+    fn leader_of(&self, queue: &Queue) -> Option<LeaderResponse> {
+        queue.entries.first().map(|leader| LeaderResponse {
+            header: self.header(queue.revision),
+            kv: Some(pair(leader.clone())),
         })
     }
 }
@@ -81,71 +87,27 @@ fn given(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
-impl Front {
-    /// Updates a candidate's value if its key still exists.
-    async fn proclaim_value(&self, leader: &LeaderKey, value: Bytes) -> Result<u64, Status> {
-        let put = Put {
-            key: leader.key.clone(),
-            value,
-            lease: leader.lease.cast_unsigned(),
-            ..Put::default()
-        };
-        let txn = Txn {
-            compare: vec![is_created_at(&leader.key, leader.rev.cast_unsigned())],
-            then: operation(TxnOpBody::Put(put)),
-            ..Txn::default()
-        };
-        let call = self.call_now();
-        let applied = self.api.txn(&call.context(), txn, None).await.map_err(failed)?;
-        if !applied.result.succeeded {
-            return Err(Status::unknown("election: not leader"));
-        }
-        Ok(applied.revision)
-    }
-
-    fn leads(&self, revision: u64, kv: KeyValue) -> LeaderResponse {
-        LeaderResponse {
-            header: self.header(revision),
-            kv: Some(pair(kv)),
-        }
-    }
-}
-
 /// Tracks the leader of an election and its value.
 struct Observer {
     front: Front,
-    name: Bytes,
-    /// Key, modification revision and read revision of the last reported leader.
-    seen: Option<(Bytes, u64, u64)>,
+    election: Lock,
+    seen: Option<Queue>,
 }
 
 impl Observer {
     async fn next(&mut self) -> Result<LeaderResponse, FailedRequest> {
         loop {
-            match self.check().await {
-                Ok(Some(leader)) => return Ok(leader),
-                Ok(None) => {}
-                Err(rejected) => pass(rejected).await?,
+            let mut queue = match &self.seen {
+                Some(seen) => self.election.queue_after(seen, Instant::now() + RECHECK_INTERVAL).await?,
+                None => self.election.current_queue().await?,
+            };
+            queue.entries.truncate(1);
+            let has_changed = self.seen.as_ref().is_none_or(|seen| seen.entries != queue.entries);
+            let leader = self.front.leader_of(&queue).filter(|_| has_changed);
+            self.seen = Some(queue);
+            if let Some(leader) = leader {
+                return Ok(leader);
             }
         }
-    }
-
-    /// Waits for a change. Returns the leader if it differs from the last reported one.
-    async fn check(&mut self) -> Result<Option<LeaderResponse>, FailedRequest> {
-        if let Some((key, _, revision)) = &self.seen {
-            self.front.next_change(KeySpan::single(key), true, *revision).await?;
-        }
-        let (revision, leader) = self.front.first(&self.name).await?;
-        let Some(kv) = leader else {
-            self.seen = None;
-            self.front.next_arrival(&self.name, revision).await?;
-            return Ok(None);
-        };
-        let has_changed = self
-            .seen
-            .as_ref()
-            .is_none_or(|(key, changed, _)| (key, *changed) != (&kv.key, kv.mod_revision));
-        self.seen = Some((kv.key.clone(), kv.mod_revision, revision));
-        Ok(has_changed.then(|| self.front.leads(revision, kv)))
     }
 }

@@ -1,25 +1,39 @@
-//! The `Lock` service. It uses the same keys as etcd's client-side mutex, so both exclude each other.
+//! The `Lock` service, and the parts that the `Election` service shares with it.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::Front;
 use super::call::RpcCall;
 use super::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
-use super::queue::failed;
 use super::status::Status;
-use crate::api::{DeleteRange, KeySpan};
+use super::{Front, error};
+use crate::api::{Acquired, Claim, DeleteRange, Dialect, FailedRequest, KeySpan, LeaseGrant, Lock, LockError, Tenure};
+
+/// TTL of the lease granted for a request without a lease. It is never renewed.
+const OWN_LEASE: Duration = Duration::from_secs(60);
+
+/// Maps an error to `UNKNOWN`, as etcd does for locks and elections.
+pub(super) fn failed(rejected: FailedRequest) -> Status {
+    Status::unknown(error::refused(rejected).message)
+}
+
+/// Like [`failed`]. `lost` is the message for a missing entry.
+pub(super) fn lock_failed(error: LockError, lost: &'static str) -> Status {
+    match error {
+        LockError::Held(_) | LockError::Lost { .. } => Status::unknown(lost),
+        LockError::Interrupted(cause) => failed(cause.into()),
+        LockError::Failed(rejected) => failed(rejected),
+    }
+}
 
 impl Front {
-    /// Waits for the lock without a timeout.
     pub(super) async fn lock(&self, request: LockRequest) -> Result<LockResponse, Status> {
-        let place = self.queue_up(request.name, request.lease, Bytes::new()).await?;
-        let (place, revision) = place.turn().await?;
-        if !place.is_kept().await? {
-            return Err(Status::unknown("mutex: session is expired"));
-        }
+        let acquired = self.acquire(request.name, request.lease, None).await;
+        let acquired = acquired.map_err(|error| lock_failed(error, "mutex: session is expired"))?;
         Ok(LockResponse {
-            header: self.header(revision),
-            key: place.key.clone(),
+            header: self.header(acquired.revision),
+            key: acquired.entry.key,
         })
     }
 
@@ -32,5 +46,29 @@ impl Front {
         Ok(UnlockResponse {
             header: self.header(deleted.revision),
         })
+    }
+
+    pub(super) fn lock_named(&self, name: Bytes) -> Lock {
+        self.api.lock(&self.call_now().context(), name, Dialect::Etcd)
+    }
+
+    /// Waits for a lock or the leadership without a timeout.
+    pub(super) async fn acquire(&self, name: Bytes, lease: i64, value: Option<Bytes>) -> Result<Acquired, LockError> {
+        let lease = match lease {
+            0 => {
+                let grant = LeaseGrant {
+                    ttl_ms: OWN_LEASE.as_millis() as u64,
+                    id: 0,
+                };
+                self.api.grant_lease(&self.call_now().context(), grant, None).await?.result.id
+            }
+            lease => lease.cast_unsigned(),
+        };
+        let claim = Claim {
+            tenure: Tenure::Lease(lease),
+            value,
+            until: None,
+        };
+        self.lock_named(name).acquire(claim).await
     }
 }

@@ -30,7 +30,6 @@ mod lock;
 mod maintenance;
 mod message;
 mod metrics;
-mod queue;
 mod range;
 mod read_ahead;
 mod services;

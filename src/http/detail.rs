@@ -19,6 +19,26 @@ pub(super) fn of(problem: &Problem) -> String {
         Problem::UnknownRoute(Some(meant)) => format!("unknown route; did you mean `{meant}`?"),
         Problem::MetricsOnly => "this listener serves only `/metrics`, `/health`, `/livez` and `/readyz`: use the client port".to_owned(),
         Problem::NoSuchQuota => "quota not found: the prefix and the scope (total or per child) must match a listed quota".to_owned(),
+        Problem::NoElectedLeader => "the election has no leader".to_owned(),
+        Problem::LockHeld(holder) if holder.lease == 0 => format!(
+            "the key `{}` has the form of a holder, but no lease, so it never expires: delete it, or use another name",
+            shown(&holder.key)
+        ),
+        Problem::LockHeld(holder) => format!(
+            "the lock or leadership is held by `{}` with the fencing token {}: use `?wait=30s` to wait for it, or a longer time",
+            shown(if holder.value.is_empty() { &holder.key } else { &holder.value }),
+            holder.create_revision
+        ),
+        Problem::LockLost => {
+            "this client does not hold the lock or leadership: it has expired or was released, or the name or the fencing token is \
+             wrong. Stop the work that it protects, and acquire it again"
+                .to_owned()
+        }
+        Problem::WaitInterrupted(cause) => format!(
+            "the wait was interrupted. To keep the place in the queue, retry on any member with the same `lease` or `Idempotency-Key`. \
+             Cause: {}",
+            of_rejection(&RequestError::Unavailable(cause.clone()))
+        ),
         Problem::RequestTimeout => "timed out reading the request body".to_owned(),
         Problem::WeakTag { current, tag } => format!(
             "precondition failed: the key is at revision {current}. `{tag}` is a weak tag and never matches `If-Match`. \

@@ -10,8 +10,8 @@ use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode, header};
 
 use super::conditions::Tag;
-use super::{advice, detail, respond};
-use crate::api::{AuthError, CommandError, ConflictCode, FailedRequest, Outcome, RequestError, Unavailable};
+use super::{advice, detail, lock, respond};
+use crate::api::{AuthError, CommandError, ConflictCode, FailedRequest, KeyValue, LockError, Outcome, RequestError, Unavailable};
 
 /// An error from the member or from the HTTP layer.
 #[derive(Debug, Clone, PartialEq)]
@@ -36,6 +36,14 @@ pub(crate) enum Problem {
     MetricsOnly,
     /// 404: the quota to remove does not exist.
     NoSuchQuota,
+    /// 404: an election has no candidate.
+    NoElectedLeader,
+    /// 409: the lock has this holder.
+    LockHeld(Box<KeyValue>),
+    /// 412: the entry of a lock does not exist, or is not the holder.
+    LockLost,
+    /// 503 or 504 during the wait for a lock. The entry may still be in the queue.
+    WaitInterrupted(Unavailable),
     /// 405.
     MethodNotAllowed { allow: &'static str, detail: String },
     /// 405: the short URL of a key starts with a reserved segment.
@@ -63,7 +71,10 @@ impl Problem {
             Problem::CrossOrigin(_) => (StatusCode::FORBIDDEN, "cross_origin"),
             Problem::UnknownHost(_) => (StatusCode::FORBIDDEN, "unknown_host"),
             Problem::UnknownRoute(_) | Problem::MetricsOnly => (StatusCode::NOT_FOUND, "unknown_route"),
-            Problem::NoSuchQuota => (StatusCode::NOT_FOUND, "not_found"),
+            Problem::NoSuchQuota | Problem::NoElectedLeader => (StatusCode::NOT_FOUND, "not_found"),
+            Problem::LockHeld(_) => (StatusCode::CONFLICT, "lock_held"),
+            Problem::LockLost => (StatusCode::PRECONDITION_FAILED, "lock_lost"),
+            Problem::WaitInterrupted(cause) => of_rejection(&RequestError::Unavailable(cause.clone())),
             Problem::MethodNotAllowed { .. } => (StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed"),
             Problem::ReservedKey { .. } => (StatusCode::METHOD_NOT_ALLOWED, "reserved_key"),
             Problem::RequestTimeout => (StatusCode::REQUEST_TIMEOUT, "request_timeout"),
@@ -155,6 +166,9 @@ impl Problem {
 
     /// Returns the `outcome` of a failed write: `unknown` if it may still be applied.
     fn outcome(&self) -> &'static str {
+        if let Problem::WaitInterrupted(_) = self {
+            return "unknown";
+        }
         // The HTTP layer rejects requests before they have any effect.
         let Problem::Refused(rejection) = self else { return "not_applied" };
         match rejection.outcome() {
@@ -203,6 +217,21 @@ impl From<FailedRequest> for ApiError {
             revision: refused.revision,
             replayed: refused.replayed,
             ..refused.rejection.into()
+        }
+    }
+}
+
+impl From<LockError> for ApiError {
+    fn from(error: LockError) -> ApiError {
+        match error {
+            LockError::Held(holder) => Problem::LockHeld(holder).into(),
+            LockError::Lost { revision, replayed } => ApiError {
+                revision: Some(revision),
+                replayed,
+                ..Problem::LockLost.into()
+            },
+            LockError::Interrupted(cause) => Problem::WaitInterrupted(cause).into(),
+            LockError::Failed(failed) => failed.into(),
         }
     }
 }
@@ -291,6 +320,11 @@ impl ApiError {
         }
         if let Problem::Refused(RequestError::State(CommandError::Compacted { compacted_revision })) = self.problem {
             let _ = write!(body, r#","compacted_revision":{compacted_revision}"#);
+        }
+        if let Problem::LockHeld(holder) = &self.problem {
+            let mut entry = Vec::new();
+            lock::write_entry(&mut entry, Some(holder));
+            let _ = write!(body, r#","holder":{}"#, String::from_utf8_lossy(&entry));
         }
         if self.health {
             let _ = write!(body, r#","health":false,"reason":{detail}"#);

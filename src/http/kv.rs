@@ -11,7 +11,7 @@ use super::call::{HttpCall, Reply};
 use super::conditions::{ConditionHeaders, Tags};
 use super::error::ApiError;
 use super::json::{self, invalid};
-use super::respond;
+use super::{lock, respond};
 use crate::api::{self, CommandError, Delete, GetResult, KeyValue, MAX_TTL, Put, RequestError, WriteResult};
 
 /// Upper limit of `?wait=`.
@@ -24,6 +24,7 @@ pub(super) async fn put(call: &mut HttpCall<'_>) -> Reply {
     let ttl = call.params.duration("ttl", false, MAX_TTL)?;
     let lease = call.params.number("lease")?;
     let want_prev = call.params.flag("prev")?;
+    let fence = lock::fence(&mut call.params)?;
     call.params.finish()?;
     match (lease, ttl) {
         (Some(_), Some(_)) => return Err(invalid("`ttl` and `lease` exclude each other")),
@@ -49,8 +50,14 @@ pub(super) async fn put(call: &mut HttpCall<'_>) -> Reply {
         want_prev,
         ..Put::default()
     };
-    let put = call.app.api.put(&context, put, idempotency).await;
-    let applied = put.map_err(|rejected| given.explain(rejected.into()))?;
+    let api = &call.app.api;
+    let put = match &fence {
+        None => api.put(&context, put, idempotency).await.map_err(ApiError::from),
+        Some(fence) => Box::pin(api.fenced_put(&context, fence, put, idempotency))
+            .await
+            .map_err(ApiError::from),
+    };
+    let applied = put.map_err(|error| given.explain(error))?;
     let mut response = match (want_prev, applied.result.created) {
         (true, _) => with_prev(&applied, applied.result.prev.as_ref()),
         (false, true) => respond::empty(StatusCode::CREATED),
@@ -66,6 +73,7 @@ pub(super) async fn delete(call: &mut HttpCall<'_>) -> Reply {
     api::check_key(&call.argument)?;
     let context = call.context()?;
     let want_prev = call.params.flag("prev")?;
+    let fence = lock::fence(&mut call.params)?;
     call.params.finish()?;
     let given = ConditionHeaders::parse(call.headers())?;
     let conditions = given.to_command();
@@ -75,8 +83,14 @@ pub(super) async fn delete(call: &mut HttpCall<'_>) -> Reply {
         conditions,
         want_prev,
     };
-    let deleted = call.app.api.delete(&context, delete, idempotency).await;
-    let applied = deleted.map_err(|rejected| given.explain(rejected.into()))?;
+    let api = &call.app.api;
+    let deleted = match &fence {
+        None => api.delete(&context, delete, idempotency).await.map_err(ApiError::from),
+        Some(fence) => Box::pin(api.fenced_delete(&context, fence, delete, idempotency))
+            .await
+            .map_err(ApiError::from),
+    };
+    let applied = deleted.map_err(|error| given.explain(error))?;
     let response = if want_prev {
         with_prev(&applied, applied.result.prev.as_ref())
     } else {

@@ -14,6 +14,7 @@ use super::call::{HttpCall, Reply};
 use super::error::ApiError;
 use super::folders;
 use super::json::{self, invalid};
+use super::lock;
 use super::page::PageToken;
 use super::respond;
 use super::span;
@@ -235,6 +236,7 @@ pub(super) async fn delete_range(call: &mut HttpCall<'_>) -> Reply {
     if call.params.is_bare("prefix") {
         return Err(invalid("`prefix` has no value; to delete all keys, use `prefix=`"));
     }
+    let fence = lock::fence(&mut call.params)?;
     call.params.finish()?;
     let Some(span) = span else {
         return Err(invalid("`prefix`, `start` or `end` is required; `prefix=` deletes all keys"));
@@ -245,7 +247,11 @@ pub(super) async fn delete_range(call: &mut HttpCall<'_>) -> Reply {
         span,
         ..DeleteRange::default()
     };
-    let applied = call.app.api.delete_range(&context, delete, idempotency).await?;
+    let api = &call.app.api;
+    let applied = match &fence {
+        None => api.delete_range(&context, delete, idempotency).await?,
+        Some(fence) => Box::pin(api.fenced_delete_range(&context, fence, delete, idempotency)).await?,
+    };
     let body = Deleted {
         revision: applied.revision,
         deleted: applied.result.deleted,

@@ -82,6 +82,11 @@ impl Params {
         self.pairs.iter().any(|pair| pair.name == name.as_bytes() && pair.value == value)
     }
 
+    /// Returns whether a parameter is present, without marking it as read.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.pairs.iter().any(|pair| pair.name == name.as_bytes())
+    }
+
     /// Returns `?timeout=` if it is in `1ms..=max`, without marking it as read. The handler reports an invalid value.
     pub(super) fn peek_timeout(&self, max: Duration) -> Option<Duration> {
         let pair = self.pairs.iter().find(|pair| pair.name == b"timeout")?;

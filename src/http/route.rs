@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::call::{HttpCall, Reply};
 use super::error::{ApiError, Problem};
 use super::probes::Check;
-use super::{auth, backup, changes, kv, lease, list, member, ops, probes, txn, ui, usage, watch};
+use super::{auth, backup, changes, election, kv, lease, list, lock, member, ops, probes, txn, ui, usage, watch};
 use crate::v1::percent;
 
 /// The properties of a route.
@@ -89,6 +89,9 @@ routes! {
     Leases      "/v1/leases"                Store     { GET lease::list, POST lease::grant }
     Lease       "/v1/leases/{id}"           Store     { GET lease::show, DELETE lease::revoke }
     KeepAlive   "/v1/leases/{id}/keepalive" Store     { POST lease::keep_alive }
+    Locks       "/v1/locks"                 Store     { GET lock::list }
+    Lock        "/v1/locks/{name}"          Store     { GET lock::show, POST lock::acquire, PUT lock::renew, DELETE lock::release }
+    Election    "/v1/elections/{name}"      Store     { GET election::leader, POST lock::acquire, PUT lock::renew, DELETE lock::release }
     Compact     "/v1/compact"               Store     { POST ops::compact }
     Changes     "/v1/changes"               Store     { GET changes::changes }
     Hash        "/v1/hash"                  Store     { GET list::hash }
@@ -214,7 +217,7 @@ fn argument_of(route: Route, path: &[u8]) -> Option<&[u8]> {
         // Resolved before the templates.
         Route::ShortKey | Route::Key | Route::Etcd => false,
         // A name can contain slashes.
-        Route::User | Route::Role | Route::Token => !argument.is_empty(),
+        Route::User | Route::Role | Route::Token | Route::Lock | Route::Election => !argument.is_empty(),
         Route::LivezCheck => Check::named(argument) == Some(Check::SerializableRead),
         Route::ReadyzCheck => Check::named(argument).is_some(),
         Route::UiFile => !argument.contains(&b'/'),

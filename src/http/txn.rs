@@ -10,6 +10,7 @@ use super::call::{HttpCall, Reply};
 use super::error::ApiError;
 use super::json::{Object, bytes_of, each, invalid, optional_bytes};
 use super::list::{DEFAULT_LIMIT, MAX_LIMIT};
+use super::lock;
 use super::params::decimal;
 use super::respond;
 use super::span;
@@ -118,11 +119,16 @@ enum OrderJson {
 
 /// `POST /v1/txn`
 pub(super) async fn txn(call: &mut HttpCall<'_>) -> Reply {
+    let fence = lock::fence(&mut call.params)?;
     let (context, txn, idempotency) = call.read_command().await?;
     let txn = into_command(txn)?;
     api::changes_each_key_once(&txn)?;
     let shape = Shape::of(&txn);
-    let applied = call.app.api.txn(&context, txn, idempotency).await?;
+    let api = &call.app.api;
+    let applied = match &fence {
+        None => api.txn(&context, txn, idempotency).await?,
+        Some(fence) => Box::pin(api.fenced_txn(&context, fence, txn, idempotency)).await?,
+    };
     let body = response::encode(applied.revision, &applied.result, &shape);
     Ok(respond::applied(&applied, respond::with_body(StatusCode::OK, respond::JSON, body)))
 }

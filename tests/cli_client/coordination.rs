@@ -459,6 +459,41 @@ fn locks_with_a_slash_in_their_names_are_locks_of_their_own() {
 }
 
 #[test]
+fn the_command_line_shares_locks_and_elections_with_the_other_apis() {
+    let server = Server::start();
+    let port = server.url.rsplit(':').next().unwrap().parse().unwrap();
+    let post = |path: &str, body: &str| crate::program::request(port, &format!("POST {path}"), body).unwrap();
+    // The IDs from 10 on differ in decimal and hexadecimal.
+    for _ in 0..9 {
+        post("/v1/leases", r#"{"ttl":600}"#);
+    }
+    assert_eq!(
+        server.ok(&["lock", "l", "--", "printenv", "METCD_LOCK_KEY", "METCD_LEASE_ID"]),
+        "lock/l/a\n10\n"
+    );
+    assert!(post("/v1/locks/lock/l", "curl").starts_with("HTTP/1.1 200"));
+    assert!(
+        server
+            .fails(3, &["lock", "l", "--wait", "0s", "--", "true"])
+            .contains("held by curl")
+    );
+    server.ok(&["lock", "--prefix", "", "l", "--wait", "0s", "--", "true"]);
+    assert!(post("/v3/lock/lock", r#"{"name":"bA=="}"#).starts_with("HTTP/1.1 200"));
+    server.fails(3, &["lock", "--prefix", "", "l", "--wait", "0s", "--", "true"]);
+
+    let mut observer = server.command();
+    observer.args(["elect", "--prefix", "app/", "e", "--observe"]);
+    let mut observer = Running(observer.stdout(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(observer.0.stdout.take().unwrap()).lines();
+    assert_eq!(lines.next().unwrap().unwrap(), "");
+    post("/v1/elections/app/e", "node-7");
+    assert_eq!(lines.next().unwrap().unwrap(), "node-7");
+    let exported = server.ok(&["export", "--prefix", "app/"]);
+    let imported = server.metcd_with(&["import"], exported.as_bytes());
+    assert!(imported.stderr.contains("are not imported"), "{}", imported.stderr);
+}
+
+#[test]
 fn election_has_one_observable_leader() {
     let server = Server::start();
     assert!(server.fails(3, &["elect", "e"]).contains("no leader"));

@@ -37,6 +37,7 @@ mod first_start;
 mod full_disk;
 mod grpc;
 mod hashes;
+mod locks;
 mod lost_members;
 mod membership;
 mod mixed;

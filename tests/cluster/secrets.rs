@@ -1,6 +1,6 @@
 //! Certificates and credentials for a cluster with TLS and authentication. At most one such cluster can exist per test process.
 
-use std::ffi::OsStr;
+use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ pub struct Secrets(PathBuf);
 #[derive(Clone)]
 struct Access {
     tls: ClientConfig,
+    ca: PathBuf,
     token: String,
 }
 
@@ -43,7 +44,8 @@ impl Secrets {
             .unwrap();
         let tls = tls.with_root_certificates(roots).with_no_client_auth();
         let token = std::fs::read_to_string(dir.join("root.token")).unwrap().trim().to_owned();
-        *ACCESS.write() = Some(Access { tls, token });
+        let ca = dir.join("ca.pem");
+        *ACCESS.write() = Some(Access { tls, ca, token });
         Secrets(dir)
     }
 
@@ -71,9 +73,15 @@ pub fn sign_in(token: &str) {
     token.clone_into(&mut ACCESS.write().as_mut().unwrap().token);
 }
 
+/// Returns the variables with the CA and the token for the command line, if a secured cluster exists.
+pub fn environment() -> Vec<(&'static str, OsString)> {
+    let variables = |Access { ca, token, .. }| vec![("METCD_CACERT", ca.into()), ("METCD_TOKEN", token.into())];
+    ACCESS.read().clone().map(variables).unwrap_or_default()
+}
+
 /// Adds the CA and the token to a client, if a secured cluster exists.
 pub fn trusting(client: reqwest::ClientBuilder) -> reqwest::ClientBuilder {
-    let Some(Access { tls, token }) = ACCESS.read().clone() else {
+    let Some(Access { tls, token, .. }) = ACCESS.read().clone() else {
         return client.tls_backend_preconfigured(metcd::tls::no_server_config());
     };
     let headers = HeaderMap::from_iter([(AUTHORIZATION, format!("Bearer {token}").parse().unwrap())]);

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod limits;
+mod locks;
 mod logs;
 mod usage;
 

@@ -18,6 +18,7 @@ mod first_mistakes;
 mod history;
 mod keys;
 mod leases;
+mod locks;
 mod monitoring;
 mod observability;
 mod openapi;

@@ -252,6 +252,26 @@ fn leases_and_members(judge: &mut Judge) {
     judge.send(404, "POST /leader", "/leader", &[], r#"{"id":9}"#);
 }
 
+fn locks(judge: &mut Judge) {
+    for (kind, name, value) in [("locks", "a", &b"a"[..]), ("elections", "%ff", b"\xff")] {
+        let (path, url) = (format!("/v1/{kind}/{{name}}"), format!("/v1/{kind}/{name}"));
+        judge.get(200, &url, &path);
+        let token = judge.server.send("POST", &url, &[], value).json()["fencing_token"].clone();
+        let held = format!("{url}?fencing_token={token}");
+        judge.send(200, &format!("PUT {held}"), &path, &[], "");
+        judge.send(409, &format!("POST {url}"), &path, &[], "");
+        judge.get(200, &format!("/v1/locks/{name}"), "/v1/locks/{name}");
+        judge.get(200, &format!("/v1/elections/{name}"), "/v1/elections/{name}");
+        judge.get(200, &format!("/v1/elections/{name}?raw=true"), "/v1/elections/{name}");
+        judge.send(200, &format!("POST {url}/other?raw=true"), &path, &[], "");
+        judge.get(200, "/v1/locks?limit=1", "/v1/locks");
+        judge.send(204, &format!("DELETE {held}"), &path, &[], "");
+        judge.send(412, &format!("DELETE {held}"), &path, &[], "");
+    }
+    judge.send(412, "POST /v1/txn?lock=a&fencing_token=1", "/v1/txn", &[], "{}");
+    judge.get(404, "/v1/elections/a?raw=true", "/v1/elections/{name}");
+}
+
 fn users(judge: &mut Judge) {
     let (role, user, token) = ("/v1/auth/roles/{name}", "/v1/auth/users/{name}", "/v1/auth/tokens/{id}");
     let permissions = r#"{"permissions":[
@@ -413,6 +433,7 @@ fn response_bodies_match_the_document() {
     };
     keys_and_ranges(&mut judge);
     leases_and_members(&mut judge);
+    locks(&mut judge);
     users(&mut judge);
     the_member_itself(&mut judge);
     refusals(&mut judge);

@@ -1,8 +1,4 @@
-//! `metcd lock` and `metcd elect`: mutual exclusion in first-come, first-served order.
-//!
-//! Each candidate puts a leased key under a common prefix. The candidate with the oldest key is the holder. Every other candidate watches
-//! its predecessor, so a release wakes only one candidate. The create revision of the key is the **fencing token**. It increases with each
-//! holder, so a protected resource can reject a former holder.
+//! `metcd lock` and `metcd elect`: run a command while a [`Lock`] is held.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,23 +6,19 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::Args;
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Session;
 use super::args::{bytes, duration, duration_or_none, key};
 use super::holder::{self, DETAIL_TIMEOUT};
-use super::lease::renewal;
 use super::output::{self, Format};
 use super::process::{Ended, interrupted, spawn};
+use crate::api::is_entry_id;
 use crate::cli::CliError;
-use crate::client::watch::{EventKind, Message, WatchOptions};
-use crate::client::{Client, ClientError, Condition, KeyValue, Lease, ListOptions, PutOptions, Range};
+use crate::client::{KeyValue, Lock, LockError};
 
-/// The holder gives up after this fraction of the TTL without a renewal, before the lease can expire on the server.
-const CAUTION: f64 = 0.9;
-/// Delay before a failed keepalive is retried.
-const RETRY: Duration = Duration::from_millis(200);
+const LOCKS: &str = "lock/";
+const ELECTIONS: &str = "elect/";
 
 /// A candidate reports the holder after this time, so that brief contention prints nothing.
 const REPORT_AFTER: Duration = Duration::from_secs(1);
@@ -38,10 +30,13 @@ const ENVIRONMENT: &str = "The environment of the command contains METCD_FENCING
 
 /// `metcd lock`
 #[derive(Debug, Args)]
-#[command(after_help = format!("Examples:\n  metcd lock backup -- ./backup.sh\n  metcd lock backup --wait 10s -- ./backup.sh\n  metcd lock backup    # hold it until Ctrl-C\n\n{ENVIRONMENT}"))]
+#[command(after_help = format!("Examples:\n  metcd lock backup -- ./backup.sh\n  metcd lock backup --wait 10s -- ./backup.sh\n  metcd lock --prefix '' app/backup -- ./backup.sh\n  metcd lock backup    # hold it until Ctrl-C\n\n{ENVIRONMENT}"))]
 pub struct LockArgs {
-    /// Lock name.
+    /// Lock name. The full name is lock/NAME.
     name: OsString,
+    /// Prefix of the full name. With '', NAME is the lock of `etcdctl lock NAME` and of /v1/locks/NAME.
+    #[arg(long, default_value = LOCKS, value_name = "PREFIX")]
+    prefix: OsString,
     #[command(flatten)]
     hold: HoldArgs,
 }
@@ -50,10 +45,16 @@ pub struct LockArgs {
 #[derive(Debug, Args)]
 #[command(after_help = format!("Examples:\n  metcd elect scheduler node-7 -- ./scheduler\n  metcd elect scheduler    # print the leader\n\n{ENVIRONMENT}"))]
 pub struct ElectArgs {
-    /// Election name.
+    /// Election name. The full name is elect/NAME.
     name: OsString,
     /// Value that identifies this candidate. If omitted, prints the value of the current leader.
     value: Option<OsString>,
+    /// Prefix of the full name. With '', NAME is the election of `etcdctl elect NAME` and of /v1/elections/NAME.
+    #[arg(long, default_value = ELECTIONS, value_name = "PREFIX")]
+    prefix: OsString,
+    /// Print the leader, then each change. An empty line means that there is no leader.
+    #[arg(long, conflicts_with_all = ["value", "wait", "command"])]
+    observe: bool,
     #[command(flatten)]
     hold: HoldArgs,
 }
@@ -71,25 +72,18 @@ struct HoldArgs {
     command: Vec<OsString>,
 }
 
-/// An entry in the queue.
-struct Claim {
-    key: Vec<u8>,
-    /// Create revision of the key.
-    token: u64,
-    lease: String,
-}
-
 pub(super) async fn lock(session: &Session, args: &LockArgs) -> Result<(), CliError> {
-    compete(session, &queue(LOCKS, &args.name)?, None, &args.hold).await
+    compete(session, &[bytes(&args.prefix), key(&args.name)?].concat(), None, &args.hold).await
 }
 
 pub(super) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), CliError> {
-    let queue = queue(ELECTIONS, &args.name)?;
+    let name = [bytes(&args.prefix), key(&args.name)?].concat();
     match &args.value {
-        Some(value) => compete(session, &queue, Some(bytes(value)), &args.hold).await,
-        None if args.hold.command.is_empty() => {
-            let kvs = candidates(&session.client, &queue).await?.1;
-            let leader = kvs.into_iter().min_by_key(|kv| kv.create_revision);
+        Some(value) => compete(session, &name, Some(bytes(value)), &args.hold).await,
+        None if !args.hold.command.is_empty() => Err(CliError::usage("a candidate needs a value: metcd elect NAME VALUE -- CMD")),
+        None if args.observe => observe(session, &name).await,
+        None => {
+            let leader = session.client.contenders(&name).await?.into_iter().next();
             let leader = leader.ok_or_else(|| CliError::NotMet("the election has no leader".to_owned()))?;
             match session.format {
                 Format::Json => output::json(&leader),
@@ -97,83 +91,75 @@ pub(super) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), Cli
                 Format::Table => super::kv::table(&[leader]),
             }
         }
-        None => Err(CliError::usage("a candidate needs a value: metcd elect NAME VALUE -- CMD")),
     }
 }
 
-const LOCKS: &str = "lock";
-const ELECTIONS: &str = "elect";
-
-/// The prefix of all candidates' keys.
-fn queue(kind: &str, name: &OsString) -> Result<Vec<u8>, CliError> {
-    Ok([kind.as_bytes(), b"/", key(name)?, b"/"].concat())
+/// Prints one line per leader: an empty line or `null` while there is none.
+async fn observe(session: &Session, name: &[u8]) -> Result<(), CliError> {
+    let mut observer = session.client.observe(name).await?;
+    loop {
+        let leader = observer.next().await?;
+        match session.format {
+            Format::Json => output::json(&leader)?,
+            Format::Plain | Format::Table => {
+                let value = leader.map(|leader| leader.value).unwrap_or_default();
+                super::print(&format!("{}\n", output::visible(&value, false)))?;
+            }
+        }
+    }
 }
 
 /// Returns whether a leased key is an entry of a lock or election queue. Without its lease, the entry would block the queue permanently.
 pub(super) fn is_queue_entry(key: &[u8]) -> bool {
-    let mut parts = key.split(|byte| *byte == b'/');
-    let is_queue = parts
-        .next()
-        .is_some_and(|kind| kind == LOCKS.as_bytes() || kind == ELECTIONS.as_bytes());
-    let is_lease = |part: &[u8]| !part.is_empty() && part.iter().all(u8::is_ascii_digit);
-    is_queue && parts.next().is_some() && parts.next_back().is_some_and(is_lease)
+    let Some(slash) = key.iter().rposition(|byte| *byte == b'/') else {
+        return false;
+    };
+    let (name, id) = (&key[..slash], &key[slash + 1..]);
+    let has_default_prefix = [LOCKS, ELECTIONS].iter().any(|prefix| name.starts_with(prefix.as_bytes()));
+    // The server generates these IDs for a lock with a TTL.
+    let is_generated = id.len() == 16 && id.starts_with(b"ff");
+    is_entry_id(id) && (has_default_prefix || is_generated)
 }
 
 /// `value` is the value of an election candidate. The key of a lock identifies this process instead.
-async fn compete(session: &Session, queue: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
-    let client = &session.client;
-    let lease = client.grant_lease(args.ttl).await?;
-    let (lost_tx, mut lost) = oneshot::channel();
-    let keepalive = tokio::spawn(keep(client.clone(), lease.clone(), lost_tx));
-    let result = hold(session, queue, value, args, &lease, &mut lost).await;
-    keepalive.abort();
-    // The revocation can be interrupted, because the lease expires anyway.
+async fn compete(session: &Session, name: &[u8], value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
+    let mut lock = Lock::prepare(&session.client, name, args.ttl).await?;
+    let result = hold(session, &mut lock, value, args).await;
+    // The release can be interrupted, because the lease expires anyway.
     tokio::select! {
-        _ = client.revoke_lease(&lease.id) => {}
+        _ = lock.release() => {}
         _ = interrupted() => {}
     }
     result
 }
 
-async fn hold(
-    session: &Session,
-    queue: &[u8],
-    value: Option<&[u8]>,
-    args: &HoldArgs,
-    lease: &Lease,
-    lost: &mut oneshot::Receiver<String>,
-) -> Result<(), CliError> {
+async fn hold(session: &Session, lock: &mut Lock, value: Option<&[u8]>, args: &HoldArgs) -> Result<(), CliError> {
     // Use one listener for the entire function, so that no signal is lost.
     let mut stop = pin!(interrupted());
-    let acquired = acquire(session, queue, value, lease, args.wait);
-    let claim = tokio::select! {
+    tokio::select! {
         biased;
         number = &mut stop => return Err(CliError::Interrupted(number)),
-        why = &mut *lost => return Err(lease_lost(why)),
-        claim = acquired => claim?,
-    };
-    let taken_away = taken_away(&session.client, &claim);
+        acquired = acquire(session, lock, value, args.wait) => acquired?,
+    }
     if args.command.is_empty() {
-        announce(session.format, &claim)?;
+        announce(session.format, lock)?;
         return tokio::select! {
-            why = lost => Err(lease_lost(why)),
-            () = taken_away => Err(deleted(&claim)),
+            error = lock.lost() => Err(failed(error)),
             _ = &mut stop => Ok(()),
         };
     }
     let mut running = spawn(&args.command, |command| {
-        command.env("METCD_FENCING_TOKEN", claim.token.to_string());
-        command.env("METCD_LEASE_ID", &claim.lease);
-        command.env("METCD_LOCK_KEY", OsStr::from_bytes(&claim.key));
+        command.env("METCD_FENCING_TOKEN", lock.fencing_token().to_string());
+        command.env("METCD_LEASE_ID", lock.lease().to_string());
+        command.env("METCD_LOCK_KEY", OsStr::from_bytes(lock.key()));
     })?;
-    let ended = tokio::select! {
+    let error = tokio::select! {
         ended = running.wait() => return passed_on(ended?),
-        why = &mut *lost => lease_lost(why),
-        () = taken_away => deleted(&claim),
+        error = lock.lost() => error,
         number = &mut stop => return passed_on(running.stop_with(number.into()).await?),
     };
     running.stop().await?;
-    Err(ended)
+    Err(failed(error))
 }
 
 fn passed_on(ended: Ended) -> Result<(), CliError> {
@@ -186,67 +172,36 @@ fn passed_on(ended: Ended) -> Result<(), CliError> {
     }
 }
 
-fn lease_lost(why: Result<String, oneshot::error::RecvError>) -> CliError {
-    let why = why.unwrap_or_else(|_| "the keepalive task stopped".to_owned());
-    CliError::Failed(format!("the lease is lost ({why}): another client may be the holder now"))
+fn failed(error: LockError) -> CliError {
+    match error {
+        LockError::Request(error) => error.into(),
+        LockError::LeaseLost(_) | LockError::KeyDeleted(_) => CliError::Failed(error.to_string()),
+    }
 }
 
-fn deleted(claim: &Claim) -> CliError {
-    let key = output::visible(&claim.key, false);
-    CliError::Failed(format!(
-        "the lease is lost, or the key {key} was deleted: another client may be the holder now"
-    ))
-}
-
-fn announce(format: Format, claim: &Claim) -> Result<(), CliError> {
-    let (key, Claim { token, lease, .. }) = (output::visible(&claim.key, false), claim);
+fn announce(format: Format, lock: &Lock) -> Result<(), CliError> {
+    let (key, token, lease) = (output::visible(lock.key(), false), lock.fencing_token(), lock.lease().to_string());
     format.show(
         &serde_json::json!({"key": key, "fencing_token": token, "lease": lease}),
         &format!("acquired, fencing token {token}"),
-        [("KEY", &key), ("FENCING TOKEN", token), ("LEASE", lease)],
+        [("KEY", &key), ("FENCING TOKEN", &token), ("LEASE", &lease)],
     )
 }
 
 /// Joins the queue and waits for all predecessors. The first attempt always completes, even if `wait` is zero.
-async fn acquire(session: &Session, queue: &[u8], value: Option<&[u8]>, lease: &Lease, wait: Option<Duration>) -> Result<Claim, CliError> {
+async fn acquire(session: &Session, lock: &mut Lock, value: Option<&[u8]>, wait: Option<Duration>) -> Result<(), CliError> {
     let deadline = wait.map(|wait| Instant::now() + wait);
-    let client = &session.client;
-    let key = [queue, lease.id.as_bytes()].concat();
-    let put = async |condition| {
-        let options = PutOptions {
-            lease: lease.id.parse().ok(),
-            condition,
-            ..PutOptions::default()
-        };
-        client
-            .put_with(&key, value.map_or_else(holder::this_process, <[u8]>::to_vec), &options)
-            .await
-    };
-    let token = put(Condition::Absent).await?.revision;
-    let claim = Claim {
-        key: key.clone(),
-        token,
-        lease: lease.id.clone(),
-    };
-    let (_, ahead) = predecessors(client, queue, &claim).await?;
-    let Some(first) = ahead.first() else { return Ok(claim) };
-
-    let report = async || {
-        // The holder may have changed during the wait.
-        let current = predecessors(&client.clone().with_timeout(DETAIL_TIMEOUT), queue, &claim)
-            .await
-            .unwrap_or_default()
-            .1;
-        let subject = if value.is_some() { "leadership" } else { "lock" };
-        format!(
-            "the {subject} is {}",
-            holder::describe(session, current.first().unwrap_or(first)).await
-        )
-    };
+    lock.join(value.map_or_else(holder::this_process, <[u8]>::to_vec).into()).await?;
+    let (_, ahead) = lock.predecessors().await.map_err(failed)?;
+    let Some(first) = ahead.first() else { return Ok(()) };
+    let subject = if value.is_some() { "leadership" } else { "lock" };
     let expired = async {
         if wait.is_none_or(|wait| wait > REPORT_AFTER) {
             sleep(REPORT_AFTER).await;
-            output::warn(&format!("waiting: {}", report().await));
+            output::warn(&format!(
+                "waiting: the {subject} is {}",
+                describe_holder(session, lock, first).await
+            ));
         }
         match deadline {
             Some(deadline) => sleep_until(deadline).await,
@@ -254,107 +209,18 @@ async fn acquire(session: &Session, queue: &[u8], value: Option<&[u8]>, lease: &
         }
     };
     tokio::select! {
-        () = expired => return Err(CliError::NotMet(report().await)),
-        turn = wait_for_turn(client, queue, &claim) => turn?,
+        () = expired => return Err(CliError::NotMet(format!("the {subject} is {}", describe_holder(session, lock, first).await))),
+        turn = lock.wait_for_turn() => turn.map_err(failed)?,
     }
-    // Record the time of the acquisition. A failure matters only if the key was deleted, which the second check detects.
-    if value.is_none() && put(Condition::Revision(token)).await.is_err() {
-        predecessors(client, queue, &claim).await?;
+    // Record the time of the acquisition. After a failure, the lock must still be held.
+    if value.is_none() && lock.proclaim(&holder::this_process()).await.is_err() {
+        lock.wait_for_turn().await.map_err(failed)?;
     }
-    Ok(claim)
+    Ok(())
 }
 
-async fn wait_for_turn(client: &Client, queue: &[u8], claim: &Claim) -> Result<(), CliError> {
-    loop {
-        let (revision, ahead) = predecessors(client, queue, claim).await?;
-        let Some(previous) = ahead.last() else { return Ok(()) };
-        wait_for_end(client, &previous.key, revision).await?;
-    }
-}
-
-/// Returns the current revision and the candidates ahead of `claim`, starting with the holder. Fails if the claim was deleted.
-async fn predecessors(client: &Client, queue: &[u8], claim: &Claim) -> Result<(u64, Vec<KeyValue>), CliError> {
-    let (revision, mut kvs) = candidates(client, queue).await?;
-    if !kvs.iter().any(|kv| kv.key == claim.key) {
-        return Err(CliError::failed("the key of this candidate was deleted while waiting"));
-    }
-    kvs.retain(|kv| kv.create_revision < claim.token);
-    kvs.sort_by_key(|kv| kv.create_revision);
-    Ok((revision, kvs))
-}
-
-async fn candidates(client: &Client, queue: &[u8]) -> Result<(u64, Vec<KeyValue>), CliError> {
-    let range = Range::Prefix(queue.to_vec());
-    let mut options = ListOptions::default();
-    let mut all = Vec::new();
-    loop {
-        let page = client.list(&range, &options).await?;
-        // Keys with a further slash belong to another lock.
-        let is_own = |kv: &KeyValue| kv.key.get(queue.len()..).is_some_and(|lease| !lease.contains(&b'/'));
-        all.extend(page.kvs.into_iter().filter(is_own));
-        if page.next.is_none() {
-            return Ok((page.revision, all));
-        }
-        options.after = page.next;
-    }
-}
-
-/// Returns when a key that existed at `revision` has been deleted, or may have been.
-async fn wait_for_end(client: &Client, key: &[u8], revision: u64) -> Result<(), ClientError> {
-    let mut options = WatchOptions::key(key);
-    options.from_revision = Some(revision + 1);
-    options.only = Some(EventKind::Delete);
-    options.outage = Duration::MAX;
-    let message = async {
-        let mut watch = client.watch(options).await?;
-        loop {
-            if let Message::Change { .. } = watch.next().await? {
-                return Ok(());
-            }
-        }
-    };
-    match message.await {
-        // The caller reads the queue again.
-        Err(error) if ClientError::code(&error) == Some("compacted") => Ok(()),
-        ended => ended,
-    }
-}
-
-/// Returns when the key of the claim is deleted, which admits the next candidate. During an outage, the lease deadline applies instead.
-async fn taken_away(client: &Client, claim: &Claim) {
-    let mut seen = claim.token;
-    loop {
-        let looked = async {
-            wait_for_end(client, &claim.key, seen).await?;
-            client.list(&Range::Prefix(claim.key.clone()), &ListOptions::default()).await
-        };
-        match looked.await {
-            Ok(page) if page.kvs.iter().any(|kv| kv.key == claim.key && kv.create_revision == claim.token) => seen = page.revision,
-            Ok(_) => return,
-            Err(_) => sleep(RETRY).await,
-        }
-    }
-}
-
-/// Renews the lease. Sends the reason to `lost` if the lease cannot be renewed in time.
-async fn keep(client: Client, lease: Lease, lost: oneshot::Sender<String>) {
-    let ttl = Duration::try_from_secs_f64(lease.ttl * CAUTION).unwrap_or(Duration::from_secs(1));
-    let client = client.with_timeout((ttl / 3).max(Duration::from_millis(100)));
-    let mut valid_until = Instant::now() + ttl;
-    let why = loop {
-        let sent = Instant::now();
-        match timeout_at(valid_until, client.keep_lease_alive(&lease.id)).await {
-            Ok(Ok(lease)) => {
-                // Count from before the request, so that the local deadline precedes the server's.
-                valid_until = sent + ttl;
-                sleep(renewal(&lease)).await;
-            }
-            Ok(Err(error)) if error.is_not_met() => break error.to_string(),
-            Ok(Err(error)) if Instant::now() + RETRY >= valid_until => break error.to_string(),
-            Ok(Err(_)) => sleep(RETRY).await,
-            Err(_elapsed) => break "the keepalive timed out".to_owned(),
-        }
-    };
-    // The receiver is dropped when the command exits.
-    let _ = lost.send(why);
+/// Describes the current holder, or `known` if the queue cannot be read in time.
+async fn describe_holder(session: &Session, lock: &Lock, known: &KeyValue) -> String {
+    let current = timeout(DETAIL_TIMEOUT, lock.predecessors()).await.ok().and_then(Result::ok);
+    holder::describe(session, current.as_ref().and_then(|(_, ahead)| ahead.first()).unwrap_or(known)).await
 }

@@ -394,7 +394,11 @@ impl Book {
     }
 
     /// Records a revision that a watch delivered.
-    pub fn watched(&self, prefix: &str, revision: u64, changes: Vec<KeyChange>) {
+    pub fn watched(&self, prefix: &str, revision: u64, mut changes: Vec<KeyChange>) {
+        // The history requires distinct values, but the clients of a lock choose their own.
+        for (_, value) in changes.iter_mut().filter(|(key, _)| key.starts_with(super::locks::PREFIX)) {
+            *value = value.take().map(|value| format!("{value} at {revision}"));
+        }
         self.judge(|inner, now| {
             inner.tallies.watched += 1;
             for (key, _) in changes.iter().filter(|(_, value)| value.is_none()) {

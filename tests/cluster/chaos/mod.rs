@@ -9,6 +9,7 @@ mod book;
 mod clients;
 mod faults;
 mod leases;
+mod locks;
 mod watching;
 
 use std::sync::Arc;
@@ -26,11 +27,13 @@ use crate::small_disk::{FILLER, SmallDisk};
 use book::Book;
 use clients::Client;
 use faults::Faults;
+use locks::Contenders;
 use watching::Watch;
 
 const KEY_CLIENTS: u64 = 12;
 const BANK_CLIENTS: u64 = 2;
 const LEASE_CLIENTS: u64 = 6;
+const LOCK_CLIENTS: u64 = 3;
 const COUNTERS: u64 = 4;
 /// Watched prefixes. The three unfiltered watches start on different members.
 const WATCHED: [&str; 5] = ["", "", "", "counter", "k"];
@@ -207,6 +210,7 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
         let counting = someone(400 + counter).count(counter, stop.clone());
         counters.spawn(async move { (format!("counter{counter}"), counting.await) });
     }
+    let mut contenders = Contenders::start(&urls, LOCK_CLIENTS, number, 300);
     let mut positions = Vec::new();
     for (first, prefix) in WATCHED.into_iter().enumerate() {
         let position = Arc::new(AtomicU64::new(1));
@@ -227,6 +231,7 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
     while Instant::now() < until || (!faults.has_kinds(kinds) && Instant::now() < until + KINDS_WITHIN) {
         faults.step(&mut cluster).await;
         book.check();
+        contenders.acquisitions();
         if looked_at.elapsed() > LOOK_EVERY {
             looked_at = Instant::now();
             // Each revision is a write.
@@ -253,6 +258,7 @@ async fn chaos_of(seconds: u64, number: u64, setup: Setup, kinds: &[&str]) -> Fa
     writers.progress(100).await;
     stop.store(true, Ordering::Relaxed);
     let record = writers.stop().await;
+    contenders.finish(&cluster).await;
     let counted = tokio::time::timeout(END_WITHIN, async {
         clients.join_all().await;
         counters.join_all().await

@@ -1,0 +1,414 @@
+//! Locks and elections of both API layers. They are built from transactions and watches, so they need no command of their own.
+//!
+//! Each contender has a leased key `NAME/HEX`, its *entry*. The entry with the lowest create revision holds the lock or leads the
+//! election, and that revision is its fencing token. etcd's clients use the same keys and order.
+//!
+//! Invariants:
+//! - A new entry is always last. An entry that is first therefore stays first until it is deleted.
+//! - Each change of an entry compares its create revision, so it never affects a later entry with the same key.
+
+mod acquire;
+mod fence;
+mod list;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+pub use self::acquire::{Claim, Tenure};
+pub use self::fence::Fence;
+pub use self::list::LockPage;
+use super::access::Request;
+use super::context::{Caller, Consistency, Context, IdempotencyKey, WriteResult, Written};
+use super::error::{FailedRequest, RequestError};
+use super::{Api, CommandError, Stages, Unavailable, Watch};
+use crate::state::command::{Body, Compare, CompareOp, CompareTarget, DeleteRange, KeySpan, Put, Txn, TxnGet, TxnOp, TxnOpBody};
+use crate::state::folders::FolderQuery;
+use crate::state::outcome::{KeyValue, TxnResult};
+use crate::state::reader::{RangeQuery, ReadError, StateReader};
+use crate::state::watch::WatchFilter;
+
+/// Delay before a step is retried after a transient error.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// No further values of a queue are read beyond this size.
+const MAX_VALUE_BYTES: usize = 4 << 20;
+
+/// The cause of a failed request that concerns a lock or an election.
+#[derive(Debug, Clone, PartialEq)]
+pub enum LockError {
+    /// The time for the acquisition is over, and the contender has left the queue. Contains the holder.
+    Held(Box<KeyValue>),
+    /// The entry does not exist, or is not the holder.
+    Lost {
+        /// The revision at which this was determined.
+        revision: u64,
+        /// The error is that of an earlier request with the same idempotency key.
+        replayed: bool,
+    },
+    /// The member became unavailable during the wait. The entry may still be in the queue.
+    Interrupted(Unavailable),
+    /// Any other error.
+    Failed(FailedRequest),
+}
+
+impl LockError {
+    fn lost_at(revision: u64) -> LockError {
+        LockError::Lost { revision, replayed: false }
+    }
+}
+
+impl From<FailedRequest> for LockError {
+    fn from(failed: FailedRequest) -> LockError {
+        LockError::Failed(failed)
+    }
+}
+
+impl From<RequestError> for LockError {
+    fn from(rejection: RequestError) -> LockError {
+        LockError::Failed(rejection.into())
+    }
+}
+
+/// The differences between the API layers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dialect {
+    /// Only the keys `NAME/HEX` are entries, so nested names are independent. A waiter fails if its member is unavailable.
+    Native,
+    /// As in etcd, every key below `NAME/` is an entry, and a waiter outlasts a quorum loss.
+    Etcd,
+}
+
+/// The entries of a lock at one revision.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Queue {
+    /// The name of the lock.
+    pub name: Bytes,
+    /// The revision of the read.
+    pub revision: u64,
+    /// The holder, then the waiters in their order.
+    pub entries: Vec<KeyValue>,
+    /// The number of leading entries that include their value.
+    pub with_values: usize,
+}
+
+impl Queue {
+    fn position(&self, entry: &KeyValue) -> Option<usize> {
+        let is_same = |other: &KeyValue| other.create_revision == entry.create_revision && other.key == entry.key;
+        self.entries.iter().position(is_same)
+    }
+
+    fn holder_with(&self, token: u64) -> Option<&KeyValue> {
+        self.entries.first().filter(|holder| holder.create_revision == token)
+    }
+}
+
+/// An acquired lock.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Acquired {
+    /// A revision at which the lock was held.
+    pub revision: u64,
+    /// The holder's entry.
+    pub entry: KeyValue,
+    /// The granted TTL of its lease, or 0 if it has none.
+    pub ttl_ms: u64,
+}
+
+/// Selects an entry of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum EntryId {
+    /// By its fencing token.
+    Token(u64),
+    /// By its lease.
+    Lease(u64),
+}
+
+/// A caller's handle to one lock or election. An operation can outlive its request, so each step gets a new deadline.
+#[derive(Clone)]
+pub struct Lock {
+    api: Api,
+    name: Bytes,
+    dialect: Dialect,
+    caller: Caller,
+    address: Option<IpAddr>,
+    /// Time limit of each step.
+    timeout: Duration,
+    stages: Arc<Stages>,
+}
+
+impl Api {
+    /// Returns a handle to a lock. Each step has the time that is left in `context` now.
+    pub fn lock(&self, context: &Context<'_>, name: Bytes, dialect: Dialect) -> Lock {
+        Lock {
+            api: self.clone(),
+            name,
+            dialect,
+            caller: context.caller.clone(),
+            address: context.address,
+            timeout: context.deadline.saturating_duration_since(Instant::now()),
+            stages: Arc::default(),
+        }
+    }
+
+    /// Reads the queue of a lock with the values of up to `values` entries.
+    pub async fn queue(&self, context: &Context<'_>, name: &Bytes, dialect: Dialect, values: usize) -> Result<Queue, FailedRequest> {
+        let (span, name) = (span_of(name), name.clone());
+        let scan = move |reader: &StateReader| {
+            let pin = reader.pin(None)?;
+            read_queue(reader, name, dialect, pin.revision, values)
+        };
+        self.0.access.scan(context, Request::Range(&span), false, scan).await
+    }
+}
+
+impl Lock {
+    /// Reads the queue, with the holder's value.
+    pub async fn queue(&self) -> Result<Queue, FailedRequest> {
+        self.api.queue(&self.context(), &self.name, self.dialect, 1).await
+    }
+
+    /// Waits until the holder of `seen` or its value may have changed, at most until `until`. Returns the queue after the wait.
+    pub async fn queue_after(&self, seen: &Queue, until: Instant) -> Result<Queue, FailedRequest> {
+        let span = match seen.entries.first() {
+            Some(holder) => KeySpan::single(&holder.key),
+            None => span_of(&self.name),
+        };
+        let changed = async { self.watch(WatchFilter::of(span), seen.revision)?.next(until).await };
+        if let Err(failed) = changed.await {
+            self.outlast(failed).await?;
+        }
+        self.current_queue().await
+    }
+
+    /// Like [`queue`](Self::queue), but retries the errors that the dialect outlasts.
+    pub async fn current_queue(&self) -> Result<Queue, FailedRequest> {
+        loop {
+            match self.queue().await {
+                Ok(queue) => return Ok(queue),
+                Err(failed) => self.outlast(failed).await?,
+            }
+        }
+    }
+
+    /// Renews the lease of the holder with this token, and replaces its value if one is given.
+    pub async fn renew(&self, token: u64, value: Option<Bytes>) -> Result<Acquired, LockError> {
+        let queue = self.queue().await?;
+        let mut revision = queue.revision;
+        let mut entry = queue.holder_with(token).ok_or(LockError::lost_at(revision))?.clone();
+        // Otherwise a missing permission would be reported as a missing lease.
+        self.check_write_permission(&entry.key).await?;
+        let ttl_ms = self.renew_lease(entry.lease).await?.ok_or(LockError::lost_at(revision))?;
+        if let Some(value) = value.filter(|value| *value != entry.value) {
+            revision = self.proclaim(&entry.key, token, None, value.clone()).await?;
+            entry.value = value;
+        }
+        Ok(Acquired { revision, entry, ttl_ms })
+    }
+
+    /// Replaces the value of an entry, and its lease if one is given. Returns the revision.
+    pub async fn proclaim(&self, key: &Bytes, token: u64, lease: Option<u64>, value: Bytes) -> Result<u64, LockError> {
+        let put = Put {
+            key: key.clone(),
+            value,
+            lease: lease.unwrap_or(0),
+            keep_lease: lease.is_none(),
+            ..Put::default()
+        };
+        let written = self.write(vec![is_created_at(key, token)], vec![TxnOpBody::Put(put)]).await?;
+        Ok(require_success(written)?.revision)
+    }
+
+    /// Deletes the entry of a holder or a waiter.
+    pub async fn release(&self, id: EntryId, idempotency: Option<IdempotencyKey>) -> Result<WriteResult<TxnResult>, LockError> {
+        let queue = self.queue().await?;
+        let entry = queue.entries.iter().find(|entry| match id {
+            EntryId::Token(token) => entry.create_revision == token,
+            EntryId::Lease(lease) => entry.lease == lease,
+        });
+        let condition = existence_of(entry, &queue, idempotency.as_ref())?;
+        let then = vec![delete(&condition.key)];
+        require_success(self.api.txn(&self.context(), txn(vec![condition], then), idempotency).await?)
+    }
+
+    /// Deletes an entry if it still exists. Returns the resulting revision.
+    pub async fn remove(&self, key: &Bytes, token: u64) -> Result<u64, FailedRequest> {
+        Ok(self.write(vec![is_created_at(key, token)], vec![delete(key)]).await?.revision)
+    }
+
+    async fn check_write_permission(&self, key: &Bytes) -> Result<(), FailedRequest> {
+        let delete = Body::Txn(txn(Vec::new(), vec![delete(key)]));
+        self.api.0.access.admit(&self.context(), Request::Command(&delete)).await.map(drop)
+    }
+
+    fn context(&self) -> Context<'_> {
+        Context {
+            caller: self.caller.clone(),
+            address: self.address,
+            deadline: Instant::now() + self.timeout,
+            consistency: Consistency::default(),
+            stages: &self.stages,
+        }
+    }
+
+    async fn write(&self, compare: Vec<Compare>, then: Vec<TxnOpBody>) -> Written<TxnResult> {
+        self.api.txn(&self.context(), txn(compare, then), None).await
+    }
+
+    fn watch(&self, filter: WatchFilter, after: u64) -> Result<Watch, FailedRequest> {
+        self.api.watch(&self.context(), filter, Some(after))?.open()
+    }
+
+    /// Renews the lease of an entry. Returns its TTL, or `None` if it has ended.
+    async fn renew_lease(&self, id: u64) -> Result<Option<u64>, FailedRequest> {
+        if id == 0 {
+            return Ok(Some(0));
+        }
+        match self.api.keep_lease_alive(&self.context(), id, None).await {
+            Ok(ttl_ms) => Ok(Some(ttl_ms)),
+            Err(failed) if matches!(failed.rejection, RequestError::State(CommandError::LeaseNotFound { .. })) => Ok(None),
+            Err(failed) => Err(failed),
+        }
+    }
+
+    /// Pauses before a retry if a waiter of this dialect continues after the error. Returns other errors.
+    async fn outlast(&self, failed: FailedRequest) -> Result<(), FailedRequest> {
+        let is_compacted = matches!(failed.rejection, RequestError::State(CommandError::Compacted { .. }));
+        if !(is_compacted || self.dialect == Dialect::Etcd && is_transient(&failed)) {
+            return Err(failed);
+        }
+        sleep(RETRY_DELAY).await;
+        Ok(())
+    }
+}
+
+fn is_transient(failed: &FailedRequest) -> bool {
+    matches!(
+        failed.rejection,
+        RequestError::Unavailable(Unavailable::NoLeader | Unavailable::Timeout(_) | Unavailable::NotReady(_)) | RequestError::QueueFull
+    )
+}
+
+/// Returns whether the part of a key after `NAME/` identifies an entry. Older releases of `metcd lock` write the lease ID in decimal, and
+/// etcd's Go client writes a sign.
+pub(crate) fn is_entry_id(id: &[u8]) -> bool {
+    let digits = id.strip_prefix(b"-").unwrap_or(id);
+    (1..=20).contains(&digits.len()) && digits.iter().all(u8::is_ascii_hexdigit)
+}
+
+fn span_of(name: &[u8]) -> KeySpan {
+    KeySpan::prefix(&[name, b"/"].concat())
+}
+
+fn key_of(name: &[u8], id: u64) -> Bytes {
+    [name, format!("/{id:x}").as_bytes()].concat().into()
+}
+
+/// Reads a queue at a pinned revision.
+fn read_queue(reader: &StateReader, name: Bytes, dialect: Dialect, revision: u64, values: usize) -> Result<Queue, ReadError> {
+    let range = RangeQuery {
+        revision: Some(revision),
+        keys_only: true,
+        ..RangeQuery::of(span_of(&name))
+    };
+    let mut entries = match dialect {
+        Dialect::Etcd => reader.range(&range)?.kvs,
+        Dialect::Native => {
+            let prefix_len = range.span.start.len();
+            let delimiter = b"/".to_vec();
+            let mut kvs = reader
+                .folders(&FolderQuery {
+                    range,
+                    prefix_len,
+                    delimiter,
+                })?
+                .kvs;
+            kvs.retain(|kv| is_entry_id(&kv.key[prefix_len..]));
+            kvs
+        }
+    };
+    entries.sort_by_key(|entry| entry.create_revision);
+    let (mut with_values, mut bytes) = (0, 0);
+    for entry in entries.iter_mut().take(values) {
+        if bytes > MAX_VALUE_BYTES {
+            break;
+        }
+        entry.value = reader.get(&entry.key, Some(revision))?.1.map(|kv| kv.value).unwrap_or_default();
+        bytes += entry.value.len();
+        with_values += 1;
+    }
+    Ok(Queue {
+        name,
+        revision,
+        entries,
+        with_values,
+    })
+}
+
+/// Returns the comparison that an entry still exists. Without an entry, a request that may be a retry gets a comparison that is always
+/// false: only apply can return its stored result.
+fn existence_of(entry: Option<&KeyValue>, queue: &Queue, idempotency: Option<&IdempotencyKey>) -> Result<Compare, LockError> {
+    match (entry, idempotency) {
+        (Some(entry), _) => Ok(is_created_at(&entry.key, entry.create_revision)),
+        (None, Some(_)) => Ok(is_created_at(&key_of(&queue.name, 0), u64::MAX)),
+        (None, None) => Err(LockError::lost_at(queue.revision)),
+    }
+}
+
+fn require_success(written: WriteResult<TxnResult>) -> Result<WriteResult<TxnResult>, LockError> {
+    if !written.result.succeeded {
+        let WriteResult { revision, replayed, .. } = written;
+        return Err(LockError::Lost { revision, replayed });
+    }
+    Ok(written)
+}
+
+fn compare(key: &Bytes, target: CompareTarget, op: CompareOp, number: u64) -> Compare {
+    Compare {
+        key: key.clone(),
+        target: target as i32,
+        op: op as i32,
+        number,
+        ..Compare::default()
+    }
+}
+
+fn is_created_at(key: &Bytes, revision: u64) -> Compare {
+    compare(key, CompareTarget::CreateRevision, CompareOp::Equal, revision)
+}
+
+fn operations(bodies: Vec<TxnOpBody>) -> Vec<TxnOp> {
+    bodies.into_iter().map(|body| TxnOp { body: Some(body) }).collect()
+}
+
+fn txn(compare: Vec<Compare>, then: Vec<TxnOpBody>) -> Txn {
+    Txn {
+        compare,
+        then: operations(then),
+        ..Txn::default()
+    }
+}
+
+fn get(key: &[u8], keys_only: bool) -> TxnOpBody {
+    TxnOpBody::Get(TxnGet {
+        span: KeySpan::single(key),
+        keys_only,
+        ..TxnGet::default()
+    })
+}
+
+fn delete(key: &[u8]) -> TxnOpBody {
+    TxnOpBody::Delete(DeleteRange {
+        span: KeySpan::single(key),
+        ..DeleteRange::default()
+    })
+}
+
+/// Returns the key that the last operation of a transaction read.
+fn last_read(mut result: TxnResult) -> Option<KeyValue> {
+    let Some(super::TxnResponse::Get { kvs, .. }) = result.responses.pop() else {
+        return None;
+    };
+    kvs.into_iter().next()
+}

@@ -1,0 +1,99 @@
+//! A lease that a task renews, and that is revoked on drop.
+
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Client, ClientError, Lease};
+
+/// The lease counts as lost after this fraction of the TTL without a renewal, before it can expire on the server.
+const CAUTION: f64 = 0.9;
+/// Delay before a failed keepalive is retried.
+const RETRY: Duration = Duration::from_millis(200);
+
+#[derive(Debug)]
+pub(super) struct KeptLease {
+    client: Client,
+    id: u64,
+    ttl: Duration,
+    /// The reason for the loss.
+    lost: watch::Receiver<Option<String>>,
+    renewals: JoinHandle<()>,
+    is_revoked: bool,
+}
+
+impl KeptLease {
+    pub(super) async fn grant(client: &Client, ttl: Duration) -> Result<KeptLease, ClientError> {
+        let lease = client.grant_lease(ttl).await?;
+        let id = lease
+            .id
+            .parse()
+            .map_err(|_| ClientError::Protocol("the lease ID is not a number".to_owned()))?;
+        let (report, lost) = watch::channel(None);
+        let renewals = renew(client.clone(), lease, ttl);
+        Ok(KeptLease {
+            client: client.clone(),
+            id,
+            ttl,
+            lost,
+            renewals: tokio::spawn(async move { drop(report.send_replace(Some(renewals.await))) }),
+            is_revoked: false,
+        })
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub(super) fn ttl(&self) -> Duration {
+        self.ttl
+    }
+
+    /// Resolves with the reason when the lease has ended or cannot be renewed in time.
+    pub(super) async fn lost(&self) -> String {
+        let mut lost = self.lost.clone();
+        let why = lost.wait_for(Option::is_some).await.ok().and_then(|why| why.clone());
+        why.unwrap_or_else(|| "the keepalive task stopped".to_owned())
+    }
+
+    pub(super) async fn revoke(mut self) -> Result<(), ClientError> {
+        self.renewals.abort();
+        let revoked = self.client.revoke_lease(&self.id.to_string()).await;
+        self.is_revoked = true;
+        revoked
+    }
+}
+
+impl Drop for KeptLease {
+    fn drop(&mut self) {
+        self.renewals.abort();
+        if let (false, Ok(runtime)) = (self.is_revoked, Handle::try_current()) {
+            let (client, id) = (self.client.clone(), self.id.to_string());
+            // After a failure, the lease expires.
+            runtime.spawn(async move { drop(client.revoke_lease(&id).await) });
+        }
+    }
+}
+
+/// Renews a lease until it is lost. Returns the reason.
+async fn renew(client: Client, lease: Lease, ttl: Duration) -> String {
+    let valid_for = ttl.mul_f64(CAUTION);
+    let client = client.with_timeout((valid_for / 3).max(Duration::from_millis(100)));
+    let mut valid_until = Instant::now() + valid_for;
+    loop {
+        let sent = Instant::now();
+        match timeout_at(valid_until, client.keep_lease_alive(&lease.id)).await {
+            Ok(Ok(_)) => {
+                // Count from before the request, so that the local deadline precedes the server's.
+                valid_until = sent + valid_for;
+                sleep((ttl / 3).max(Duration::from_millis(50))).await;
+            }
+            Ok(Err(error)) if error.is_not_met() || Instant::now() + RETRY >= valid_until => return error.to_string(),
+            Ok(Err(_)) => sleep(RETRY).await,
+            Err(_elapsed) => return "the keepalive timed out".to_owned(),
+        }
+    }
+}

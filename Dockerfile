@@ -18,6 +18,12 @@ COPY . .
 RUN cargo build --profile dist --locked --features "$FEATURES" --bin metcd \
     && strip target/dist/metcd
 
+# Health checks, backup jobs and `kubectl exec` expect etcd's tools in its image.
+FROM golang:1.26-bookworm AS etcd-tools
+COPY tests/compat/go.mod tests/compat/go.sum tests/compat/etcd-tools /compat/
+RUN CGO_ENABLED=0 /compat/etcd-tools /tools etcdctl etcdutl \
+    && install -D -m 0644 "$(go env GOMODCACHE)"/go.etcd.io/etcd/etcdctl/v3@*/LICENSE /doc/copyright
+
 # `docker build --target etcd` builds a replacement for etcd's image in a Kubernetes control plane. See docs/migration.md.
 FROM debian:bookworm-slim AS etcd
 # Backups to a bucket need the CA certificates.
@@ -26,7 +32,11 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 COPY --from=build /src/target/dist/metcd /usr/local/bin/metcd
 COPY LICENSE /usr/share/doc/metcd/copyright
+COPY --from=etcd-tools /tools/ /usr/local/bin/
+COPY --from=etcd-tools /doc/ /usr/share/doc/etcd/
 RUN ln -s metcd /usr/local/bin/etcd
+# As in etcd's image, the default data directory is /var/lib/etcd/default.etcd.
+WORKDIR /var/lib/etcd
 EXPOSE 2379 2380
 CMD ["/usr/local/bin/etcd"]
 

@@ -59,6 +59,7 @@ pub mod runtime;
 pub mod serve;
 pub mod server;
 pub mod snapshot;
+pub mod socket_url;
 pub mod state;
 pub mod store;
 pub mod telemetry;

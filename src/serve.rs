@@ -30,6 +30,7 @@ mod date;
 mod frames;
 pub(crate) mod fuzzing;
 mod io;
+mod listening;
 mod others;
 mod pacing;
 mod problem;
@@ -61,7 +62,8 @@ use tokio::{
 
 pub use body::{BodyError, RequestBody, is_body_timeout};
 pub use connection::{Background, OverTls, WriteTimeout};
-use connection::{ConnectionPermit, ListenerShared, background_turns, run_connection};
+use connection::{ConnectionPermit, ListenerShared, Protocol, background_turns, run_connection};
+pub use listening::{Listening, LocalListener, SocketFile, bind_dual_stack};
 pub use remote::Remote;
 pub(crate) use remote::client_address;
 pub use slots::Slot;
@@ -100,6 +102,8 @@ pub struct ServeLimits {
     pub expose_remote_addr: bool,
     /// Counts TLS handshakes on a plaintext port as mismatches. Costs one system call per connection.
     pub detects_tls: bool,
+    /// Adds [`LocalListener::Loopback`] to the requests of loopback listeners. Costs one allocation.
+    pub marks_loopback: bool,
     /// Member ID for the `Metcd-Member` header of this module's responses. While it is 0 (before joining), the header is omitted.
     pub member: Arc<AtomicU64>,
 }
@@ -119,6 +123,7 @@ impl Default for ServeLimits {
             max_streams: 10_000,
             expose_remote_addr: false,
             detects_tls: false,
+            marks_loopback: false,
             member: Arc::default(),
         }
     }
@@ -181,16 +186,16 @@ pub async fn serve_with<S: HttpService>(
 }
 
 /// A listening socket.
-pub struct Listener {
+pub struct Listener<S = TcpListener> {
     /// The socket.
-    pub socket: TcpListener,
+    pub socket: S,
     /// The socket serves plaintext even if the other sockets use TLS.
     pub is_plaintext: bool,
 }
 
 /// Like [`serve_with`], for several sockets that share the limits. `listeners` must not be empty.
 pub async fn serve_all<S: HttpService>(
-    listeners: Vec<Listener>,
+    listeners: Vec<Listener<impl Into<Listening>>>,
     tls: Option<Arc<Acceptor>>,
     service: S,
     limits: ServeLimits,
@@ -198,6 +203,10 @@ pub async fn serve_all<S: HttpService>(
     shutdown: impl Future<Output = ()>,
 ) {
     let shared = listener_state(tls, limits, stats);
+    let listeners = Vec::from_iter(listeners.into_iter().map(|listener| Listener::<Listening> {
+        socket: listener.socket.into(),
+        is_plaintext: listener.is_plaintext,
+    }));
     let accept = |service: S| join_all(listeners.iter().map(|listener| accept_all(listener, service.clone(), &shared)));
     tokio::select! {
         biased;
@@ -233,11 +242,18 @@ const LAST_ACCEPTS: Duration = Duration::from_millis(5);
 
 /// Accepts connections until it is dropped. Errors of a single connection are ignored. If descriptors or memory run out, it sleeps to avoid
 /// a busy loop.
-async fn accept_all<S: HttpService>(listener: &Listener, service: S, shared: &Arc<ListenerShared>) {
+async fn accept_all<S: HttpService>(listener: &Listener<Listening>, service: S, shared: &Arc<ListenerShared>) {
     use std::io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
+    let is_marked = |local: &LocalListener| *local == LocalListener::Socket || shared.limits.marks_loopback;
+    let local = listener.socket.local().filter(is_marked);
+    let protocol = match listener.socket {
+        _ if listener.is_plaintext => Protocol::Plaintext,
+        Listening::Mixed(_) => Protocol::Any,
+        Listening::Tcp(_) | Listening::Unix(_) => Protocol::Configured,
+    };
     loop {
         match listener.socket.accept().await {
-            Ok((stream, remote)) => start_connection(stream, remote, listener.is_plaintext, service.clone(), shared).await,
+            Ok((stream, remote)) => start_connection(stream, remote, local, protocol, service.clone(), shared).await,
             Err(err) if matches!(err.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted) => {}
             Err(err) => {
                 shared.stats.note_accept_error();
@@ -251,7 +267,8 @@ async fn accept_all<S: HttpService>(listener: &Listener, service: S, shared: &Ar
 async fn start_connection<S: HttpService>(
     stream: TcpStream,
     remote: SocketAddr,
-    is_plaintext: bool,
+    local: Option<LocalListener>,
+    protocol: Protocol,
     service: S,
     shared: &Arc<ListenerShared>,
 ) {
@@ -274,13 +291,19 @@ async fn start_connection<S: HttpService>(
     let Some(permit) = permit else {
         return problem::reject(stream, shared);
     };
-    // A response is one write, so Nagle's algorithm would only add latency. If an option fails, the socket is already broken.
+    // A response is one write, so Nagle's algorithm would only add latency. The options fail only on a broken or a Unix socket.
     let _ = stream.set_nodelay(true);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive());
     set_user_timeout(&stream, TCP_USER_TIMEOUT);
-    shared
-        .slots
-        .spawn(|slot| run_connection((stream, is_plaintext), Remote::new(remote, slot), service, permit, shared.clone()));
+    shared.slots.spawn(|slot| {
+        run_connection(
+            (stream, protocol),
+            Remote::new(remote, local, slot),
+            service,
+            permit,
+            shared.clone(),
+        )
+    });
 }
 
 /// Time after which unacknowledged data closes a connection. Keepalive probes are not sent while data is in flight, such as the

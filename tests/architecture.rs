@@ -59,6 +59,7 @@ const MODULES: &[&str] = &[
     "mutants",
     "text",
     "member_url",
+    "socket_url",
     "tls",
     "disk",
     "config",

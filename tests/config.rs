@@ -539,6 +539,13 @@ const OTHER: &[(&str, &str)] = &[
     ("listen.client", "127.0.0.1:17"),
     ("listen.peer", "127.0.0.1:18"),
     ("listen.extra_client_urls", "http://127.0.0.1:19"),
+    ("listen.sockets", "unix:///run/other.sock"),
+    ("listen.sockets_only", "true"),
+    ("etcd.drop_in", "true"),
+    ("etcd.host_whitelist", "other"),
+    ("log.outputs", "stdout"),
+    ("log.keep_age", "7d"),
+    ("log.compress", "true"),
     ("listen.extra_peers", "127.0.0.1:20"),
     ("listen.metrics_urls", "http://localhost:21"),
     ("listen.insecure", "refuse"),
@@ -627,6 +634,8 @@ fn belongs_to(path: &str) -> Vec<String> {
         Some(("tls.peer", "cert" | "key" | "ca" | "crl" | "allowed_names" | "present")) => {
             &["tls.peer.cert", "tls.peer.key", "tls.peer.ca"]
         }
+        Some(("listen", "sockets_only")) => return vec!["listen.sockets=unix://other".to_owned()],
+        Some(("etcd", "host_whitelist")) => return vec!["etcd.drop_in=true".to_owned()],
         Some(("cluster", "join_cert" | "join_key")) => &["cluster.join_cert", "cluster.join_key"],
         _ => &[],
     };

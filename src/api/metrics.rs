@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering;
 
-use super::Api;
 use super::access::Request;
 use super::context::Caller;
 use super::error::FailedRequest;
+use super::{Api, KeySpan, RangeQuery, blocking};
 use crate::runtime::HistogramView;
 use crate::transport::PeerMetrics;
 
@@ -40,6 +40,10 @@ pub struct MemberMetrics {
     pub is_refusing_writes: bool,
     /// Writes that the quota of a prefix rejected.
     pub quota_rejections: u64,
+    /// Puts that this process has applied.
+    pub puts: u64,
+    /// Keys that this process has deleted.
+    pub deletes: u64,
     /// Stored idempotency keys.
     pub idempotency_keys: usize,
     /// Plaintext peer connections during a migration to or from TLS.
@@ -54,7 +58,10 @@ impl Api {
         let node = self.0.access.look(caller, Request::Figures)?;
         let shared = node.shared();
         let (wal, metrics) = (&shared.metrics.wal, &shared.metrics);
+        let (puts, deletes) = node.reader().applied_changes();
         Ok(MemberMetrics {
+            puts,
+            deletes,
             wal_appends: wal.appends.view(),
             wal_syncs: wal.syncs.view(),
             wal_entries: wal.entries.load(Ordering::Relaxed),
@@ -73,5 +80,15 @@ impl Api {
             plain_peer_connections: node.plain_peer_connections(),
             peers: node.peer_queues(),
         })
+    }
+
+    /// Returns the number of keys in the local state. The count does not scan them.
+    pub async fn count_keys(&self, caller: &Caller) -> Result<u64, FailedRequest> {
+        let reader = self.0.access.look(caller, Request::Figures)?.reader().clone();
+        let query = RangeQuery {
+            count_only: true,
+            ..RangeQuery::of(KeySpan::prefix(b""))
+        };
+        blocking(move || Ok(reader.range(&query)?.count)).await
     }
 }

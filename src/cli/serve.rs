@@ -15,6 +15,7 @@ use super::CliError;
 use crate::config::{self, Config, Flag, FlagValue, Loaded, Sources, StoreBackend, WalEngine};
 use crate::datadir::file_system;
 use crate::server::{self, ServerError, descriptors};
+use crate::socket_url::SocketUrl;
 use crate::telemetry::{self, LogHandle};
 
 const EXAMPLES: &str = "\
@@ -72,7 +73,7 @@ pub struct ConfigArgs {
     /// Data directory [node.data_dir].
     #[arg(long, value_name = "DIR")]
     data_dir: Option<String>,
-    /// Listen address for clients [listen.client].
+    /// Listen address for clients [listen.client], or a Unix socket as unix://PATH.
     #[arg(long, value_name = "ADDR")]
     listen_client: Option<String>,
     /// Listen address for peers [listen.peer].
@@ -143,11 +144,16 @@ impl ConfigArgs {
     }
 
     fn flags(&self) -> Result<Vec<Flag>, CliError> {
+        let is_socket = |text: &String| SocketUrl::parse(text).is_some();
+        let socket = Vec::from_iter(self.listen_client.clone().filter(is_socket));
+        let address = self.listen_client.clone().filter(|_| socket.is_empty());
+        let sockets_only = socket.first().map(|_| "true".to_owned());
         let texts = [
             ("--id", "node.id", &self.id),
             ("--name", "node.name", &self.name),
             ("--data-dir", "node.data_dir", &self.data_dir),
-            ("--listen-client", "listen.client", &self.listen_client),
+            ("--listen-client", "listen.client", &address),
+            ("--listen-client", "listen.sockets_only", &sockets_only),
             ("--listen-peer", "listen.peer", &self.listen_peer),
             ("--advertise-client-url", "advertise.client_url", &self.advertise_client_url),
             ("--advertise-peer-url", "advertise.peer_url", &self.advertise_peer_url),
@@ -155,6 +161,7 @@ impl ConfigArgs {
             ("--wal", "wal.engine", &self.wal),
         ];
         let lists = [
+            ("--listen-client", "listen.sockets", &socket),
             ("--member", "cluster.members", &self.members),
             ("--join", "cluster.join", &self.join),
         ];
@@ -201,7 +208,7 @@ pub fn run_witness(args: &ConfigArgs) -> Result<(), CliError> {
 /// Like [`run`], with a loaded configuration. `notes` are logged at startup.
 pub(super) fn run_with(Loaded { config, mut warnings, .. }: Loaded, notes: &[String]) -> Result<(), CliError> {
     let name = config.name().unwrap_or_else(|| "joining".to_owned());
-    let has_log_file = config.log.directory.is_some();
+    let has_log_file = !telemetry::writes_to_stderr(&config.log);
     let log = telemetry::init(&config.log, &name).map_err(CliError::usage)?;
     descriptors::raise_limit();
     let of_the_machine = [descriptors::warning(&config), file_system::warning(&config.node.data_dir)];

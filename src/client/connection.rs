@@ -10,6 +10,7 @@ use hyper_util::client::legacy;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 
+use super::socket::{self, WithSockets};
 use crate::text::root_cause;
 use crate::tls::{Connector, Trust, handshake_failure, verdict_of};
 
@@ -22,7 +23,7 @@ const MAX_ANSWER_BYTES: usize = 128 << 20;
 /// Keep-alive connections to all endpoints.
 #[derive(Debug, Clone)]
 pub(super) struct Connections {
-    pool: legacy::Client<Connector, Full<Bytes>>,
+    pool: legacy::Client<WithSockets, Full<Bytes>>,
     pub(super) trust: Trust,
 }
 
@@ -46,7 +47,10 @@ impl Connections {
         let pool = legacy::Client::builder(TokioExecutor::new())
             .pool_idle_timeout(IDLE_TIMEOUT)
             .pool_timer(TokioTimer::new())
-            .build(Connector::new(tcp, trust.clone()));
+            .build(WithSockets {
+                tcp: Connector::new(tcp, trust.clone()),
+                trust: trust.clone(),
+            });
         Connections { pool, trust }
     }
 
@@ -58,6 +62,7 @@ impl Connections {
             .body(Full::new(body))
             .map_err(|error| Failure::Malformed(error.to_string()))?;
         *request.headers_mut() = headers;
+        socket::set_host(&mut request);
         self.pool.request(request).await.map_err(|error| {
             let is_unsent = error.is_connect() || verdict_of(Some(&error)).is_some();
             match is_unsent {

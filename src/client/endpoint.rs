@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::ClientError;
 use crate::member_url::{MemberUrl, without_password};
+use crate::socket_url::SocketUrl;
 
 /// The client URLs. The endpoint that responded last is preferred.
 #[derive(Debug)]
@@ -104,7 +105,7 @@ fn each_spelled_out(typed: &str, scheme: &str, port: u16) -> Vec<String> {
 }
 
 fn with_scheme(part: &str, scheme: &str, port: u16) -> String {
-    if part.contains("://") {
+    if part.contains("://") || SocketUrl::parse(part).is_some() {
         return part.to_owned();
     }
     if part.parse::<Ipv6Addr>().is_ok() {
@@ -119,6 +120,11 @@ fn with_scheme(part: &str, scheme: &str, port: u16) -> String {
 }
 
 fn parse_url(text: &str) -> Result<String, ClientError> {
+    if let Some(socket) = SocketUrl::parse(text) {
+        return socket
+            .map(String::from)
+            .map_err(|error| ClientError::Invalid(format!("endpoint {error}")));
+    }
     let url = MemberUrl::parse(text).map_err(|flaw| {
         let shown = without_password(text);
         ClientError::Invalid(format!("endpoint {shown:?} {flaw}: use the format http://host:port"))

@@ -40,6 +40,7 @@ mod local_copy;
 mod lock;
 mod request;
 mod scan;
+mod socket;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -94,7 +95,7 @@ impl Client {
     /// An item can also be raw user input: `host:port`, a quoted URL or a comma-separated list.
     ///
     /// # Errors
-    /// Fails if the list is empty or an endpoint is not a valid `http://host:port` or `https://host:port` URL.
+    /// Fails if the list is empty or an endpoint is not a valid `http://host:port`, `https://host:port`, `unix://PATH` or `unixs://PATH` URL.
     pub fn new<E: AsRef<str>>(endpoints: impl IntoIterator<Item = E>) -> Result<Client, ClientError> {
         Ok(Client {
             endpoints: Arc::new(Endpoints::parse(endpoints)?),

@@ -310,7 +310,7 @@ impl Client {
     async fn attempt(&self, call: &ClientRequest, endpoint: usize, until: Instant) -> Result<Response<Incoming>, AttemptError> {
         let left = until.saturating_duration_since(Instant::now());
         let url = call.url(
-            self.endpoints.url(endpoint),
+            &super::socket::base_of(self.endpoints.url(endpoint)),
             left,
             self.timeout,
             self.endpoints.takes_timeout(endpoint),

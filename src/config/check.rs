@@ -69,7 +69,19 @@ fn timeouts(config: &Config, problems: &mut Problems<'_>) {
 
 fn listeners(config: &Config, problems: &mut Problems<'_>) {
     let listen = &config.listen;
-    if listen.client == listen.peer && listen.client.port() != 0 {
+    if listen.sockets_only && listen.sockets.is_empty() {
+        let message = "listen.sockets_only requires listen.sockets: set it too".to_owned();
+        problems.add(&["listen.sockets_only"], message);
+    }
+    if let Some(url) = listen.sockets.iter().find(|url| url.is_secure && config.tls_client.cert.is_none()) {
+        let message = format!("listen.sockets contains {url}: set tls.client.cert and tls.client.key");
+        problems.add(&["listen.sockets"], message);
+    }
+    if !config.etcd.host_whitelist.is_empty() && !config.etcd.drop_in {
+        let message = "etcd.host_whitelist requires etcd.drop_in: set it too, or use http.allowed_hosts".to_owned();
+        problems.add(&["etcd.host_whitelist"], message);
+    }
+    if listen.client == listen.peer && listen.client.port() != 0 && !listen.sockets_only {
         let message = format!(
             "listen.client and listen.peer are both \"{}\": give them different ports",
             listen.client
@@ -198,8 +210,10 @@ fn insecure_ports(config: &Config) -> Vec<(&'static str, String)> {
     let clients = clients.map(|url| ("listen.extra_client_urls", url.address, "tls.client", url.is_secure));
     let peers = listen.extra_peers.iter();
     let peers = peers.map(|address| ("listen.extra_peers", *address, "tls.peer", has_peer_tls));
-    let open = [client, peer]
+    let open = Some(client)
+        .filter(|_| !listen.sockets_only)
         .into_iter()
+        .chain([peer])
         .chain(clients)
         .chain(peers)
         .filter(|(_, address, _, is_secure)| !is_secure && !address.ip().is_loopback());
@@ -228,7 +242,7 @@ impl Config {
                  data. Set secret_file in [tls.peer] (`metcd cert secret`)"
             )
         });
-        let is_readable = self.tls_client.cert.is_none() && !client.ip().is_loopback();
+        let is_readable = self.tls_client.cert.is_none() && !client.ip().is_loopback() && !self.listen.sockets_only;
         let client = is_readable.then(|| {
             format!(
                 "tokens are sent to listen.client = \"{client}\" in plaintext and can be intercepted. Set a certificate in \

@@ -21,6 +21,7 @@ use super::texts;
 use super::types::{
     InitialMember, InsecurePort, ListenUrl, LogFormat, LogRotation, PeerCredential, PlainHttp, StoreBackend, TlsVersion, Ui, WalEngine,
 };
+use crate::socket_url::SocketUrl;
 
 /// Definition of a configuration key.
 pub(super) struct Key {
@@ -122,6 +123,11 @@ configuration! {
         /// Additional listeners for client requests, such as "http://127.0.0.1:2379". An https URL uses `tls.client`. An http URL is
         /// plaintext and needs no client certificate.
         extra_client_urls: Vec<ListenUrl>, default [], TextList(texts::listen_url);
+        /// Unix sockets for client requests, such as "unix:///run/metcd/metcd.sock". A unixs URL uses `tls.client`. The permissions of the
+        /// directory and the umask decide who can connect.
+        sockets: Vec<SocketUrl>, default [], TextList(texts::socket_url);
+        /// Do not listen on `listen.client`. `--listen-client unix://PATH` sets this key and `listen.sockets`.
+        sockets_only: bool, default false, Bool;
         /// Additional IP addresses and ports for peer traffic.
         extra_peers: Vec<SocketAddr>, default [], TextList(texts::address);
         /// Listeners that serve only `/metrics`, `/health`, `/livez` and `/readyz`, such as "http://127.0.0.1:3381". They need no
@@ -309,6 +315,12 @@ configuration! {
         progress_interval: Duration, default "5s", Duration(ms(100), hours(1));
         /// Maximum size of a put or transaction in the etcd API (etcd: `--max-request-bytes`). `limits.max_value_bytes` also applies.
         max_request_bytes: u64, default "1536KiB", Size(KIB, 32 * MIB);
+        /// Behave like etcd where the defaults of metcd differ: the responses of probes, `/metrics` without credentials, host names on etcd's
+        /// routes, IPv6 on 0.0.0.0, and the log lines that entry scripts wait for. Enabled under the name `etcd`.
+        drop_in: bool, default false, Bool;
+        /// The only host names that etcd's routes accept over plaintext HTTP (etcd: `--host-whitelist`). "*" accepts all names. Requires
+        /// `etcd.drop_in`. Default: all names, except on a loopback listener.
+        host_whitelist: Vec<String>, default [], TextList(texts::whitelisted_host);
     }
     server: ServerConfig in "server" {
         /// Drain period after SIGTERM. `/readyz` returns 503 while requests are still served, so that load balancers can remove the member.
@@ -367,15 +379,21 @@ configuration! {
         /// Log level: "error", "warn", "info", "debug", "trace", "off", or a list with targets, such as "info,metcd::consensus=debug".
         /// `PUT /debug/log` changes the level at run time.
         level: String, default "info", Text(texts::log_filter);
-        /// Format of log lines.
+        /// Format of log lines. "zap" is JSON with the fields of etcd's log.
         format: LogFormat, default "text", Choice(LogFormat::NAMES);
         /// Directory for metcd.log, access.log and audit.log. Default: log to stderr.
         directory: Option<PathBuf>, example "/var/log/metcd", Directory;
+        /// Destinations of the log: "stderr", "stdout" or file paths. They replace the default, and are additional to `directory`.
+        outputs: Vec<String>, default [], TextList(texts::path);
         /// Log rotation: "never", "hourly", "daily" (UTC), or a size such as "100MiB".
         /// With a period and a size, such as "daily,100MiB", either limit triggers the rotation.
         rotation: LogRotation, default "daily", Text(texts::rotation);
         /// Number of rotated files retained per log. The oldest files are deleted.
         keep_files: usize, default 14, Integer(0, 10_000);
+        /// Age at which a rotation also deletes the files that `keep_files` retains. Default: no limit.
+        keep_age: Option<Duration>, example "30d", Duration(hours(1), days(3_650));
+        /// Compress rotated files with gzip.
+        compress: bool, default false, Bool;
         /// Log one line per request.
         access_log: bool, default false, Bool;
         /// Include the keys from request URLs in the audit log. Once users exist, the audit log records denied and administrative requests.

@@ -178,6 +178,12 @@ fn advertise(config: &mut Config, settings: &Settings) -> Result<(), ConfigError
     };
     let own_entry = config.cluster.members.iter().find(|member| Some(member.id) == id);
     let advertise = &mut config.advertise;
+    if let Some(socket) = config.listen.sockets.first()
+        && config.listen.sockets_only
+        && advertise.client_url.is_empty()
+    {
+        advertise.client_url = socket.to_string();
+    }
     if advertise.client_url.is_empty() {
         let url = derived_url("client", config.listen.client, settings)?;
         advertise.client_url = match config.tls_client.cert {

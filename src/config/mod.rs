@@ -61,13 +61,14 @@ impl Config {
         self.node.name.clone().or_else(|| self.node.id.map(default_name))
     }
 
-    /// Returns all listeners for client requests, starting with `listen.client`.
+    /// Returns all TCP listeners for client requests, starting with `listen.client`.
     pub fn client_listeners(&self) -> impl Iterator<Item = ListenUrl> + '_ {
         let first = ListenUrl {
             is_secure: self.tls_client.cert.is_some(),
             address: self.listen.client,
         };
-        std::iter::once(first).chain(self.listen.extra_client_urls.iter().copied())
+        let first = Some(first).filter(|_| !self.listen.sockets_only);
+        first.into_iter().chain(self.listen.extra_client_urls.iter().copied())
     }
 
     /// Returns all addresses for peer traffic, starting with `listen.peer`.

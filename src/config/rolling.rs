@@ -9,6 +9,7 @@ use super::keys::KEYS;
 const LOCAL: &str = "
     node.name node.data_dir
     listen.client listen.extra_client_urls listen.extra_peers listen.metrics_urls listen.insecure advertise.client_url
+    listen.sockets listen.sockets_only etcd.drop_in etcd.host_whitelist log.outputs log.keep_age log.compress
     cluster.members cluster.join cluster.join_ca cluster.join_token_file cluster.join_cert cluster.join_key cluster.join_peers
     cluster.future_peers
     raft.max_inflight raft.max_message_bytes raft.batch_delay raft.proposal_queue raft.snapshot_entries raft.keep_entries wal.sync

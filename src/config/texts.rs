@@ -8,6 +8,7 @@ use url::Url;
 use super::types::{ListenUrl, LogRotation};
 use super::{MAX_NAME_BYTES, filter};
 use crate::member_url::{Flaw, MemberUrl, without_password};
+use crate::socket_url::SocketUrl;
 
 pub(super) fn name(name: &str) -> Result<String, String> {
     if name.is_empty() || name.len() > MAX_NAME_BYTES || name.chars().any(char::is_control) {
@@ -34,6 +35,18 @@ pub(super) fn address(text: &str) -> Result<String, String> {
 
 pub(super) fn listen_url(text: &str) -> Result<String, String> {
     text.parse().map(|url: ListenUrl| url.to_string())
+}
+
+pub(super) fn socket_url(text: &str) -> Result<String, String> {
+    SocketUrl::try_from(text.to_owned()).map(String::from)
+}
+
+/// etcd accepts any text. An entry that is no host name matches no request.
+pub(super) fn whitelisted_host(text: &str) -> Result<String, String> {
+    match text.trim() {
+        "" => Err("a host name is empty: write it like \"kv.example.com\"".to_owned()),
+        host => Ok(host.to_ascii_lowercase()),
+    }
 }
 
 /// Validates an entry of `allowed_names`.
@@ -70,6 +83,9 @@ pub(super) fn log_filter(text: &str) -> Result<String, String> {
 
 /// Validates an advertised client URL and removes a trailing slash.
 pub(super) fn client_url(text: &str) -> Result<String, String> {
+    if let Some(socket) = SocketUrl::parse(text) {
+        return socket.map(String::from);
+    }
     member_url(text, MemberUrl::reachable)
 }
 
@@ -153,7 +169,7 @@ mod tests {
             "http://a:1?x",
             "http://a:1#x",
             "http://a:99999",
-            "unix:/x",
+            "unix:/x/",
         ] {
             assert!(client_url(text).is_err() && join_url(text).is_err(), "{text}");
         }

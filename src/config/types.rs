@@ -60,6 +60,8 @@ choice! {
     Text = "text",
     /// One JSON object per line.
     Json = "json",
+    /// One JSON object per line, with the fields of etcd's log.
+    Zap = "zap",
 }
 
 choice! {

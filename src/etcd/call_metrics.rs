@@ -34,7 +34,10 @@ struct Method {
     is_timed: bool,
     started: AtomicU64,
     handled: [AtomicU64; Code::COUNT],
-    durations: Histogram,
+    /// Durations of the failed and of the successful calls.
+    durations: [Histogram; 2],
+    received_messages: AtomicU64,
+    sent_messages: AtomicU64,
     received_bytes: AtomicU64,
     sent_bytes: AtomicU64,
 }
@@ -81,6 +84,36 @@ impl CallMetrics {
         })
     }
 
+    /// Returns the number of successful calls of a method.
+    pub(super) fn succeeded(&self, name: &str) -> u64 {
+        self.methods
+            .get(name)
+            .map_or(0, |method| method.handled[Code::Ok as usize].load(Relaxed))
+    }
+
+    /// Returns the number of calls of a method that are in flight.
+    pub(super) fn open(&self, name: &str) -> u64 {
+        self.methods.get(name).map_or(0, |method| {
+            let handled = method.handled.iter().map(|count| count.load(Relaxed)).sum();
+            method.started.load(Relaxed).saturating_sub(handled)
+        })
+    }
+
+    /// Encodes the durations of the calls that read or change the replicated state.
+    fn encode_requests(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+        let help = "Duration of requests of the etcd API, by type";
+        let mut family = encoder.encode_descriptor("etcd_server_request_duration_seconds", help, None, MetricType::Histogram)?;
+        for (name, method) in &self.methods {
+            let Some(kind) = request_type(name) else { continue };
+            for (success, view) in ["false", "true"].into_iter().zip(method.durations.iter().map(Histogram::view)) {
+                if view.count > 0 {
+                    view.encode(family.encode_family(&[("success", success), ("type", kind.as_str())])?)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn encode(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
         let methods = self.methods.iter().map(|(name, method)| {
             let (service, name) = name.split_once('/').unwrap_or_default();
@@ -89,10 +122,20 @@ impl CallMetrics {
                 method,
             )
         });
-        let help = "Started calls of the etcd API, including the JSON gateway";
-        let mut family = encoder.encode_descriptor("grpc_server_started", help, None, MetricType::Counter)?;
-        for (labels, method) in methods.clone() {
-            ConstCounter::new(method.started.load(Relaxed)).encode(family.encode_family(&labels)?)?;
+        self.encode_requests(encoder)?;
+        /// Name, help and value.
+        type Counter = (&'static str, &'static str, fn(&Method) -> &AtomicU64);
+        #[rustfmt::skip]
+        let counters: [Counter; 3] = [
+            ("grpc_server_started", "Started calls of the etcd API, including the JSON gateway", |method| &method.started),
+            ("grpc_server_msg_received", "Request messages of the etcd API", |method| &method.received_messages),
+            ("grpc_server_msg_sent", "Response messages of the etcd API", |method| &method.sent_messages),
+        ];
+        for (name, help, counter) in counters {
+            let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+            for (labels, method) in methods.clone() {
+                ConstCounter::new(counter(method).load(Relaxed)).encode(family.encode_family(&labels)?)?;
+            }
         }
         let help = "Completed calls of the etcd API, including the JSON gateway";
         let mut family = encoder.encode_descriptor("grpc_server_handled", help, None, MetricType::Counter)?;
@@ -108,7 +151,7 @@ impl CallMetrics {
         let help = "Duration of unary calls of the etcd API, except Lock and Campaign";
         let mut family = encoder.encode_descriptor("grpc_server_handling_seconds", help, None, MetricType::Histogram)?;
         for (labels, method) in methods {
-            let view = method.durations.view();
+            let view = method.durations[0].view().plus(&method.durations[1].view());
             if view.count > 0 {
                 view.encode(family.encode_family(&labels)?)?;
             }
@@ -133,20 +176,33 @@ impl CallMetrics {
     }
 }
 
+/// Returns etcd's label `type` for a method, if etcd measures it.
+fn request_type(name: &str) -> Option<String> {
+    match name.strip_prefix("etcdserverpb.")?.split_once('/')? {
+        ("KV", "Compact") => Some("Compaction".to_owned()),
+        ("Auth", method) if !method.starts_with("Auth") => Some(format!("Auth{method}")),
+        ("KV" | "Auth", method) | (_, method @ ("LeaseGrant" | "LeaseRevoke" | "Alarm")) => Some(method.to_owned()),
+        _ => None,
+    }
+}
+
+impl Method {
+    fn received(&self, message: &Bytes) {
+        self.received_messages.fetch_add(1, Relaxed);
+        self.received_bytes.fetch_add(message.len() as u64, Relaxed);
+    }
+}
+
 impl Call {
     /// Counts the bytes of a request message.
     pub(super) fn received(&self, message: &Bytes) {
-        self.method.received_bytes.fetch_add(message.len() as u64, Relaxed);
+        self.method.received(message);
     }
 
     /// Counts the bytes of a stream of request messages.
     pub(super) fn receiving(&self, messages: Stream<Bytes>) -> Stream<Bytes> {
         let method = self.method.clone();
-        let count = move |message: &Result<Bytes, Status>| {
-            method
-                .received_bytes
-                .fetch_add(message.as_ref().map_or(0, Bytes::len) as u64, Relaxed);
-        };
+        let count = move |message: &Result<Bytes, Status>| message.iter().for_each(|message| method.received(message));
         messages.inspect(count).boxed()
     }
 
@@ -164,6 +220,7 @@ impl Call {
     }
 
     fn sent(&self, frame: &Bytes) {
+        self.method.sent_messages.fetch_add(1, Relaxed);
         self.method.sent_bytes.fetch_add(frame.len() as u64, Relaxed);
     }
 
@@ -186,7 +243,7 @@ impl Drop for Call {
     fn drop(&mut self) {
         self.method.handled[self.code as usize].fetch_add(1, Relaxed);
         if self.method.is_timed {
-            self.method.durations.observe(self.started.elapsed());
+            self.method.durations[usize::from(self.code == Code::Ok)].observe(self.started.elapsed());
         }
     }
 }

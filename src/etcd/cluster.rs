@@ -22,9 +22,14 @@ impl Front {
         if added.progress == Progress::Before {
             return Err(error::known(Code::FailedPrecondition, "Peer URLs already exists"));
         }
+        let mut member = added.member.map(listed);
+        // Scripts parse the line that etcdctl prints for this field. A future voter is a learner only until it has caught up.
+        if let Some(member) = member.as_mut().filter(|_| self.config.etcd.drop_in) {
+            member.is_learner = is_learner;
+        }
         Ok(MemberAddResponse {
             header: self.header(0),
-            member: added.member.map(listed),
+            member,
             members: self.members(call, true).await?,
         })
     }

@@ -62,9 +62,11 @@ impl Front {
     }
 
     pub(super) async fn txn(&self, call: &RpcCall, request: TxnRequest) -> Result<TxnResponse, Status> {
-        check_size(&request, self.config.etcd.max_request_bytes)?;
+        // etcd reports an invalid request before an excessive size.
+        let size = check_size(&request, self.config.etcd.max_request_bytes);
         let serializable = txn::is_serializable(&request);
         let txn = txn::txn(request, self.config.limits.max_txn_ops)?;
+        size?;
         let applied = self.api.txn(&call.read(serializable), txn, None).await;
         let applied = applied.map_err(error::rejected_change)?;
         Ok(TxnResponse {
@@ -74,8 +76,9 @@ impl Front {
     }
 
     pub(super) async fn put(&self, call: &RpcCall, request: PutRequest) -> Result<PutResponse, Status> {
-        check_size(&request, self.config.etcd.max_request_bytes)?;
+        let size = check_size(&request, self.config.etcd.max_request_bytes);
         let put = put(request)?;
+        size?;
         let applied = self.api.put(&call.context(), put, None).await.map_err(error::rejected_change)?;
         Ok(PutResponse {
             header: self.header(applied.revision),

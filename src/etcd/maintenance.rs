@@ -12,7 +12,7 @@ use super::proto::etcdserverpb::{
     alarm_request::AlarmAction,
 };
 use super::status::{Code, Status};
-use super::{Front, VERSION, error, range};
+use super::{CLUSTER_VERSION, Front, VERSION, error, range};
 use crate::api::{CommandError, EtcdBackup, EtcdBackupError, RequestError, Role};
 use crate::serve::WriteTimeout;
 
@@ -62,7 +62,7 @@ impl Front {
             errors,
             db_size_in_use: bytes,
             is_learner: status.node.role == Role::Learner,
-            storage_version: VERSION.to_owned(),
+            storage_version: CLUSTER_VERSION.to_owned(),
             db_size_quota: signed(self.config.limits.max_store_bytes),
             downgrade_info: None,
         })
@@ -151,7 +151,7 @@ fn blobs(mut chunk: Bytes, remaining_bytes: u64) -> impl Iterator<Item = Snapsho
     })
 }
 
-/// Folds the state hash to 32 bits. The result is equal on all members but differs from etcd's hash.
+/// Folds the state hash to 32 bits. The result is equal on all members but differs from etcd's hash. It is never 0, which JSON omits.
 fn fold(hash: u128) -> u32 {
-    (0..4).fold(0, |folded, part| folded ^ (hash >> (32 * part)) as u32)
+    (0..4).fold(0, |folded, part| folded ^ (hash >> (32 * part)) as u32).max(1)
 }

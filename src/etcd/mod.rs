@@ -49,7 +49,9 @@ use crate::config::Config;
 pub(crate) use crate::etcd_proto as proto;
 
 /// The etcd version reported to clients, which use it for feature detection.
-pub(crate) const VERSION: &str = "3.7.0";
+pub(crate) const VERSION: &str = "3.7.4";
+/// The version of the cluster and of its storage. etcd omits the patch level there.
+pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 
 /// The services of etcd. Cheap to clone.
 #[derive(Clone)]

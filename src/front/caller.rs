@@ -5,6 +5,7 @@ use http::request::Parts;
 use tokio::time::Instant;
 
 use super::Frontend;
+use super::monitoring::OnMetricsListener;
 use crate::api::{Caller, Stages};
 use crate::etcd::{self, Kind};
 use crate::http::error::{ApiError, Problem};
@@ -18,7 +19,11 @@ impl Frontend {
     /// ignores `Authorization`, so its host is always checked.
     pub(super) async fn check_origin(&self, route: Route, parts: &Parts, is_auth_enabled: bool) -> Result<Option<HeaderValue>, ApiError> {
         let checks_credentials = is_auth_enabled && parts.headers.contains_key(AUTHORIZATION) && !is_login(route, parts);
-        let is_open = || route.is_open(&parts.method) || route == Route::Etcd && Kind::of(parts.uri.path()).is_open();
+        let is_open = || {
+            route.is_open(&parts.method)
+                || self.has_open_metrics(route, parts)
+                || route == Route::Etcd && Kind::of(parts.uri.path()).is_open()
+        };
         // All other routes verify the credentials later.
         let checked = self.guard.check(parts, checks_credentials && !is_open());
         let is_unknown_host = checked
@@ -28,6 +33,11 @@ impl Frontend {
             return self.guard.check(parts, true);
         }
         checked
+    }
+
+    /// Returns whether the request is for `/metrics` and needs no credentials.
+    pub(super) fn has_open_metrics(&self, route: Route, parts: &Parts) -> bool {
+        route == Route::Metrics && (self.config.etcd.drop_in || parts.extensions.get::<OnMetricsListener>().is_some())
     }
 
     /// Verifies credentials against the local state, because probes must work without a quorum.

@@ -5,11 +5,14 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use http::header::{HeaderMap, HeaderName, HeaderValue, ORIGIN};
 use http::request::Parts;
-use http::{Method, Version, header};
+use http::{Method, StatusCode, Version, header};
 
 use crate::config::Config;
+use crate::http::call::Reply;
 use crate::http::error::{ApiError, Problem};
-use crate::serve::OverTls;
+use crate::http::respond;
+use crate::http::route::Route;
+use crate::serve::{LocalListener, OverTls};
 
 static SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 static SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
@@ -57,6 +60,8 @@ pub(super) struct Guard {
     hosts: Vec<String>,
     /// A listener is not on loopback. Names that cannot be registered are then allowed.
     is_public: bool,
+    /// `etcd.host_whitelist`, if `etcd.drop_in` is set.
+    whitelist: Option<Vec<String>>,
     /// The advertised origin, in lower case.
     own_origin: String,
     /// `http.allowed_origins`, in lower case.
@@ -69,7 +74,8 @@ impl Guard {
         let advertised = [&config.advertise.client_url, &config.advertise.peer_url];
         let advertised = advertised.into_iter().filter_map(|url| url.split_once("://"));
         let advertised = advertised.map(|(_, authority)| authority.trim_end_matches('/'));
-        let configured = config.http.allowed_hosts.iter().map(|host| host.trim().trim_start_matches('*'));
+        let configured = config.http.allowed_hosts.iter().chain(&config.etcd.host_whitelist);
+        let configured = configured.map(|host| host.trim().trim_start_matches('*'));
         let hosts = advertised
             .chain(configured)
             .map(|host| host_of(host).trim_end_matches('.').to_ascii_lowercase());
@@ -78,6 +84,7 @@ impl Guard {
         Guard {
             hosts: hosts.collect(),
             is_public: listeners.any(|url| !url.address.ip().to_canonical().is_loopback()),
+            whitelist: config.etcd.drop_in.then(|| config.etcd.host_whitelist.clone()),
             own_origin: config.advertise.client_url.trim_end_matches('/').to_ascii_lowercase(),
             allowed_origins: origins.map(|origin| origin.trim_end_matches('/').to_ascii_lowercase()).collect(),
         }
@@ -135,11 +142,18 @@ impl Guard {
         };
         // Legitimate clients send no user information (`@`) in the authority.
         let host = host_of(authority);
-        // With TLS, the client has verified the name.
-        let is_sure = parts.extensions.get::<OverTls>().is_some();
+        let listener = parts.extensions.get::<LocalListener>();
+        // With TLS, the client has verified the name. A browser cannot connect to a Unix socket.
+        let is_sure = parts.extensions.get::<OverTls>().is_some() || listener == Some(&LocalListener::Socket);
         // Scrapers and load balancers use any name of the machine, and that listener serves no keys.
         let is_monitoring = || parts.extensions.get::<super::monitoring::OnMetricsListener>().is_some();
-        if !authority.contains('@') && (is_sure || any_host || self.knows(host) || is_monitoring()) {
+        let is_public = self.is_public && listener.is_none();
+        let is_accepted = || match self.whitelist_for(parts) {
+            Some([]) if is_public => true,
+            Some(listed @ [_, ..]) => listed.iter().any(|entry| is_whitelisted(host, entry)),
+            Some([]) | None => any_host || self.knows(host, is_public),
+        };
+        if !authority.contains('@') && (is_sure || is_accepted() || is_monitoring()) {
             return Ok(authority);
         }
         // The message is logged, and must be safe to paste into a shell.
@@ -158,15 +172,43 @@ impl Guard {
         Err(Problem::UnknownHost(detail).into())
     }
 
-    fn knows(&self, host: &str) -> bool {
+    /// Returns the whitelist if the request follows etcd's rule for host names.
+    fn whitelist_for(&self, parts: &Parts) -> Option<&[String]> {
+        let is_for_etcd = || super::resolve(parts).is_ok_and(|target| is_route_of_etcd(target.route));
+        self.whitelist.as_deref().filter(|_| is_for_etcd())
+    }
+
+    /// Returns the response to a request that [`check`](Self::check) has rejected. etcd has its own status for a host name.
+    pub(super) fn reject(&self, parts: &Parts, error: ApiError) -> Reply {
+        if !matches!(error.problem, Problem::UnknownHost(_)) || self.whitelist_for(parts).is_none() {
+            return Err(error);
+        }
+        let text = "unknown host name, rejected to prevent DNS rebinding: add it to --host-whitelist (etcd.host_whitelist)\n";
+        let plain = HeaderValue::from_static("text/plain; charset=utf-8");
+        Ok(respond::with_body(StatusCode::MISDIRECTED_REQUEST, plain, text))
+    }
+
+    fn knows(&self, host: &str, is_public: bool) -> bool {
         let host = host.strip_suffix('.').unwrap_or(host).to_ascii_lowercase();
         let v6 = host.strip_prefix('[').and_then(|inner| inner.strip_suffix(']'));
         host == "localhost"
             || host.parse::<Ipv4Addr>().is_ok()
             || v6.is_some_and(|inner| inner.parse::<Ipv6Addr>().is_ok())
             || self.hosts.iter().any(|known| is_named(&host, known))
-            || (self.is_public && is_private_name(&host))
+            || (is_public && is_private_name(&host))
     }
+}
+
+/// Returns whether etcd also has this route.
+pub(super) fn is_route_of_etcd(route: Route) -> bool {
+    use Route::{Etcd, Health, Livez, LivezCheck, Metrics, Readyz, ReadyzCheck, Version};
+    matches!(route, Etcd | Health | Livez | LivezCheck | Metrics | Readyz | ReadyzCheck | Version)
+}
+
+/// etcd compares IPv6 addresses without their brackets.
+fn is_whitelisted(host: &str, entry: &str) -> bool {
+    let bare = |host: &str| host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+    entry == "*" || is_named(&bare(host), &bare(entry.trim_start_matches('*')))
 }
 
 /// Returns whether `host` equals `known`. If `known` starts with a dot, its subdomains match.

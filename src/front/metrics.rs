@@ -16,6 +16,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 
 use super::Frontend;
+use super::process::{self, resident_bytes};
 use crate::api::{BackupStatus, Histogram, MemberMetrics, PeerMetrics, PeerProgress, RequestError, Role, Status, StreamMetrics};
 use crate::http::call::{HttpCall, Reply};
 use crate::http::respond;
@@ -25,8 +26,8 @@ const PROMETHEUS: HeaderValue = HeaderValue::from_static("text/plain; version=0.
 const OPENMETRICS: HeaderValue = HeaderValue::from_static("application/openmetrics-text; version=1.0.0; charset=utf-8");
 const ROUTES: usize = Route::ALL.len();
 /// The statuses that have a counter. All other statuses are counted as 0.
-const STATUSES: [u16; 24] = [
-    200, 201, 202, 204, 304, 400, 401, 403, 404, 405, 408, 409, 410, 412, 413, 414, 422, 429, 431, 500, 503, 504, 507, 0,
+const STATUSES: [u16; 25] = [
+    200, 201, 202, 204, 304, 400, 401, 403, 404, 405, 408, 409, 410, 412, 413, 414, 421, 422, 429, 431, 500, 503, 504, 507, 0,
 ];
 /// The counters of all routes.
 pub(super) struct Metrics([RouteMetrics; ROUTES]);
@@ -63,7 +64,7 @@ pub(super) async fn get(front: &Arc<Frontend>, call: &mut HttpCall<'_>) -> Reply
     let (api, caller) = (&front.api, &call.caller);
     let mut status = api.status(caller)?;
     status.node.ready = api.ready(&status.node).await.is_ok();
-    match scrape(front, status, api.metrics(caller)?) {
+    match scrape(front, status, api.metrics(caller)?, api.count_keys(caller).await.ok()) {
         Ok(page) if wants_openmetrics(call) => Ok(respond::with_body(StatusCode::OK, OPENMETRICS, page)),
         Ok(page) => Ok(respond::with_body(StatusCode::OK, PROMETHEUS, plain(&page))),
         Err(cause) => {
@@ -79,12 +80,23 @@ fn wants_openmetrics(call: &HttpCall<'_>) -> bool {
 }
 
 /// Encodes all metrics in the OpenMetrics format.
-fn scrape(front: &Arc<Frontend>, status: Status, metrics: MemberMetrics) -> Result<String, fmt::Error> {
+fn scrape(front: &Arc<Frontend>, status: Status, metrics: MemberMetrics, keys: Option<u64>) -> Result<String, fmt::Error> {
     let mut named_otherwise = Registry::default();
     named_otherwise.register_collector(front.etcd.metrics(status.clone(), metrics.clone()));
-    // `etcdctl check datascale` requires the standard name.
-    let memory = ConstGauge::new(i64::try_from(resident_bytes()).unwrap_or(i64::MAX));
-    named_otherwise.register("process_resident_memory_bytes", "Resident memory of the process in bytes", memory);
+    process::register(&mut named_otherwise);
+    if let Some(keys) = keys {
+        named_otherwise.register("etcd_debugging_mvcc_keys_total", "Number of keys", ConstGauge::new(signed(keys)));
+    }
+    let probes = &front.metrics.0[Route::Health as usize].by_status;
+    // etcd's names lack the suffix of a counter.
+    for (name, help, status) in [
+        ("etcd_server_health_success", "Number of successful requests to /health", 200),
+        ("etcd_server_health_failures", "Number of failed requests to /health", 503),
+    ] {
+        let counts = STATUSES.iter().zip(probes).filter(|(known, _)| **known == status);
+        let count = counts.map(|(_, count)| count.load(Ordering::Relaxed)).sum();
+        named_otherwise.register(name, help, ConstGauge::new(signed(count)));
+    }
     let mut registry = Registry::with_prefix("metcd");
     registry.register_collector(Box::new(Scrape {
         front: front.clone(),
@@ -524,14 +536,6 @@ fn backup_counters(status: &BackupStatus) -> [Row; 2] {
             status.uploaded_bytes,
         ),
     ]
-}
-
-/// Returns the resident memory of this process, or 0 if it is unavailable.
-fn resident_bytes() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|line| line.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
-    kib.unwrap_or(0) << 10
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ mod compress;
 mod guard;
 mod metrics;
 mod monitoring;
+mod process;
 mod rejected_origins;
 mod secrets;
 mod slow;
@@ -196,7 +197,7 @@ async fn serve(front: &Arc<Frontend>, request: Request<Body>) -> Response {
     let (cors, reply) = match (front.check_origin(route, &parts, was_auth_enabled).await, target) {
         (Err(failed), _) => {
             front.rejected_origins.note(&failed.problem);
-            (None, Err(failed))
+            (None, front.guard.reject(&parts, failed))
         }
         (Ok(cors), Err(invalid)) => (cors, Err(invalid)),
         (Ok(cors), Ok(target)) => {
@@ -296,9 +297,11 @@ async fn dispatch(
     if !target.route.allows(&parts.method) {
         return Err(route::reject_method(&target, &parts.method, parts.uri.path()));
     }
-    let params = Params::parse(parts.uri.query())?;
     let route = target.route;
-    let is_exempt = route == Route::Metrics && parts.extensions.get::<monitoring::OnMetricsListener>().is_some();
+    // etcd ignores unknown parameters. Its probes read the query themselves.
+    let ignores_query = front.config.etcd.drop_in && guard::is_route_of_etcd(route);
+    let params = Params::parse(parts.uri.query().filter(|_| !ignores_query))?;
+    let is_exempt = front.has_open_metrics(route, parts);
     let mut call = HttpCall {
         app: &front.http,
         parts,
@@ -333,7 +336,12 @@ async fn dispatch(
 fn version(call: &mut HttpCall<'_>) -> Reply {
     call.context()?;
     call.params.finish()?;
-    let body = json!({"version": env!("CARGO_PKG_VERSION"), "api": "v1", "etcdserver": etcd::VERSION, "etcdcluster": etcd::VERSION});
+    let body = json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "api": "v1",
+        "etcdserver": etcd::VERSION,
+        "etcdcluster": etcd::CLUSTER_VERSION,
+    });
     Ok(respond::json(StatusCode::OK, &body))
 }
 

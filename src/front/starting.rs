@@ -51,6 +51,8 @@ pub struct Starting(Arc<Inner>);
 
 struct Inner {
     guard: Guard,
+    /// `etcd.drop_in`.
+    is_drop_in: bool,
     /// The member ID, or 0 until a joining member receives it.
     member: Arc<AtomicU64>,
     request_timeout: Duration,
@@ -65,6 +67,7 @@ impl Starting {
     pub fn new(config: &Config, member: Arc<AtomicU64>) -> Starting {
         Starting(Arc::new(Inner {
             guard: Guard::new(config),
+            is_drop_in: config.etcd.drop_in,
             member,
             request_timeout: config.limits.request_timeout,
             max_timeout: config.limits.max_timeout,
@@ -99,8 +102,16 @@ impl Inner {
     /// Responds without the member if possible. Returns `Ok(None)` if the request has to wait.
     fn answer(&self, parts: &Parts) -> Result<Option<Response>, ApiError> {
         guard::check_head(parts)?;
-        self.guard.check(parts, false)?;
+        if let Err(error) = self.guard.check(parts, false) {
+            return self.guard.reject(parts, error).map(Some);
+        }
         let route = route::resolve(parts.uri.path())?.route;
+        if self.is_drop_in
+            && route.allows(&parts.method)
+            && let Some(response) = probes::drop_in::during_startup(route, parts.uri.query(), &self.not_ready().problem.detail())
+        {
+            return Ok(Some(response));
+        }
         if route.allows(&parts.method)
             && let Some(response) = probes::during_startup(route, parts.uri.query())
         {

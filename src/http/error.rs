@@ -160,7 +160,7 @@ impl Problem {
     }
 
     /// Returns the human-readable message.
-    pub(super) fn detail(&self) -> String {
+    pub(crate) fn detail(&self) -> String {
         detail::of(self)
     }
 

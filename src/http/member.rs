@@ -13,6 +13,7 @@ use super::start_command::start_command;
 use crate::api::{Changed, Context, Leader, Member, MemberUpdate, NewMember, Progress};
 use crate::config::{MAX_MEMBER_ID, MAX_NAME_BYTES};
 use crate::member_url::{Flaw, MemberUrl};
+use crate::socket_url::SocketUrl;
 use crate::v1;
 
 /// `GET /members`
@@ -226,6 +227,9 @@ const PEER_URL: &str = "peer_url";
 
 /// Validates and normalizes `http://host:port`. Rejects wildcard addresses, which peers and clients cannot connect to.
 pub(super) fn check_url(name: &str, url: &str) -> Result<String, ApiError> {
+    if let Some(socket) = SocketUrl::parse(url).filter(|_| name != PEER_URL) {
+        return socket.map(String::from).map_err(|error| invalid(format!("`{name}`: {error}")));
+    }
     let reject = |flaw: Flaw| invalid(format!("`{name}` {flaw}: write it as `http://host:port`"));
     let url = MemberUrl::parse(url).and_then(MemberUrl::reachable).map_err(reject)?;
     url.port().ok_or_else(|| reject(Flaw::NoPort))?;

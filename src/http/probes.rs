@@ -3,6 +3,8 @@
 //! `/livez` and `/health?serializable=true` are liveness probes. They succeed without a quorum and during startup, because a restart
 //! helps in neither case. Unlike in etcd, a permanent learner passes `/readyz`, because it serves all requests.
 
+pub(crate) mod drop_in;
+
 use axum::response::Response;
 use serde_json::json;
 
@@ -86,6 +88,9 @@ pub(crate) fn during_startup(route: Route, query: Option<&str>) -> Option<Respon
 
 /// `GET /livez` and `GET /livez/{check}`
 pub(super) async fn livez(call: &mut HttpCall<'_>) -> Reply {
+    if call.app.config.etcd.drop_in {
+        return Ok(drop_in::livez(call.parts.uri.query()));
+    }
     call.context()?;
     Options::parse(&mut call.params)?;
     Ok(ok())
@@ -93,6 +98,9 @@ pub(super) async fn livez(call: &mut HttpCall<'_>) -> Reply {
 
 /// `GET /readyz` and `GET /readyz/{check}`
 pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
+    if call.app.config.etcd.drop_in {
+        return drop_in::readyz(call).await;
+    }
     call.context()?;
     let options = Options::parse(&mut call.params)?;
     let api = &call.app.api;
@@ -149,6 +157,9 @@ pub(super) async fn readyz(call: &mut HttpCall<'_>) -> Reply {
 
 /// `GET /health`
 pub(super) async fn health(call: &mut HttpCall<'_>) -> Reply {
+    if call.app.config.etcd.drop_in {
+        return Ok(drop_in::health(call).await);
+    }
     let context = call.context()?;
     let options = Options::parse(&mut call.params)?;
     let api = &call.app.api;

@@ -98,8 +98,18 @@ impl Drop for ConnectionPermit {
     }
 }
 
+/// The protocols that a listening socket accepts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    /// TLS if the listener has a certificate.
+    Configured,
+    Plaintext,
+    /// The first byte of a connection selects TLS or plaintext.
+    Any,
+}
+
 /// Performs the TLS handshake. Returns `None` if the connection was rejected or closed.
-async fn secure(socket: TcpStream, remote: SocketAddr, tls: &Acceptor, shared: &ListenerShared) -> Option<Socket> {
+async fn secure(socket: TcpStream, protocol: Protocol, remote: SocketAddr, tls: &Acceptor, shared: &ListenerShared) -> Option<Socket> {
     let shutdown = async {
         shared.draining.wait().await;
         sleep(DRAIN_TIMEOUT).await;
@@ -107,6 +117,10 @@ async fn secure(socket: TcpStream, remote: SocketAddr, tls: &Acceptor, shared: &
     let accepted = tokio::select! {
         accepted = timeout(shared.limits.header_timeout, tls.accept(socket)) => accepted,
         () = shutdown => return None,
+    };
+    let accepted = match accepted {
+        Ok(Ok(Accepted::Plain(socket))) if protocol == Protocol::Any => return Some(Either::Left(socket)),
+        other => other,
     };
     let is_rejected = |error: &std::io::Error| error.kind() == std::io::ErrorKind::InvalidData;
     if (accepted.as_ref()).is_ok_and(|accepted| {
@@ -120,10 +134,10 @@ async fn secure(socket: TcpStream, remote: SocketAddr, tls: &Acceptor, shared: &
         Ok(Ok(Accepted::Served(socket))) => return Some(socket),
         Ok(Ok(Accepted::Plain(socket))) => problem::reject_plain(socket, remote, &shared.limits.member, tls).await,
         Ok(Err(error)) if tls.is_for_members() && tls.may_warn() => {
-            tracing::warn!(%remote, %error, "TLS handshake failed on the peer port: all members need the same tls.peer.secret_file, or a certificate of tls.peer.ca");
+            tracing::warn!(%remote, %error, "rejected connection on peer endpoint. TLS handshake failed on the peer port: all members need the same tls.peer.secret_file, or a certificate of tls.peer.ca");
         }
         Ok(Err(error)) if is_certificate_error(&error) && tls.may_warn() => {
-            tracing::warn!(%remote, %error, "client certificate is missing or invalid, connection rejected");
+            tracing::warn!(%remote, %error, "rejected connection on client endpoint: client certificate is missing or invalid");
         }
         Ok(Err(error)) => tracing::debug!(%remote, %error, "TLS handshake failed"),
         Err(_elapsed) => shared.stats.note_head_timeout(),
@@ -137,15 +151,15 @@ fn is_certificate_error(error: &std::io::Error) -> bool {
     matches!(cause, Some(InvalidCertificate(_) | NoCertificatesPresented))
 }
 
-/// Serves one connection. `is_plaintext` skips TLS even if the listener has a certificate.
+/// Serves one connection.
 pub(super) async fn run_connection<S: HttpService>(
-    (socket, is_plaintext): (TcpStream, bool),
+    (socket, protocol): (TcpStream, Protocol),
     mut client: Remote,
     service: S,
     _place: ConnectionPermit,
     shared: Arc<ListenerShared>,
 ) {
-    let Some(tls) = shared.tls.as_ref().filter(|_| !is_plaintext) else {
+    let Some(tls) = shared.tls.as_ref().filter(|_| protocol != Protocol::Plaintext) else {
         let mut first = [0];
         if shared.limits.detects_tls && timeout(DRAIN_TIMEOUT, socket.peek(&mut first)).await.is_ok() && first == [TLS_HANDSHAKE] {
             shared.stats.note_tls_mismatch();
@@ -153,7 +167,7 @@ pub(super) async fn run_connection<S: HttpService>(
         return serve_http(Either::Left(socket), client, service, None, &shared).await;
     };
     let (remote, endings, monitor) = (client.addr, Some(tls.endings()), tls.monitor());
-    let Some(socket) = secure(socket, remote, tls, &shared).await else {
+    let Some(socket) = secure(socket, protocol, remote, tls, &shared).await else {
         return;
     };
     let error = match monitor.certificate(&socket) {
@@ -313,6 +327,9 @@ impl<S: HttpService> hyper::service::Service<Request<Incoming>> for Tracked<S> {
         // Some credentials are valid only from a loopback address.
         if self.exposes_remote || self.stats.exposes_addresses() || request.headers().contains_key(AUTHORIZATION) {
             request.extensions_mut().insert(self.remote.clone());
+        }
+        if let Some(listener) = self.remote.listener {
+            request.extensions_mut().insert(listener);
         }
         if let Some(secure) = self.secure {
             request.extensions_mut().insert(secure);

@@ -136,12 +136,13 @@ pub(super) async fn reject_plain(mut stream: TcpStream, remote: SocketAddr, memb
     // Echo the host only if it needs no escaping.
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b".:-_[]".contains(byte);
     let host = header_of(head, "host").filter(|host| !host.is_empty() && host.iter().all(is_plain));
-    let host = match (host, stream.local_addr()) {
-        (Some(host), _) => String::from_utf8_lossy(&host).into_owned(),
-        (None, Ok(address)) => address.to_string(),
-        (None, Err(_)) => return,
+    let url = match (host, stream.local_addr()) {
+        (Some(host), Ok(_)) => format!("https://{}", String::from_utf8_lossy(&host)),
+        (None, Ok(address)) => format!("https://{address}"),
+        // A Unix socket has no IP address.
+        (_, Err(_)) => "unixs://".to_owned(),
     };
-    let detail = format!("this port requires TLS: use https://{host}, with --cacert for a private CA");
+    let detail = format!("this port requires TLS: use {url}, with --cacert for a private CA");
     send_and_linger(&mut stream, &document(400, "Bad Request", "tls_required", &detail, "", member)).await;
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::http::HeaderValue;
 use parking_lot::Mutex;
 
-use super::Slot;
+use super::{LocalListener, Slot};
 use crate::state::auth::Credentials;
 use crate::tls::ClientCertificate;
 
@@ -35,12 +35,14 @@ pub struct Remote {
     pub certificate: Option<Arc<ClientCertificate>>,
     /// The credentials of requests without a token or password, if the client certificate names a user.
     pub certificate_user: Option<Arc<Credentials>>,
+    pub(super) listener: Option<LocalListener>,
 }
 
 impl Remote {
-    pub(super) fn new(addr: SocketAddr, slot: Arc<Slot>) -> Remote {
+    pub(super) fn new(addr: SocketAddr, listener: Option<LocalListener>, slot: Arc<Slot>) -> Remote {
         Remote {
             addr,
+            listener,
             token: Arc::default(),
             slot,
             certificate: None,

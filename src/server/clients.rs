@@ -13,7 +13,8 @@ use super::{Descriptors, ServerError, bind, certificate, serve_limits};
 use crate::config::{Config, ListenUrl};
 use crate::front;
 use crate::runtime::{NodeShared, Phase};
-use crate::serve::{self, ServeLimits, ServeStats};
+use crate::serve::{self, Listener, Listening, ServeLimits, ServeStats, SocketFile};
+use crate::socket_url::SocketUrl;
 
 /// Time for sending the last responses after a failed start.
 const LAST_ANSWERS_WITHIN: Duration = Duration::from_secs(1);
@@ -34,16 +35,28 @@ impl Clients {
     pub async fn listen(config: &Config, id: Option<u64>) -> Result<Clients, ServerError> {
         let mut listeners = Vec::new();
         for (position, url) in config.client_listeners().enumerate() {
-            let setting = if position == 0 {
+            let setting = if position == 0 && !config.listen.sockets_only {
                 "--listen-client"
             } else {
                 "listen.extra_client_urls"
             };
-            listeners.push(listener("clients", setting, url).await?);
+            // As in etcd, an address can be listed with both schemes.
+            let is_twin = |other: ListenUrl| other.address == url.address && other.is_secure != url.is_secure;
+            if url.address.port() == 0 || !config.client_listeners().any(is_twin) {
+                listeners.push(listener(config, "clients", setting, url).await?);
+            } else if url.is_secure {
+                listeners.push(Listener {
+                    socket: Listening::Mixed(bind(config, "clients", setting, url.address).await?),
+                    is_plaintext: false,
+                });
+            }
+        }
+        for url in &config.listen.sockets {
+            listeners.push(socket_listener(url).await?);
         }
         let mut metrics_listeners = Vec::new();
         for url in &config.listen.metrics_urls {
-            metrics_listeners.push(listener("metrics", "listen.metrics_urls", *url).await?);
+            metrics_listeners.push(listener(config, "metrics", "listen.metrics_urls", *url).await?);
         }
         let member = Arc::new(AtomicU64::new(id.unwrap_or(0)));
         let api = front::Starting::new(config, member.clone());
@@ -61,6 +74,8 @@ impl Clients {
         let limits = ServeLimits {
             open_files: descriptors.clients,
             idle_timeout: config.limits.idle_timeout,
+            // The host check distinguishes the listeners only if both kinds exist.
+            marks_loopback: config.etcd.drop_in && config.client_listeners().any(|url| !url.address.ip().to_canonical().is_loopback()),
             ..serve_limits(config, member.clone())
         };
         if !metrics_listeners.is_empty() {
@@ -122,9 +137,21 @@ impl Clients {
     }
 }
 
-async fn listener(what: &'static str, setting: &'static str, url: ListenUrl) -> Result<serve::Listener, ServerError> {
-    Ok(serve::Listener {
-        socket: bind(what, setting, url.address).await?,
+async fn listener(config: &Config, what: &'static str, setting: &'static str, url: ListenUrl) -> Result<Listener<Listening>, ServerError> {
+    Ok(Listener {
+        socket: bind(config, what, setting, url.address).await?.into(),
+        is_plaintext: !url.is_secure,
+    })
+}
+
+async fn socket_listener(url: &SocketUrl) -> Result<Listener<Listening>, ServerError> {
+    let file = SocketFile::bind(url.path.as_ref()).await.map_err(|error| {
+        let message =
+            format!("cannot listen on {url} for clients: {error}. Choose an unused path in a writable directory (listen.sockets)");
+        std::io::Error::new(error.kind(), message)
+    })?;
+    Ok(Listener {
+        socket: Listening::Unix(file),
         is_plaintext: !url.is_secure,
     })
 }

@@ -7,6 +7,7 @@ mod clients;
 mod cluster_check;
 mod contacts;
 pub mod descriptors;
+mod etcd_lines;
 pub mod files;
 mod first_admin;
 mod first_start;
@@ -139,7 +140,7 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     // An invalid key file is reported before the member joins a cluster.
     backup_destination(&config)?;
     first_admin::read_root_token(&config.auth).map_err(ServerError::Config)?;
-    let mut data_dir = DataDir::open(&config)?;
+    let mut data_dir = DataDir::open(&config).inspect_err(|error| etcd_lines::not_opened(&config, error))?;
     check_witness(&config, &data_dir)?;
     recovery::check_formats(&config, &data_dir)?;
     free_space::check_witness_disk(&config, data_dir.is_new())?;
@@ -182,6 +183,7 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
         () = &mut stop => stop::drain(&shared, drain).await,
         fatal = failed(&shared) => Some(fatal),
     };
+    failure.iter().for_each(|fatal| etcd_lines::stopped(&config, fatal.verdict));
     let noted = match failure.as_ref().map(|fatal| fatal.verdict) {
         Some(Verdict::Removed) => data_dir.note_departure(),
         Some(Verdict::Outdated) => data_dir.note_outdated(),
@@ -327,7 +329,7 @@ async fn start(
     tracing::info!(id, client = %config.advertise.client_url, peer = %config.advertise.peer_url, "serving");
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = Api::new(node.clone(), config.clone(), administration);
-    tokio::spawn(readiness::report(api.clone()));
+    tokio::spawn(readiness::report(config.clone(), api.clone()));
     spawn_while_running(&shared, api.clone().take_samples());
     let api = front::Service::new(api, config, clients.stats(), Some(Arc::new(log)));
     let running = Running {
@@ -474,8 +476,12 @@ fn start_protocol(
     })
 }
 
-async fn bind(what: &'static str, flag: &'static str, address: std::net::SocketAddr) -> Result<TcpListener, ServerError> {
-    TcpListener::bind(address).await.map_err(|source| ServerError::Listen {
+async fn bind(config: &Config, what: &'static str, flag: &'static str, address: std::net::SocketAddr) -> Result<TcpListener, ServerError> {
+    let bound = match config.etcd.drop_in {
+        true => crate::serve::bind_dual_stack(address).await,
+        false => TcpListener::bind(address).await,
+    };
+    bound.map_err(|source| ServerError::Listen {
         what,
         flag,
         address,

@@ -23,9 +23,9 @@ pub(super) struct PeerPort {
 impl PeerPort {
     /// Fails for a used address or invalid TLS files, before a member that cannot start is registered with a cluster.
     pub async fn bind(config: &Config) -> Result<PeerPort, ServerError> {
-        let mut sockets = vec![bind("peers", "--listen-peer", config.listen.peer).await?.into_std()?];
+        let mut sockets = vec![bind(config, "peers", "--listen-peer", config.listen.peer).await?.into_std()?];
         for address in &config.listen.extra_peers {
-            sockets.push(bind("peers", "listen.extra_peers", *address).await?.into_std()?);
+            sockets.push(bind(config, "peers", "listen.extra_peers", *address).await?.into_std()?);
         }
         let security = peer_tls::security(config)?;
         Ok(PeerPort {

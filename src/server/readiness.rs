@@ -3,19 +3,22 @@
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::net::UnixDatagram;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::api::Api;
+use crate::config::Config;
 
 const INTERVAL: Duration = Duration::from_millis(50);
 /// The socket of the service manager, see sd_notify(3).
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// Waits until `/readyz` would succeed for the first time.
-pub async fn report(api: Api) {
+pub async fn report(config: Arc<Config>, api: Api) {
     while !api.is_ready().await {
         tokio::time::sleep(INTERVAL).await;
     }
+    super::etcd_lines::connected(&config, &api);
     tracing::info!("ready to serve client requests");
     if let Some(socket) = std::env::var_os(NOTIFY_SOCKET)
         && let Err(error) = notify(&socket)

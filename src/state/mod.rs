@@ -236,6 +236,7 @@ impl State {
             mut write, events, lives, ..
         } = gathered;
         self.change_count = events.len();
+        (self.shared).count_changes(events.len(), lives.iter().filter(|life| !life.begins).count());
         if let Some(due) = due {
             due.store(&mut write);
             self.hash_report = Some(due);

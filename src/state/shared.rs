@@ -47,6 +47,9 @@ pub(super) struct StateShared {
     /// Notifies waiters when `is_auth_enabled` changes.
     pub(super) users: watch::Sender<bool>,
     pub(super) hub: Mutex<Hub>,
+    /// Puts and deleted keys since the state was opened, for metrics.
+    pub(super) puts: AtomicU64,
+    pub(super) deletes: AtomicU64,
 }
 
 /// The published position, observed by waiters.
@@ -103,6 +106,8 @@ impl StateShared {
             collected: watch::Sender::new(0),
             pins: Mutex::new(BTreeMap::new()),
             epoch: AtomicU64::new(0),
+            puts: AtomicU64::new(0),
+            deletes: AtomicU64::new(0),
         }
     }
 
@@ -130,6 +135,12 @@ impl StateShared {
     /// Calls `look` under the read lock. It must be fast, because it blocks the writer.
     pub(super) fn with<T>(&self, look: impl FnOnce(&Published) -> T) -> T {
         look(&self.published.read())
+    }
+
+    /// Counts the key changes of a batch, of which `deletes` are deletions.
+    pub(super) fn count_changes(&self, changes: usize, deletes: usize) {
+        self.puts.fetch_add(changes.saturating_sub(deletes) as u64, Ordering::Relaxed);
+        self.deletes.fetch_add(deletes as u64, Ordering::Relaxed);
     }
 
     /// Publishes a stored batch and its events, and wakes the waiters.

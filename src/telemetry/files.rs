@@ -1,7 +1,7 @@
 //! Log file rotation by size, by hour or day (UTC), or by both.
 //!
 //! `metcd.log` is the active file. A rotated file is named after the time of the rotation: `metcd-20261121T000000Z.log`, then
-//! `metcd-20261121T000000Z.000001.log` within the same second. `tracing-appender` cannot rotate by size, and the crates that can use other
+//! `metcd-20261121T000000Z.000001.log` within the same second, with `.gz` if it is compressed. `tracing-appender` cannot rotate by size, and the crates that can use other
 //! file names.
 //!
 //! If another program renames or deletes the active file, the next line creates a new one.
@@ -11,9 +11,14 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use crate::config::{LogPeriod, LogRotation};
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use crate::config::{LogConfig, LogPeriod, LogRotation};
+
+const GZIP_SUFFIX: &str = ".gz";
 
 /// Counts the calls of [`reopen_files`].
 static GENERATION: AtomicU64 = AtomicU64::new(0);
@@ -23,17 +28,40 @@ pub fn reopen_files() {
     GENERATION.fetch_add(1, Ordering::Relaxed);
 }
 
+/// The settings for rotated files.
+#[derive(Clone, Copy)]
+pub struct Policy {
+    rotation: LogRotation,
+    keep_files: usize,
+    keep_age: Option<Duration>,
+    compress: bool,
+}
+
+impl From<&LogConfig> for Policy {
+    fn from(config: &LogConfig) -> Policy {
+        Policy {
+            rotation: config.rotation,
+            keep_files: config.keep_files,
+            keep_age: config.keep_age,
+            compress: config.compress,
+        }
+    }
+}
+
 /// A log file and its rotation state.
 pub struct RotatingFile {
     directory: PathBuf,
-    stem: &'static str,
-    rotation: LogRotation,
-    keep_files: usize,
+    /// The parts of the file name before and after the time of a rotation.
+    stem: String,
+    extension: String,
+    policy: Policy,
     clock: fn() -> SystemTime,
     path: PathBuf,
     file: File,
     /// Device and inode of `file`.
     identity: (u64, u64),
+    /// A device, a pipe or a link to one, such as `/dev/stdout`, is never rotated.
+    is_regular: bool,
     /// The last attempt to reopen the file failed, and the old file reports that.
     is_detached: bool,
     bytes: u64,
@@ -42,34 +70,33 @@ pub struct RotatingFile {
 }
 
 impl RotatingFile {
-    /// Opens `<directory>/<stem>.log` for appending. Creates the directory if necessary.
-    pub fn open(directory: &Path, stem: &'static str, rotation: LogRotation, keep_files: usize) -> io::Result<Self> {
-        Self::open_with_clock(directory, stem, rotation, keep_files, SystemTime::now)
+    /// Opens the file for appending. Creates its directory if necessary.
+    pub fn open(path: PathBuf, policy: Policy) -> io::Result<Self> {
+        Self::open_with_clock(path, policy, SystemTime::now)
     }
 
-    fn open_with_clock(
-        directory: &Path,
-        stem: &'static str,
-        rotation: LogRotation,
-        keep_files: usize,
-        clock: fn() -> SystemTime,
-    ) -> io::Result<Self> {
+    fn open_with_clock(path: PathBuf, policy: Policy, clock: fn() -> SystemTime) -> io::Result<Self> {
+        let directory = path.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         DirBuilder::new().recursive(true).mode(0o750).create(directory)?;
-        let path = directory.join(format!("{stem}.log"));
         let file = open_for_append(&path)?;
         let meta = file.metadata()?;
+        let is_regular = meta.is_file() && path.parent() != Some(Path::new("/dev"));
         // An existing file belongs to the period of its last write. The first line of a later period rotates it.
         let last_written = if meta.len() > 0 { meta.modified()? } else { clock() };
-        let period = period(rotation, last_written);
+        let period = period(policy.rotation, last_written);
         Ok(Self {
             directory: directory.to_owned(),
-            stem,
-            rotation,
-            keep_files,
+            stem: path.file_stem().unwrap_or_default().to_string_lossy().into_owned(),
+            extension: path
+                .extension()
+                .map(|extension| format!(".{}", extension.display()))
+                .unwrap_or_default(),
+            policy,
             clock,
             path,
             file,
             identity: (meta.dev(), meta.ino()),
+            is_regular,
             is_detached: false,
             bytes: meta.len(),
             period,
@@ -78,7 +105,7 @@ impl RotatingFile {
     }
 
     fn reopen(&mut self) -> io::Result<()> {
-        *self = Self::open_with_clock(&self.directory, self.stem, self.rotation, self.keep_files, self.clock)?;
+        *self = Self::open_with_clock(self.path.clone(), self.policy, self.clock)?;
         Ok(())
     }
 
@@ -95,16 +122,22 @@ impl RotatingFile {
 
     fn is_due(&self, now: SystemTime, next_bytes: u64) -> bool {
         let full = self
+            .policy
             .rotation
             .max_bytes
             .is_some_and(|max| self.bytes.saturating_add(next_bytes) > max);
-        self.bytes > 0 && (full || period(self.rotation, now) != self.period)
+        self.is_regular && self.bytes > 0 && (full || period(self.policy.rotation, now) != self.period)
     }
 
     fn rotate(&mut self, now: SystemTime) -> io::Result<()> {
-        fs::rename(&self.path, self.next_name(now)?)?;
+        let rotated = self.next_name(now)?;
+        fs::rename(&self.path, &rotated)?;
         self.reopen()?;
-        self.remove_old()
+        self.remove_old(now)?;
+        if self.policy.compress && self.policy.keep_files > 0 {
+            compress(&rotated)?;
+        }
+        Ok(())
     }
 
     /// Returns a name that sorts after all existing names, even if the clock was set back. Files are deleted in name order.
@@ -112,21 +145,30 @@ impl RotatingFile {
         let mut closing = Closing {
             stamp: stamp(now),
             counter: 0,
+            is_compressed: false,
         };
         if let Some(newest) = self.closed()?.pop()
             && newest >= closing
         {
             closing = Closing {
                 counter: newest.counter + 1,
+                is_compressed: false,
                 ..newest
             };
         }
         Ok(self.path_of(&closing))
     }
 
-    fn remove_old(&self) -> io::Result<()> {
+    fn remove_old(&self, now: SystemTime) -> io::Result<()> {
         let closed = self.closed()?;
-        let surplus = closed.len().saturating_sub(self.keep_files);
+        let oldest_kept = self
+            .policy
+            .keep_age
+            .and_then(|age| now.checked_sub(age))
+            .map(stamp)
+            .unwrap_or_default();
+        let expired = closed.partition_point(|closing| closing.stamp < oldest_kept);
+        let surplus = closed.len().saturating_sub(self.policy.keep_files).max(expired);
         closed
             .iter()
             .take(surplus)
@@ -136,20 +178,41 @@ impl RotatingFile {
     /// Returns the rotated files, oldest first. No other file in the directory is ever deleted.
     fn closed(&self) -> io::Result<Vec<Closing>> {
         let mut closed: Vec<Closing> = fs::read_dir(&self.directory)?
-            .filter_map(|entry| Closing::parse(entry.ok()?.file_name().to_str()?, self.stem))
+            .filter_map(|entry| Closing::parse(entry.ok()?.file_name().to_str()?, &self.stem, &self.extension))
             .collect();
         closed.sort_unstable();
         Ok(closed)
     }
 
     fn path_of(&self, closing: &Closing) -> PathBuf {
-        let Closing { stamp, counter } = closing;
-        let stem = self.stem;
+        let Closing { stamp, counter, .. } = closing;
+        let (stem, extension) = (&self.stem, &self.extension);
+        let gz = if closing.is_compressed { GZIP_SUFFIX } else { "" };
         self.directory.join(match counter {
-            0 => format!("{stem}-{stamp}.log"),
-            _ => format!("{stem}-{stamp}.{counter:06}.log"),
+            0 => format!("{stem}-{stamp}{extension}{gz}"),
+            _ => format!("{stem}-{stamp}.{counter:06}{extension}{gz}"),
         })
     }
+}
+
+/// Replaces a file with its compressed copy. After a failure, only the original remains.
+fn compress(path: &Path) -> io::Result<()> {
+    let mut target = path.as_os_str().to_owned();
+    target.push(GZIP_SUFFIX);
+    let write = || {
+        let file = OpenOptions::new()
+            .create(true)
+            .write(true)
+            .truncate(true)
+            .mode(0o640)
+            .open(&target)?;
+        let mut encoder = GzEncoder::new(file, Compression::fast());
+        io::copy(&mut File::open(path)?, &mut encoder)?;
+        encoder.finish().map(drop)
+    };
+    let written = write();
+    let removed = fs::remove_file(if written.is_ok() { path } else { Path::new(&target) });
+    written.and(removed)
 }
 
 /// The rotation time in a file name. Ordered by age.
@@ -158,17 +221,24 @@ struct Closing {
     stamp: String,
     /// Distinguishes rotations within one second.
     counter: u64,
+    is_compressed: bool,
 }
 
 impl Closing {
-    fn parse(name: &str, stem: &str) -> Option<Closing> {
-        let rest = name.strip_prefix(stem)?.strip_prefix('-')?.strip_suffix(".log")?;
+    fn parse(name: &str, stem: &str, extension: &str) -> Option<Closing> {
+        let uncompressed = name.strip_suffix(GZIP_SUFFIX).filter(|name| name.ends_with(extension));
+        let rest = uncompressed
+            .unwrap_or(name)
+            .strip_prefix(stem)?
+            .strip_prefix('-')?
+            .strip_suffix(extension)?;
         let (stamp, counter) = rest.split_once('.').unwrap_or((rest, "0"));
         let is_stamp = stamp.len() == 16 && stamp.bytes().all(|byte| byte.is_ascii_digit() || b"TZ".contains(&byte));
         let counter = counter.parse().ok().filter(|_| counter.bytes().all(|byte| byte.is_ascii_digit()))?;
         is_stamp.then(|| Closing {
             stamp: stamp.to_owned(),
             counter,
+            is_compressed: uncompressed.is_some(),
         })
     }
 }
@@ -191,7 +261,7 @@ impl Write for RotatingFile {
             // Keep writing to the old file. The next period or the next line retries the rotation.
             writeln!(self.file, "metcd: log rotation failed: {error}")?;
         }
-        self.period = period(self.rotation, now);
+        self.period = period(self.policy.rotation, now);
         self.file.write_all(line)?;
         self.bytes = self.bytes.saturating_add(length);
         Ok(line.len())
@@ -239,7 +309,6 @@ fn stamp(now: SystemTime) -> String {
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
-    use std::time::Duration;
 
     use super::*;
 
@@ -252,7 +321,34 @@ mod tests {
     }
 
     fn open(directory: &Path, rotation: LogRotation, keep_files: usize) -> RotatingFile {
-        RotatingFile::open_with_clock(directory, "metcd", rotation, keep_files, test_clock).expect("open")
+        let policy = Policy {
+            rotation,
+            keep_files,
+            keep_age: None,
+            compress: false,
+        };
+        RotatingFile::open_with_clock(directory.join("metcd.log"), policy, test_clock).expect("open")
+    }
+
+    #[test]
+    fn compressed_files_expire_by_age() {
+        let directory = tempfile::tempdir().expect("tempdir");
+        let policy = Policy {
+            rotation: at(1),
+            keep_files: 14,
+            keep_age: Some(Duration::from_secs(3_600)),
+            compress: true,
+        };
+        let mut log = RotatingFile::open_with_clock(directory.path().join("etcd"), policy, test_clock).expect("open");
+        for (line, seconds) in [("a", 0), ("b", 0), ("c", 3_000), ("d", 601), ("e", 0)] {
+            NOW.set(NOW.get() + seconds);
+            log.write_all(line.as_bytes()).expect("write");
+        }
+        let read = |closing: &Closing| {
+            let file = File::open(log.path_of(closing)).expect("open");
+            io::read_to_string(flate2::read::GzDecoder::new(file)).expect("gzip")
+        };
+        assert_eq!(log.closed().expect("list").iter().map(read).collect::<String>(), "bcd");
     }
 
     fn at(max_bytes: u64) -> LogRotation {

@@ -28,6 +28,17 @@ pub struct HistogramView {
 }
 
 impl HistogramView {
+    /// Adds the observations of another histogram.
+    #[must_use]
+    pub fn plus(mut self, other: &HistogramView) -> HistogramView {
+        for ((_, count), (_, more)) in self.buckets.iter_mut().zip(&other.buckets) {
+            *count += more;
+        }
+        self.count += other.count;
+        self.sum_seconds += other.sum_seconds;
+        self
+    }
+
     /// Writes the histogram as one metric.
     pub fn encode(&self, mut encoder: MetricEncoder<'_>) -> std::fmt::Result {
         encoder.encode_histogram::<NoLabelSet>(self.sum_seconds, self.count, &self.buckets, None)

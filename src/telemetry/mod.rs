@@ -13,8 +13,9 @@ mod format;
 mod histogram;
 mod torn_tail;
 
+use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
@@ -28,7 +29,7 @@ use crate::config::{LogConfig, LogFormat, parse_filter};
 pub use audit::admit_rejection;
 use files::RotatingFile;
 pub use files::reopen_files;
-use format::{NodeLines, NodeName};
+use format::{NodeLines, NodeName, ZapLines};
 pub use histogram::{Histogram, HistogramView};
 
 /// Target of access log events.
@@ -36,6 +37,9 @@ pub const ACCESS_TARGET: &str = "access";
 
 /// Target of audit events: rejected requests, administrative requests, and changes of users, roles and tokens.
 pub const AUDIT_TARGET: &str = "metcd::audit";
+
+/// The entry of `log.outputs` for standard error.
+const STDERR: &str = "stderr";
 
 /// Queue capacity of each writer thread. Further lines are dropped.
 const QUEUED_LINES: usize = 16_384;
@@ -47,6 +51,9 @@ pub enum TelemetryError {
     /// The log directory or a log file cannot be opened.
     #[error("log.directory {directory}: {source}: create it, or make it writable for this user")]
     Directory { directory: String, source: io::Error },
+    /// A file in `log.outputs` cannot be opened.
+    #[error("log.outputs {path}: {source}: choose a file that this user can write")]
+    Output { path: String, source: io::Error },
     /// See [`parse_filter`].
     #[error("log.level: {0}")]
     Filter(String),
@@ -138,7 +145,7 @@ fn layers(config: &LogConfig, node: &str) -> Result<(Vec<BoxedLayer>, LogHandle)
     let (filter, filter_handle) = reload::Layer::new(filter);
     let node: NodeName = Arc::new(RwLock::new(node.to_owned()));
     let mut outputs = Outputs::default();
-    let main_writer = outputs.open(config, "metcd")?;
+    let main_writer = outputs.open_main(config)?;
     let is_access = |meta: &tracing::Metadata<'_>| meta.target() == ACCESS_TARGET;
     let is_audit = |meta: &tracing::Metadata<'_>| meta.target() == AUDIT_TARGET;
     let has_audit_file = config.directory.is_some();
@@ -146,15 +153,14 @@ fn layers(config: &LogConfig, node: &str) -> Result<(Vec<BoxedLayer>, LogHandle)
     let main_filter = main_filter.and(torn_tail::HideTornTail);
     let mut layers = vec![layer_of(config.format, &node, main_writer.clone()).with_filter(main_filter).boxed()];
     if config.access_log {
-        let writer = if config.directory.is_some() {
-            outputs.open(config, "access")?
-        } else {
-            main_writer
+        let writer = match &config.directory {
+            Some(directory) => Writers(vec![outputs.open_in(directory, "access", config)?]),
+            None => main_writer,
         };
         layers.push(layer_of(config.format, &node, writer).with_filter(filter_fn(is_access)).boxed());
     }
-    if has_audit_file {
-        let lines = layer_of(LogFormat::Json, &node, outputs.open(config, "audit")?);
+    if let Some(directory) = &config.directory {
+        let lines = layer_of(LogFormat::Json, &node, Writers(vec![outputs.open_in(directory, "audit", config)?]));
         layers.push(lines.with_filter(filter_fn(is_audit)).boxed());
     }
     let inner = Inner {
@@ -167,12 +173,15 @@ fn layers(config: &LogConfig, node: &str) -> Result<(Vec<BoxedLayer>, LogHandle)
     Ok((layers, LogHandle { inner: Arc::new(inner) }))
 }
 
-fn layer_of(format: LogFormat, node: &NodeName, writer: NonBlocking) -> BoxedLayer {
-    let layer = tracing_subscriber::fmt::layer().with_ansi(false).with_writer(writer);
+fn layer_of(format: LogFormat, node: &NodeName, writer: Writers) -> BoxedLayer {
+    let layer = tracing_subscriber::fmt::layer()
+        .with_ansi(false)
+        .with_writer(move || writer.clone());
     let (node, rest) = (node.clone(), tracing_subscriber::fmt::format());
     match format {
         LogFormat::Text => layer.event_format(NodeLines { node, rest }).boxed(),
         LogFormat::Json => layer.json().event_format(NodeLines { node, rest: rest.json() }).boxed(),
+        LogFormat::Zap => layer.json().event_format(ZapLines { node, rest: rest.json() }).boxed(),
     }
 }
 
@@ -184,27 +193,63 @@ struct Outputs {
 }
 
 impl Outputs {
-    /// Opens `<directory>/<stem>.log`, or stderr if no directory is configured.
-    fn open(&mut self, config: &LogConfig, stem: &'static str) -> Result<NonBlocking, TelemetryError> {
-        let builder = NonBlockingBuilder::default()
-            .lossy(true)
-            .buffered_lines_limit(QUEUED_LINES)
-            .thread_name(stem);
-        let (writer, guard) = match &config.directory {
-            None => builder.finish(io::stderr()),
-            Some(directory) => builder.finish(open_file(directory, stem, config)?),
-        };
+    /// Opens `metcd.log` in the directory and `log.outputs`, or stderr if neither is configured.
+    fn open_main(&mut self, config: &LogConfig) -> Result<Writers, TelemetryError> {
+        let mut writers = Vec::new();
+        if let Some(directory) = &config.directory {
+            writers.push(self.open_in(directory, "metcd", config)?);
+        }
+        if writes_to_stderr(config) {
+            writers.push(self.start("metcd", io::stderr()));
+        }
+        for output in BTreeSet::from_iter(&config.outputs) {
+            match output.as_str() {
+                STDERR => {}
+                "stdout" => writers.push(self.start("metcd", io::stdout())),
+                path => {
+                    let file = RotatingFile::open(PathBuf::from(path), config.into());
+                    let path = path.to_owned();
+                    writers.push(self.start("metcd", file.map_err(|source| TelemetryError::Output { path, source })?));
+                }
+            }
+        }
+        Ok(Writers(writers))
+    }
+
+    /// Opens `<directory>/<stem>.log`.
+    fn open_in(&mut self, directory: &Path, stem: &str, config: &LogConfig) -> Result<NonBlocking, TelemetryError> {
+        let file = RotatingFile::open(directory.join(format!("{stem}.log")), config.into());
+        let directory = directory.display().to_string();
+        Ok(self.start(stem, file.map_err(|source| TelemetryError::Directory { directory, source })?))
+    }
+
+    fn start(&mut self, thread_name: &str, output: impl io::Write + Send + 'static) -> NonBlocking {
+        let builder = NonBlockingBuilder::default().lossy(true).buffered_lines_limit(QUEUED_LINES);
+        let (writer, guard) = builder.thread_name(thread_name).finish(output);
         self.dropped.push(writer.error_counter());
         self.guards.push(guard);
-        Ok(writer)
+        writer
     }
 }
 
-fn open_file(directory: &Path, stem: &'static str, config: &LogConfig) -> Result<RotatingFile, TelemetryError> {
-    RotatingFile::open(directory, stem, config.rotation, config.keep_files).map_err(|source| TelemetryError::Directory {
-        directory: directory.display().to_string(),
-        source,
-    })
+/// Returns whether stderr is a destination of the log.
+pub fn writes_to_stderr(config: &LogConfig) -> bool {
+    config.outputs.iter().any(|output| output == STDERR) || config.outputs.is_empty() && config.directory.is_none()
+}
+
+/// Queues each line for all destinations of a log. A blocked destination does not delay the others.
+#[derive(Clone)]
+struct Writers(Vec<NonBlocking>);
+
+impl io::Write for Writers {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.0.iter_mut().try_for_each(|writer| writer.write_all(line))?;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -220,7 +265,7 @@ mod tests {
             rotation: LogRotation::default(),
             keep_files: 1,
             access_log: true,
-            audit_keys: false,
+            ..crate::config::Config::default().log
         }
     }
 

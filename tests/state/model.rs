@@ -386,6 +386,16 @@ impl Model {
                     });
                 }
             }
+            if let TxnOpBody::Put(put) = op
+                && self.level >= 4
+            {
+                if !self.is_attachable(put) {
+                    return Err(CommandError::LeaseNotFound { id: put.lease });
+                }
+                if (put.keep_value || put.keep_lease) && !self.now.contains_key(&put.key[..]) {
+                    return Err(CommandError::NotFound);
+                }
+            }
         }
         let mut looked_at = Path {
             keys: path.keys,

@@ -32,8 +32,9 @@ pub(super) fn find(file: Option<&Path>) -> Result<Local, CliError> {
         )
     });
     let scheme = if config.tls_client.cert.is_some() { "https" } else { "http" };
+    let socket = config.listen.sockets.first().filter(|_| config.listen.sockets_only);
     Ok(Local {
-        url: format!("{scheme}://{}", reachable(config.listen.client)),
+        url: socket.map_or_else(|| format!("{scheme}://{}", reachable(config.listen.client)), ToString::to_string),
         certificate: config.tls_client.cert,
         token,
     })

@@ -44,7 +44,7 @@ const GROUPS: &[Group] = &[
     (Translated("a YAML file that replaces all flags and variables"), &[("config-file", Text)]),
     (Translated("node.name"), &[("name", Text)]),
     (Translated("node.data_dir"), &[("data-dir", Text)]),
-    (Translated("listen.client, listen.extra_client_urls"), &[("listen-client-urls", Text), ("listen-client-http-urls", Text)]),
+    (Translated("listen.client, listen.extra_client_urls, listen.sockets"), &[("listen-client-urls", Text), ("listen-client-http-urls", Text)]),
     (Translated("listen.peer, listen.extra_peers"), &[("listen-peer-urls", Text)]),
     (Translated("listen.metrics_urls"), &[("listen-metrics-urls", Text)]),
     (Translated("advertise.client_url"), &[("advertise-client-urls", Text)]),
@@ -74,8 +74,10 @@ const GROUPS: &[Group] = &[
     ]),
     (Translated("the lifetime of login tokens"), &[("auth-token", Text), ("auth-token-ttl", Number)]),
     (Translated("http.allowed_origins"), &[("cors", Text)]),
-    (Translated("http.allowed_hosts"), &[("host-whitelist", Text)]),
+    (Translated("etcd.host_whitelist"), &[("host-whitelist", Text)]),
     (Translated("log.level"), &[("log-level", Text), ("debug", Bool)]),
+    (Translated("log.outputs"), &[("log-outputs", Text), ("log-output", Text)]),
+    (Translated("log.rotation, log.keep_files, log.keep_age, log.compress"), &[("enable-log-rotation", Bool), ("log-rotation-config-json", Text)]),
     (Translated("log.format"), &[("log-format", Text)]),
     (Ignored("metcd hashes passwords with fixed costs"), &[("bcrypt-cost", Number)]),
     (Ignored("the log is stored in the data directory"), &[("wal-dir", Text)]),
@@ -118,9 +120,8 @@ const GROUPS: &[Group] = &[
         ("enable-pprof", Bool), ("enable-distributed-tracing", Bool), ("distributed-tracing-address", Text),
         ("distributed-tracing-service-name", Text), ("distributed-tracing-instance-id", Text), ("distributed-tracing-sampling-rate", Number),
     ]),
-    (Ignored("metcd logs to standard error, or to METCD__LOG__DIRECTORY"), &[
-        ("logger", Text), ("log-outputs", Text), ("log-output", Text), ("log-package-levels", Text), ("enable-log-rotation", Bool),
-        ("log-rotation-config-json", Text), ("warning-unary-request-duration", Duration), ("warning-apply-duration", Duration),
+    (Ignored("metcd has one logger, and reports slow requests at its own threshold"), &[
+        ("logger", Text), ("log-package-levels", Text), ("warning-unary-request-duration", Duration), ("warning-apply-duration", Duration),
     ]),
     (Ignored("it applies only to a mode that metcd rejects"), &[
         ("discovery-fallback", Text), ("discovery-proxy", Text), ("discovery-srv-name", Text),

@@ -8,6 +8,7 @@
 mod flags;
 mod go;
 mod input;
+mod logs;
 mod network;
 #[cfg(test)]
 mod tests;

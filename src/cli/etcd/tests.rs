@@ -189,7 +189,7 @@ fn errors_name_the_flag_and_have_the_exit_code_of_etcd() {
         ("--watch-progress-notify-interval=5", 2, "not a duration"),
         ("--name", 2, "needs a value"),
         ("--auth-token=jwt,pub-key=a,sign-method=RS256", 1, "another issuer"),
-        ("--listen-client-urls=unix://a:0", 1, "--listen-client-urls"),
+        ("--listen-peer-urls=unix://a:0", 1, "--listen-peer-urls"),
         ("--listen-peer-urls=https://127.0.0.1:1", 1, "--peer-cert-file"),
         ("--listen-peer-urls=https://127.0.0.1:1,http://127.0.0.1:2", 1, "mixes"),
         ("--listen-metrics-urls=https://127.0.0.1:1", 1, "--listen-metrics-urls"),

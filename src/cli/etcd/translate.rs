@@ -15,8 +15,11 @@ use crate::datadir::advertised::Advertised;
 use crate::datadir::origin::Origin;
 use crate::datadir::{Identity, initial_cluster_id};
 use crate::member_url::{Flaw, MemberUrl};
+use crate::socket_url::SocketUrl;
 
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
+/// The flags that can contain Unix sockets.
+const CLIENT_LISTENERS: [&str; 2] = ["listen-client-urls", "listen-client-http-urls"];
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// The upper bounds of `history.retain` and `history.retain_revisions`, which disable automatic compaction in practice.
@@ -275,8 +278,22 @@ impl<'a> Translation<'a> {
     fn listen_urls(&self, flag: &str, default: &str) -> Result<Vec<ListenUrl>, String> {
         let urls = Some(self.input.list(flag)).filter(|urls| !urls.is_empty());
         let urls = urls.unwrap_or_else(|| default.split_terminator(',').collect());
-        let urls: Result<Vec<ListenUrl>, String> = urls.into_iter().map(|url| with_lowercase_scheme(url).parse()).collect();
+        let urls = urls
+            .into_iter()
+            .filter(|url| !CLIENT_LISTENERS.contains(&flag) || SocketUrl::parse(url).is_none());
+        let urls: Result<Vec<ListenUrl>, String> = urls.map(|url| with_lowercase_scheme(url).parse()).collect();
         urls.map_err(|error| format!("{}: {error}", self.origin(flag)))
+    }
+
+    /// Returns the Unix sockets that [`Self::listen_urls`] omits.
+    fn sockets(&self) -> Result<Vec<SocketUrl>, String> {
+        let mut sockets = Vec::new();
+        for flag in CLIENT_LISTENERS {
+            for socket in self.input.list(flag).into_iter().filter_map(SocketUrl::parse) {
+                sockets.push(socket.map_err(|error| format!("{}: {error}", self.origin(flag)))?);
+            }
+        }
+        Ok(sockets)
     }
 
     /// Returns the first URL of an advertised list, because a member has one URL of each kind.
@@ -307,26 +324,29 @@ impl<'a> Translation<'a> {
         // `listen.client` uses TLS whenever a certificate is set, so an https URL must come first.
         urls.sort_by_key(|url| !url.is_secure);
         let metrics = self.listen_urls("listen-metrics-urls", "")?;
-        let Some((first, others)) = urls.split_first() else {
-            return Err("--listen-client-urls is empty".to_owned());
-        };
-        self.set("listen-client-urls", "listen.client", first.address);
+        let sockets = self.sockets()?;
+        let has_secure_socket = sockets.iter().any(|url| url.is_secure);
+        let is_secure = has_secure_socket || urls.iter().any(|url| url.is_secure);
+        self.set_list("listen-client-urls", "listen.sockets", sockets);
+        let first = urls.first().filter(|first| first.is_secure == is_secure);
+        match first {
+            Some(first) => self.set("listen-client-urls", "listen.client", first.address),
+            None => self.set("listen-client-urls", "listen.sockets_only", true),
+        }
+        let others = urls.iter().skip(usize::from(first.is_some()));
         self.set_list("listen-client-urls", "listen.extra_client_urls", others);
         self.set_list("listen-metrics-urls", "listen.metrics_urls", metrics);
         self.advertise_to_clients();
-        for (flag, key) in [("cors", "http.allowed_origins"), ("host-whitelist", "http.allowed_hosts")] {
-            let items = input.list(flag);
-            match items.contains(&"*") {
-                true => self.note(
-                    flag,
-                    "is \"*\", which has no effect: metcd accepts only listed origins and host names",
-                ),
-                false if flag == "cors" => self.set_list(flag, key, items.into_iter().map(origin)),
-                false => self.set_list(flag, key, items),
-            }
+        self.set_list("host-whitelist", "etcd.host_whitelist", input.list("host-whitelist"));
+        let origins = input.list("cors");
+        match origins.contains(&"*") {
+            true => self.note("cors", "is \"*\", which has no effect: metcd accepts only listed origins"),
+            false => self.set_list("cors", "http.allowed_origins", origins.into_iter().map(origin)),
         }
-        if first.is_secure {
-            return self.client_tls(hosts(&urls));
+        if is_secure {
+            let mut names = hosts(&urls);
+            names.extend(has_secure_socket.then(|| "localhost".to_owned()));
+            return self.client_tls(names);
         }
         if input.get("cert-file").is_some() || input.is_true("client-cert-auth") || input.is_true("auto-tls") {
             let text = "has no https URL: the TLS flags for clients have no effect, and clients need no certificate";
@@ -619,25 +639,10 @@ impl<'a> Translation<'a> {
             );
         }
         // etcd accepts passwords of any length, and verifies only bcrypt hashes after a restore.
-        for (key, value) in [("auth.min_password", "1"), ("auth.store_bcrypt", "true")] {
+        for (key, value) in [("auth.min_password", "1"), ("auth.store_bcrypt", "true"), ("etcd.drop_in", "true")] {
             if !self.has_variable(key) {
                 self.set("name", key, value);
             }
         }
-    }
-
-    fn logs(&mut self) -> Result<(), String> {
-        match self.input.text("log-level") {
-            Some("panic" | "fatal") => self.set("log-level", "log.level", "error"),
-            Some(level) => self.set("log-level", "log.level", level),
-            None if self.input.is_true("debug") => self.set("debug", "log.level", "debug"),
-            None => {}
-        }
-        match self.input.text("log-format") {
-            None | Some("json") => self.set("log-format", "log.format", "json"),
-            Some("console") => self.set("log-format", "log.format", "text"),
-            Some(other) => return Err(format!("{}: {other:?} is not json or console", self.origin("log-format"))),
-        }
-        Ok(())
     }
 }

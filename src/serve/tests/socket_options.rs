@@ -16,7 +16,8 @@ async fn user_timeout_is_set_and_extended_for_long_write_timeouts() {
     start_connection(
         accepted,
         remote,
-        false,
+        None,
+        Protocol::Configured,
         router,
         &listener_state(None, ServeLimits::default(), Arc::default()),
     )

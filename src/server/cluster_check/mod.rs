@@ -227,6 +227,15 @@ impl Checker {
         let peers = self.seen.remotes().filter(|(_, remote)| remote.cluster_id != self.cluster_id);
         let foreign = (peers.map(|(url, _)| url)).chain(self.seen.foreign_endpoints.keys().map(String::as_str));
         let urls = Vec::from_iter(BTreeSet::from_iter(foreign)).join(",");
+        // A mere warning can concern an address that only an outdated list contains.
+        let members = self.shared.reader.members();
+        let is_member = |url: &str| members.iter().any(|member| member.peer_url == url);
+        let is_proven = |action| {
+            (self.seen.remotes()).any(|(url, remote)| remote.cluster_id != self.cluster_id && (action != Action::Warn || is_member(url)))
+        };
+        if conflict.is_some_and(|(action, _)| is_proven(action)) {
+            super::etcd_lines::other_cluster(&self.config, &urls);
+        }
         match conflict {
             None => tracing::info!("the cluster conflict is no longer detected"),
             Some((Action::Warn, text)) => tracing::warn!(%data_dir, urls, "{text}"),

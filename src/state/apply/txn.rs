@@ -25,16 +25,28 @@ impl Batch<'_> {
         }
         let path = txn::decide(self.keys(), txn, &mut bounds)?;
         let operations = path.operations();
-        txn::check_revisions(&operations, self.core.meta.compacted_revision, self.core.meta.revision)?;
+        if self.core.meta.feature_level >= FOURTH {
+            self.check_in_order(&operations)?;
+        } else {
+            txn::check_revisions(&operations, self.core.meta.compacted_revision, self.core.meta.revision)?;
+        }
         let puts = Puts::of(&operations);
         txn::check_reads(self.keys(), &operations, &puts, &mut bounds)?;
         self.check_writes(&operations, &puts)?;
         Ok(path)
     }
 
-    /// Validates the writes. A range delete is charged for the existing keys plus the transaction's puts into the range, an upper bound
-    /// that is known in advance. From feature level 4, the limit applies to the sum of all range deletes.
-    fn check_writes(&mut self, operations: &[&Step<'_>], sorted_puts: &Puts<'_>) -> Result<(), Stop> {
+    /// Checks that the revisions, leases and keys of the operations exist. As in etcd, the first failing operation decides the error.
+    fn check_in_order(&mut self, operations: &[&Step<'_>]) -> Result<(), Stop> {
+        for operation in operations.chunks(1) {
+            txn::check_revisions(operation, self.core.meta.compacted_revision, self.core.meta.revision)?;
+            self.check_puts(operation)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the leases of all puts, then the keys whose value or lease a put keeps.
+    fn check_puts(&mut self, operations: &[&Step<'_>]) -> Result<(), Stop> {
         let puts = || {
             operations
                 .iter()
@@ -47,6 +59,15 @@ impl Batch<'_> {
             if self.current(&put.key)?.is_none() {
                 return Err(CommandError::NotFound.into());
             }
+        }
+        Ok(())
+    }
+
+    /// Validates the writes. A range delete is charged for the existing keys plus the transaction's puts into the range, an upper bound
+    /// that is known in advance. From feature level 4, the limit applies to the sum of all range deletes.
+    fn check_writes(&mut self, operations: &[&Step<'_>], sorted_puts: &Puts<'_>) -> Result<(), Stop> {
+        if self.core.meta.feature_level < FOURTH {
+            self.check_puts(operations)?;
         }
         let mut in_ranges = 0;
         for step in operations {

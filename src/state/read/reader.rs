@@ -59,6 +59,14 @@ impl StateReader {
         self.shared.compacted_revision()
     }
 
+    /// Returns the numbers of puts and of deleted keys since the state was opened.
+    pub fn applied_changes(&self) -> (u64, u64) {
+        (
+            self.shared.puts.load(Ordering::Relaxed),
+            self.shared.deletes.load(Ordering::Relaxed),
+        )
+    }
+
     /// Returns the applied log position.
     pub fn applied(&self) -> LogPosition {
         self.shared.with(|published| LogPosition {

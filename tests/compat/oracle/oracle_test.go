@@ -69,10 +69,6 @@ func (p *pair) same(c call) answer {
 	ctx, cancel := context.WithTimeout(p.ctx, time.Minute)
 	defer cancel()
 	want, got := p.etcd.ask(ctx, c), p.other.ask(ctx, c)
-	if c.method == "etcdserverpb.KV/Txn" && isOfTheState(want.text) && isOfTheState(got.text) {
-		// A transaction can have several errors, and each server can report any of them.
-		got = want
-	}
 	isWrong := func(kind string) bool { return strings.HasPrefix(want.text, kind) }
 	if slices.ContainsFunc([]string{"InvalidArgument", "400 Bad Request", "Unimplemented"}, isWrong) {
 		for _, reason := range []string{"user name is empty", "invalid auth token", "permission denied"} {
@@ -84,13 +80,6 @@ func (p *pair) same(c call) answer {
 	}
 	p.compare(c.String(), want.text, got.text)
 	return want
-}
-
-// isOfTheState reports whether a transaction failed because of the stored data.
-func isOfTheState(refusal string) bool {
-	return slices.ContainsFunc([]string{"lease not found", "key not found", "has been compacted", "future revision"}, func(reason string) bool {
-		return strings.Contains(refusal, reason)
-	})
 }
 
 // compare records a difference with the preceding requests.

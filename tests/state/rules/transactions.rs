@@ -65,6 +65,37 @@ fn txn_with_a_missing_lease_changes_nothing() {
 }
 
 #[test]
+fn first_failing_operation_decides_the_error_from_level_4() {
+    let future = TxnOpBody::Get(metcd::state::command::TxnGet {
+        span: KeySpan::single(b"a"),
+        revision: Some(99),
+        ..Default::default()
+    });
+    let no_lease = TxnOpBody::Put(Put {
+        lease: 99,
+        ..put(b"b", b"1")
+    });
+    let no_key = TxnOpBody::Put(Put {
+        keep_value: true,
+        ..put(b"c", b"")
+    });
+    // The order of precedence below level 4.
+    let failing = [
+        (future, CommandError::FutureRevision { current: 1 }),
+        (no_lease, CommandError::LeaseNotFound { id: 99 }),
+        (no_key, CommandError::NotFound),
+    ];
+    for level in [3, 4] {
+        let mut node = Node::at_level(level);
+        for (first, second) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+            let outcome = node.run(txn_of(vec![failing[first].0.clone(), failing[second].0.clone()]));
+            let reported = if level == 4 { first } else { first.min(second) };
+            assert_eq!(refusal(&outcome), Some(&failing[reported].1), "level {level}: {first}, {second}");
+        }
+    }
+}
+
+#[test]
 fn oversized_range_delete_changes_nothing() {
     let mut node = Node::new();
     node.put(b"a", b"1");

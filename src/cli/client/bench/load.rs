@@ -21,6 +21,7 @@ use super::conn::Connection;
 use super::keys::{Distribution, Random, push_key};
 use super::report::{Kind, Tally};
 use crate::cli::CliError;
+use crate::socket_url::SocketUrl;
 use crate::tls::{Trust, secure};
 
 /// Delay before reconnecting.
@@ -36,6 +37,8 @@ pub(super) struct Base {
     pub(super) trust: Trust,
     /// `host:port`.
     pub(super) address: String,
+    /// Replaces `address` for connecting.
+    pub(super) socket: Option<SocketUrl>,
     /// Has no trailing slash.
     pub(super) path: String,
     pub(super) token: Option<String>,
@@ -43,8 +46,14 @@ pub(super) struct Base {
 
 impl Base {
     async fn connect(&self) -> io::Result<Connection> {
-        let stream = TcpStream::connect(&self.address).await?;
-        stream.set_nodelay(true)?;
+        let stream = match &self.socket {
+            Some(socket) => socket.connect().await?,
+            None => {
+                let stream = TcpStream::connect(&self.address).await?;
+                stream.set_nodelay(true)?;
+                stream
+            }
+        };
         let stream = secure(stream, &self.uri, &self.trust).await.map_err(io::Error::other)?;
         Ok(Connection::new(stream))
     }

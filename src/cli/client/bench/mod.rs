@@ -25,6 +25,7 @@ use super::output::{self, Format, bold};
 use super::{ClientArgs, print, runtime};
 use crate::cli::CliError;
 use crate::member_url::without_password;
+use crate::socket_url::SocketUrl;
 use crate::tls::Trust;
 
 /// Refresh interval of the progress bar.
@@ -92,7 +93,11 @@ fn plan(args: &ClientArgs, load: &LoadArgs, reads: u8) -> Result<Plan, CliError>
 /// Parses a base URL. Keys are appended to its path.
 fn base(url: &str, trust: &Trust, token: Option<String>) -> Result<Base, CliError> {
     let wrong = || CliError::Usage(format!("{:?} is not a base URL: expected http://host:port", without_password(url)));
-    let uri: Uri = url.parse().map_err(|_| wrong())?;
+    let socket = SocketUrl::parse(url).transpose().map_err(CliError::Usage)?;
+    let uri: Uri = match &socket {
+        Some(socket) => socket.http_url(),
+        None => url.parse().map_err(|_| wrong())?,
+    };
     let default_port = match uri.scheme_str() {
         Some("http") => 80,
         Some("https") => 443,
@@ -106,6 +111,7 @@ fn base(url: &str, trust: &Trust, token: Option<String>) -> Result<Base, CliErro
         address: format!("{}:{port}", authority.host()),
         path: uri.path().trim_end_matches('/').to_owned(),
         uri,
+        socket,
         token,
     })
 }

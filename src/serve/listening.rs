@@ -1,0 +1,125 @@
+//! Listening sockets: TCP, TCP for both IP versions, and Unix sockets.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use socket2::SockRef;
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
+
+use crate::socket_url::as_tcp;
+
+const BACKLOG: u32 = 1024;
+/// Clients of a Unix socket count as clients on loopback.
+const SOCKET_CLIENT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+/// Request extension for a listener that other machines cannot reach.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LocalListener {
+    /// A loopback address. Set only with [`super::ServeLimits::marks_loopback`].
+    Loopback,
+    /// A Unix socket.
+    Socket,
+}
+
+/// A listening socket of any kind.
+pub enum Listening {
+    /// A TCP port.
+    Tcp(TcpListener),
+    /// A TCP port that serves both TLS and plaintext.
+    Mixed(TcpListener),
+    /// A Unix socket.
+    Unix(SocketFile),
+}
+
+impl From<TcpListener> for Listening {
+    fn from(listener: TcpListener) -> Listening {
+        Listening::Tcp(listener)
+    }
+}
+
+impl Listening {
+    /// Returns the next connection and its client. An IPv4 client of an IPv6 socket has its IPv4 address.
+    pub(super) async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        match self {
+            Listening::Tcp(listener) | Listening::Mixed(listener) => {
+                let (stream, mut remote) = listener.accept().await?;
+                remote.set_ip(remote.ip().to_canonical());
+                Ok((stream, remote))
+            }
+            Listening::Unix(file) => Ok((as_tcp(file.listener.accept().await?.0)?, SOCKET_CLIENT)),
+        }
+    }
+
+    pub(super) fn local(&self) -> Option<LocalListener> {
+        match self {
+            Listening::Tcp(listener) | Listening::Mixed(listener) => {
+                let is_loopback = listener.local_addr().is_ok_and(|address| address.ip().to_canonical().is_loopback());
+                is_loopback.then_some(LocalListener::Loopback)
+            }
+            Listening::Unix(_) => Some(LocalListener::Socket),
+        }
+    }
+}
+
+/// Binds an address. As in Go, a wildcard of either IP version accepts both versions, or only IPv4 on a machine without IPv6.
+pub async fn bind_dual_stack(address: SocketAddr) -> io::Result<TcpListener> {
+    if !address.ip().is_unspecified() {
+        return TcpListener::bind(address).await;
+    }
+    let bind_both = || {
+        let socket = TcpSocket::new_v6()?;
+        SockRef::from(&socket).set_only_v6(false)?;
+        socket.set_reuseaddr(true)?;
+        socket.bind((Ipv6Addr::UNSPECIFIED, address.port()).into())?;
+        socket.listen(BACKLOG)
+    };
+    match bind_both() {
+        Err(error) if error.kind() != ErrorKind::AddrInUse => TcpListener::bind((Ipv4Addr::UNSPECIFIED, address.port())).await,
+        bound => bound,
+    }
+}
+
+/// A listening Unix socket. Its file is deleted on drop.
+pub struct SocketFile {
+    listener: UnixListener,
+    path: PathBuf,
+    /// Device and inode.
+    identity: (u64, u64),
+}
+
+impl SocketFile {
+    /// Creates the socket with the permissions of the umask. Replaces the socket of a crashed process, but no other file.
+    pub async fn bind(path: &Path) -> io::Result<SocketFile> {
+        if let Ok(found) = fs::symlink_metadata(path) {
+            if !found.file_type().is_socket() {
+                return Err(io::Error::new(ErrorKind::AlreadyExists, "the file exists and is not a socket"));
+            }
+            match UnixStream::connect(path).await {
+                Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path)?,
+                Err(error) => return Err(error),
+                Ok(_) => return Err(io::Error::new(ErrorKind::AddrInUse, "the socket is in use")),
+            }
+        }
+        Ok(SocketFile {
+            listener: UnixListener::bind(path)?,
+            identity: identity(path)?,
+            path: path.to_owned(),
+        })
+    }
+}
+
+fn identity(path: &Path) -> io::Result<(u64, u64)> {
+    fs::symlink_metadata(path).map(|found| (found.dev(), found.ino()))
+}
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        if identity(&self.path).is_ok_and(|found| found == self.identity) {
+            // The next start replaces a remaining file.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}

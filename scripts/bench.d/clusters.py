@@ -89,8 +89,8 @@ class Cluster:
         return program
 
     def run(self, index, command):
-        log = open(os.path.join(self.directory, f"node{index}.log"), "ab")
-        process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.directory)
+        with open(os.path.join(self.directory, f"node{index}.log"), "ab") as log:
+            process = subprocess.Popen(command, stdout=log, stderr=log, cwd=self.directory)
         if index < len(self.processes):
             self.processes[index] = process
         else:

@@ -1,0 +1,66 @@
+"""Client for metcd, a replicated key-value server.
+
+    with metcd.Client("http://127.0.0.1:3379") as db:
+        db.put("greeting", "hello")
+        with db.lock("nightly") as lock:
+            db.put("report", "done", fence=lock)
+
+`AsyncClient` has the same methods for asyncio.
+"""
+
+from ._client import AsyncClient
+from ._errors import (
+    Closed,
+    Compacted,
+    Conflict,
+    Error,
+    LeaseLost,
+    LockBusy,
+    LockLost,
+    OutcomeUnknown,
+    PermissionDenied,
+    Unauthenticated,
+    Unavailable,
+)
+from ._lease import AsyncLease
+from ._lock import AsyncLock, Fence, Leader
+from ._mirror import AsyncMirror
+from ._model import Event, KeyValue, Snapshot
+from ._stream import AsyncFeed
+from ._sync import Client, Feed, Lease, Lock, Mirror
+from ._txn import Compare, Delete, Get, Operation, Put, TxnResult
+
+__all__ = [
+    "AsyncClient",
+    "AsyncFeed",
+    "AsyncLease",
+    "AsyncLock",
+    "AsyncMirror",
+    "Client",
+    "Closed",
+    "Compacted",
+    "Compare",
+    "Conflict",
+    "Delete",
+    "Error",
+    "Event",
+    "Feed",
+    "Fence",
+    "Get",
+    "KeyValue",
+    "Leader",
+    "Lease",
+    "LeaseLost",
+    "Lock",
+    "LockBusy",
+    "LockLost",
+    "Mirror",
+    "Operation",
+    "OutcomeUnknown",
+    "PermissionDenied",
+    "Put",
+    "Snapshot",
+    "TxnResult",
+    "Unauthenticated",
+    "Unavailable",
+]

@@ -1,0 +1,155 @@
+"""Leases that are renewed in the background, and the report of their loss."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+from ._errors import Closed, Error, LeaseLost, Unavailable
+from ._transport import Request, Transport, duration, log
+
+# Fractions of the TTL, counted from the sending of the last successful renewal. The cluster counts from a later moment.
+_RENEW_AFTER = 1 / 3
+_LOST_AFTER = 0.9
+
+
+class Keeper:
+    """Renews a lease until it is lost. A loss is final."""
+
+    def __init__(self, transport: Transport, lease: int, ttl: float, renewed_at: float) -> None:
+        self.id = lease
+        self.ttl = ttl
+        self.ended = asyncio.Event()
+        # The number of keys that the revocation deleted, if it is known.
+        self.deleted: int | None = None
+        self._transport = transport
+        self._renewed_at = renewed_at
+        self._reason: str | None = None
+        self._scope: asyncio.Timeout | None = None
+
+    @property
+    def reason(self) -> str | None:
+        """Why the lease is lost. Reads the clock, because a paused process or a blocked event loop runs no timers."""
+        if self._reason is None and self._time_left() <= 0:
+            self._reason = "it was not renewed in time, because the cluster was unavailable or this process did not run"
+        return self._reason
+
+    def end(self, reason: str) -> None:
+        self._reason = self.reason or reason
+        self.ended.set()
+        if self._scope:
+            self._scope.reschedule(0)
+            self._scope = None
+
+    @asynccontextmanager
+    async def cancelling(self) -> AsyncIterator[None]:
+        """Cancels the block when the lease is lost. The caller must check `reason` afterwards."""
+        scope = asyncio.timeout(0 if self.ended.is_set() else None)
+        try:
+            async with scope:
+                self._scope = None if self.ended.is_set() else scope
+                try:
+                    yield
+                finally:
+                    self._scope = None
+        except TimeoutError:
+            if not scope.expired():
+                raise
+
+    async def renew(self, timeout: float | None = None) -> None:
+        response = await self._transport.send(Request("POST", f"/v1/leases/{self.id}/keepalive", urgent=True), timeout)
+        self._renewed_at = response.sent_at
+
+    async def keep(self) -> None:
+        try:
+            while True:
+                await asyncio.sleep(self._renewed_at + self.ttl * _RENEW_AFTER - time.monotonic())
+                if self.reason:
+                    return
+                try:
+                    await self.renew(min(self._time_left(), self._transport.settings.timeout))
+                except Unavailable as error:
+                    log.warning("lease %d was not renewed: %s", self.id, error)
+                    if self._time_left() <= 0:
+                        self._reason = f"it was not renewed in time: {error}"
+                    await asyncio.sleep(min(self._time_left(), 0.1))
+        except Error as error:
+            self._reason = str(error)
+
+    async def revoke(self) -> None:
+        request = Request("DELETE", f"/v1/leases/{self.id}", once=True, urgent=True)
+        try:
+            self.deleted = (await self._transport.send(request)).json()["deleted"]
+        except LeaseLost:
+            self.deleted = 0
+        except Closed:
+            pass
+        except Error as error:
+            log.warning("lease %d was not revoked, and expires within %g s: %s", self.id, self.ttl, error)
+
+    def _time_left(self) -> float:
+        return self._renewed_at + self.ttl * _LOST_AFTER - time.monotonic()
+
+
+async def _grant(transport: Transport, ttl: float) -> Keeper:
+    duration(ttl, "ttl")
+    # A lease that nobody knows has no keys and expires, so the grant needs no idempotency key.
+    response = await transport.send(Request("POST", "/v1/leases", body={"ttl": ttl}, urgent=True))
+    granted = response.json()
+    keeper = Keeper(transport, int(granted["id"]), granted["ttl"], response.sent_at)
+    # A grant that has waited for an election would leave little time for the first renewal.
+    if time.monotonic() - response.sent_at > keeper.ttl * _RENEW_AFTER:
+        await keeper.renew()
+    return keeper
+
+
+@asynccontextmanager
+async def kept(transport: Transport, ttl: float) -> AsyncIterator[Keeper]:
+    """Grants a lease, renews it during the block, and revokes it afterwards."""
+    keeper = await _grant(transport, ttl)
+    renewals = transport.spawn(keeper.keep())
+    renewals.add_done_callback(lambda _: keeper.end("the client is closed"))
+    try:
+        yield keeper
+    finally:
+        was_lost = keeper.reason is not None
+        keeper.end("its `with` block has ended")
+        renewals.cancel()
+        # A separate task survives a second cancellation. The report of a loss does not wait for the cluster.
+        revocation = transport.spawn(keeper.revoke())
+        if not was_lost:
+            await asyncio.wait([revocation])
+
+
+class AsyncHeld:
+    """The state of a lease or lock."""
+
+    def __init__(self, keeper: Keeper, description: str, error: type[LeaseLost]) -> None:
+        self._keeper = keeper
+        self._description = description
+        self._error = error
+
+    @property
+    def held(self) -> bool:
+        """False after the loss, and after the `with` block. Sends no request."""
+        return self._keeper.reason is None
+
+    def check(self) -> None:
+        """Raises `LeaseLost`, or `LockLost` for a lock, unless `held` is true."""
+        if reason := self._keeper.reason:
+            raise self._error(f"{self._description} is lost: {reason}")
+
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits until `held` is false and returns True, or returns False after `timeout` seconds."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout):
+                await self._keeper.ended.wait()
+        return not self.held
+
+
+class AsyncLease(AsyncHeld):
+    """The result of `AsyncClient.lease`. Pass it as `lease` to attach keys."""
+
+    def __init__(self, keeper: Keeper) -> None:
+        super().__init__(keeper, f"lease {keeper.id}", LeaseLost)
+        self.id = keeper.id

@@ -1,0 +1,100 @@
+"""The arguments of a client, with the environment variables of the command line as defaults."""
+
+import ipaddress
+import os
+import re
+import ssl
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TypeAlias
+
+from yarl import URL
+
+File: TypeAlias = str | os.PathLike[str]
+
+_DEFAULT_PORT = 3379
+# Half of the default of `idempotency.retain`. A later retry could apply a write twice.
+_MAX_TIMEOUT = 300
+
+
+@dataclass(frozen=True)
+class Settings:
+    endpoints: tuple[str, ...]
+    token: str | None = field(repr=False)
+    tls: ssl.SSLContext | None
+    timeout: float
+
+
+def read_settings(
+    endpoints: str | Iterable[str] | None,
+    token: str | None,
+    cacert: File | ssl.SSLContext | None,
+    cert: File | None,
+    key: File | None,
+    timeout: float,
+) -> Settings:
+    if not 0 < timeout <= _MAX_TIMEOUT:
+        raise ValueError(f"timeout must be above 0 and at most {_MAX_TIMEOUT} seconds, not {timeout}")
+    token = (os.environ.get("METCD_TOKEN", "") if token is None else token).strip()
+    if not re.fullmatch(r"[!-~]*", token):
+        raise ValueError("the token contains whitespace or characters that are not ASCII")
+    if isinstance(cacert, ssl.SSLContext):
+        if cert or key:
+            raise ValueError("cert and key cannot be combined with an SSLContext: call its load_cert_chain()")
+        tls: ssl.SSLContext | None = cacert
+    else:
+        if not cert:
+            cert, key = os.environ.get("METCD_CLIENT_CERT"), key or os.environ.get("METCD_CLIENT_KEY")
+        tls = _tls(cacert or os.environ.get("METCD_CACERT"), cert, key)
+    if endpoints is None:
+        endpoints = os.environ.get("METCD_ENDPOINTS") or f"http://127.0.0.1:{_DEFAULT_PORT}"
+    addresses = (endpoints if isinstance(endpoints, str) else ",".join(endpoints)).replace(",", " ").split()
+    if not addresses:
+        raise ValueError("endpoints is empty: pass the client URL of each member")
+    urls = dict.fromkeys(_url(address, has_tls=tls is not None, has_token=bool(token)) for address in addresses)
+    return Settings(tuple(urls), token or None, tls, timeout)
+
+
+def _tls(cacert: File | None, cert: File | None, key: File | None) -> ssl.SSLContext | None:
+    if key and not cert:
+        raise ValueError("key needs cert, the client certificate")
+    if not (cacert or cert):
+        return None
+    try:
+        context = ssl.create_default_context(cafile=os.path.expanduser(cacert) if cacert else None)
+    except OSError as error:
+        raise ValueError(f"cannot load the CA certificate {cacert}: {error}") from error
+    if cert:
+        try:
+            context.load_cert_chain(os.path.expanduser(cert), os.path.expanduser(key) if key else None)
+        except OSError as error:
+            raise ValueError(f"cannot load the client certificate {cert} with the key in {key or cert}: {error}") from error
+    return context
+
+
+def _url(address: str, *, has_tls: bool, has_token: bool) -> str:
+    """Completes an address like the command line does. Only an explicit `http://` sends a token to another host in plaintext."""
+    if "@" in address:
+        raise ValueError("an endpoint cannot contain credentials: pass token")
+    with suppress(ValueError):
+        address = f"[{ipaddress.IPv6Address(address)}]"
+    try:
+        if "://" in address:
+            url = URL(address)
+        else:
+            url = URL(f"//{address}")
+            is_secure = has_tls or (has_token and not _is_loopback(url.host or ""))
+            url = url.with_port(url.explicit_port or _DEFAULT_PORT).with_scheme("https" if is_secure else "http")
+    except ValueError as error:
+        raise ValueError(f"invalid endpoint {address!r}: {error}") from error
+    if url.scheme not in ("http", "https") or not url.host or url.query_string or url.fragment:
+        raise ValueError(f"invalid endpoint {address!r}: expected a URL such as https://host:{_DEFAULT_PORT}")
+    return str(url).rstrip("/")
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

@@ -1,0 +1,151 @@
+"""Streams that reconnect, and the iterator over their messages."""
+
+import asyncio
+import json
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import asynccontextmanager, suppress
+from typing import Generic, Self, TypeVar
+
+from ._errors import Closed, Unavailable
+from ._model import Json
+from ._transport import NETWORK_ERRORS, Request, Response, Transport, log
+
+T = TypeVar("T")
+
+RECONNECT_PAUSE = 0.1
+
+
+async def persist(action: Callable[[], Awaitable[T]], description: str) -> T:
+    """Repeats an action until the cluster is available."""
+    reported = False
+    while True:
+        try:
+            result = await action()
+        except Unavailable as error:
+            if not reported:
+                log.warning("%s is interrupted, retrying: %s", description, error)
+            reported = True
+            await asyncio.sleep(RECONNECT_PAUSE)
+        else:
+            if reported:
+                log.info("%s has resumed", description)
+            return result
+
+
+class Stream:
+    """JSON lines from any healthy member. `request` is called again for each reconnect."""
+
+    def __init__(self, transport: Transport, request: Callable[[], Request], description: str) -> None:
+        self._transport = transport
+        self._request = request
+        self._description = description
+        self._response: Response | None = None
+        self._guard: asyncio.Task[None] | None = None
+        self._lines: deque[bytes] = deque()
+        self._partial_line = bytearray()
+
+    @property
+    def connected(self) -> bool:
+        return self._response is not None
+
+    async def connect(self) -> Response:
+        response = self._response = await self._transport.send(self._request())
+        self._guard = self._transport.spawn(self._abort_if_unhealthy(response))
+        return response
+
+    def disconnect(self) -> None:
+        if self._guard:
+            self._guard.cancel()
+        if self._response:
+            self._response.raw.close()
+        self._response = self._guard = None
+        self._lines.clear()
+        self._partial_line.clear()
+
+    async def next(self) -> Json:
+        """Returns the next message. The member repeats a permanent error, such as `compacted`, in response to the reconnect."""
+        while True:
+            if self._lines:
+                message: Json = json.loads(self._lines.popleft())
+                if "error" not in message and message.get("type") != "error":
+                    return message
+                self.disconnect()
+            elif self._response is None:
+                await asyncio.sleep(RECONNECT_PAUSE)
+                await persist(self.connect, self._description)
+            else:
+                await self._read(self._response)
+
+    async def _read(self, response: Response) -> None:
+        chunk = b""
+        with suppress(*NETWORK_ERRORS):
+            chunk = await response.raw.content.readany()
+        if not chunk:
+            log.debug("%s lost its connection to %s", self._description, response.member.url)
+            response.member.fail()
+            self.disconnect()
+            return
+        complete, newline, rest = chunk.rpartition(b"\n")
+        if newline:
+            self._lines.extend(filter(None, b"".join((self._partial_line, complete)).split(b"\n")))
+            self._partial_line.clear()
+        self._partial_line += rest
+
+    async def _abort_if_unhealthy(self, response: Response) -> None:
+        await self._transport.until_unhealthy(response.member)
+        response.raw.close()
+
+
+class AsyncFeed(Generic[T]):
+    """An iterator that waits for its next item. A cancelled wait loses no item."""
+
+    def __init__(self, transport: Transport, fetch: Callable[[], Awaitable[Iterable[T]]]) -> None:
+        self._transport = transport
+        self._fetch = fetch
+        self._items: deque[T] = deque()
+        self._fetching: asyncio.Task[None] | None = None
+        self._error: Exception | None = None
+
+    async def next(self, timeout: float | None = None) -> T:
+        """Returns the next item. Raises `TimeoutError` if none arrives within `timeout` seconds."""
+        async with asyncio.timeout(timeout):
+            while not self._items:
+                if self._error:
+                    raise self._error
+                # A separate task, so that a reconnect continues while the caller polls with short timeouts.
+                fetching = self._fetching = self._fetching or self._transport.spawn(self._fill())
+                await asyncio.wait([fetching])
+                if fetching.cancelled():
+                    self._error = self._error or Closed("the client is closed")
+        return self._items.popleft()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        return await self.next()
+
+    async def _fill(self) -> None:
+        try:
+            self._items.extend(await self._fetch())
+        except Exception as error:
+            self._error = error
+        self._fetching = None
+
+    def _close(self) -> None:
+        self._items.clear()
+        self._error = Closed("the `with` block of this iterator has ended")
+        if self._fetching:
+            self._fetching.cancel()
+
+
+@asynccontextmanager
+async def feed_of(transport: Transport, stream: Stream, fetch: Callable[[], Awaitable[Iterable[T]]]) -> AsyncIterator[AsyncFeed[T]]:
+    """Yields the items of a connected stream, and closes both afterwards."""
+    feed = AsyncFeed(transport, fetch)
+    try:
+        yield feed
+    finally:
+        feed._close()
+        stream.disconnect()

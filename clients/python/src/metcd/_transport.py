@@ -1,0 +1,337 @@
+"""Sends requests: deadlines, retries, failover, and the detection of members that hang."""
+
+import asyncio
+import io
+import itertools
+import json
+import logging
+import math
+import random
+import time
+import uuid
+from collections.abc import Coroutine, Mapping
+from dataclasses import dataclass, field
+from types import SimpleNamespace
+from typing import Any, TypeVar
+from urllib.parse import quote
+
+import aiohttp
+from yarl import URL
+
+from ._errors import Closed, Error, OutcomeUnknown, Unavailable, from_problem
+from ._model import Json, to_bytes
+from ._settings import Settings
+
+T = TypeVar("T")
+
+log = logging.getLogger("metcd")
+
+NETWORK_ERRORS = (aiohttp.ClientError, OSError)
+_RETRYABLE = frozenset({408, 429, 500, 502, 503, 504})
+# Results of applying a command. They are stored under the idempotency key, so they are also the results of all earlier attempts.
+_APPLY_ERRORS = frozenset({"not_found", "precondition_failed", "lease_not_found", "lock_lost"})
+# During an upgrade, another member may support the request.
+UNSUPPORTED = frozenset({"unknown_route", "unknown_parameter", "reserved_key"})
+# Each request in flight needs a connection. Streams, lock waits and renewals are not counted.
+_MAX_IN_FLIGHT = 100
+# A member sends a message on each stream at least every 10 s.
+_MAX_SILENCE = 25
+_MAX_SERVER_TIMEOUT = 60
+# Enough for a TLS handshake and a commit, also for the renewal of a lease with a short TTL.
+_MIN_ATTEMPT = 0.5
+# After a failure, a member is tried last for this number of seconds.
+_AVOID_FOR = 30
+
+
+def escape(data: str | bytes) -> str:
+    """Percent-encodes a key. The result has no `/`, `+` or `.`, which proxies could interpret."""
+    return quote(to_bytes(data), safe="").replace(".", "%2E")
+
+
+def duration(seconds: float, name: str) -> str:
+    if not 0 < seconds < math.inf:
+        raise ValueError(f"{name} must be a positive number of seconds, not {seconds}")
+    return f"{math.ceil(seconds * 1000)}ms"
+
+
+@dataclass(frozen=True)
+class Request:
+    method: str
+    path: str
+    params: Mapping[str, str | bytes | int | None] = field(default_factory=dict)
+    body: bytes | Json | None = None
+    headers: Mapping[str, str] = field(default_factory=dict)
+    # A write that must not be applied twice. All its attempts have the same idempotency key.
+    once: bool = False
+    # The response is an endless stream of JSON lines.
+    stream: bool = False
+    # The end of `?wait=` on the monotonic clock. The timeout starts after it.
+    wait_until: float | None = None
+    # The request does not queue behind the requests of the application.
+    urgent: bool = False
+
+
+@dataclass(frozen=True)
+class Response:
+    raw: aiohttp.ClientResponse
+    body: bytes
+    member: "Member"
+    # The start of the successful attempt, on the monotonic clock.
+    sent_at: float
+
+    @property
+    def revision(self) -> int:
+        if "Metcd-Revision" not in self.raw.headers:
+            raise self._foreign()
+        return int(self.raw.headers["Metcd-Revision"])
+
+    def json(self) -> Json:
+        try:
+            parsed: Json = json.loads(self.body)
+        except ValueError:
+            raise self._foreign() from None
+        return parsed
+
+    def _foreign(self) -> Error:
+        return Error(f"the response of {self.member.url} is not from metcd: check the endpoints", status=self.raw.status)
+
+
+@dataclass
+class Member:
+    url: str
+    # False if `limits.max_timeout` of the member is below the timeout of an attempt.
+    takes_timeout: bool = True
+    # The last health check. All streams to the member share it.
+    check: "asyncio.Task[bool] | None" = None
+    checked_at: float = -math.inf
+    failed_at: float = -math.inf
+    # The last failure or cancellation of a request.
+    left_at: float = -math.inf
+
+    def fail(self) -> None:
+        self.failed_at = self.left_at = time.monotonic()
+
+    def rank(self) -> tuple[bool, float]:
+        """Members are tried in this order, so a client stays with a member that works."""
+        return time.monotonic() - self.failed_at < _AVOID_FOR, self.left_at
+
+
+@dataclass
+class _Attempt:
+    # aiohttp repeats a request if a reused connection fails, so this can exceed 1.
+    transmissions: int = 0
+    # The transmissions that the member has reported as not applied: 0 or 1.
+    rejections: int = 0
+
+
+class _AbortingResponse(aiohttp.ClientResponse):
+    def close(self) -> None:
+        # A graceful end of TLS waits for the member, and would keep the socket open beyond the end of the client.
+        if self.connection and self.connection.transport:
+            self.connection.transport.abort()
+        super().close()
+
+
+class Transport:
+    """The connections and background tasks of one client."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self._members = [Member(url) for url in settings.endpoints]
+        self._session: aiohttp.ClientSession | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._closed = False
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._in_flight = asyncio.Semaphore(_MAX_IN_FLIGHT)
+
+    def spawn(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+        """Starts a task that `close` cancels."""
+        task = asyncio.create_task(work, name="metcd")
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return task
+
+    async def close(self) -> None:
+        self._closed = True
+        tasks = list(self._tasks)
+        for task in tasks:
+            task.cancel()
+        if self._session:
+            await self._session.close()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def send(self, request: Request, timeout: float | None = None) -> Response:
+        """Tries the members in turn until one responds, or until the timeout. Raises for a status of 300 or above."""
+        timeout = self.settings.timeout if timeout is None else timeout
+        deadline = max(time.monotonic(), request.wait_until or 0) + timeout
+        if request.urgent or request.wait_until:
+            return await self._retry(request, timeout, deadline)
+        try:
+            async with asyncio.timeout(timeout):
+                await self._in_flight.acquire()
+        except TimeoutError:
+            raise Unavailable(f"the request waited {timeout:.3g} s behind other requests: send fewer at once, or raise timeout") from None
+        try:
+            return await self._retry(request, timeout, deadline)
+        finally:
+            self._in_flight.release()
+
+    async def until_unhealthy(self, member: Member) -> None:
+        """Returns when the member hangs or has lost its quorum. Its streams stay open in both cases, but get no events."""
+        interval = self.settings.timeout / 3
+        while True:
+            await asyncio.sleep(interval)
+            if member.check is None or (member.check.done() and time.monotonic() - member.checked_at > interval / 2):
+                member.check, member.checked_at = self.spawn(self._is_healthy(member, interval)), time.monotonic()
+            if not await asyncio.shield(member.check):
+                member.fail()
+                return
+
+    async def _is_healthy(self, member: Member, timeout: float) -> bool:
+        try:
+            async with asyncio.timeout(timeout):
+                url = f"{member.url}/readyz/linearizable_read"
+                async with self._open().get(url, allow_redirects=False, trace_request_ctx=_Attempt()) as response:
+                    await response.read()
+                    return response.status < 500
+        except (*NETWORK_ERRORS, Closed):
+            return False
+
+    async def _retry(self, request: Request, timeout: float, deadline: float) -> Response:
+        headers = {"Accept": "application/x-ndjson" if request.stream else "application/json", **request.headers}
+        if request.once:
+            headers["Idempotency-Key"] = uuid.uuid4().hex
+        members, count = sorted(self._members, key=Member.rank), len(self._members)
+        failures: dict[str, Exception] = {}
+        in_doubt = False
+        for number in itertools.count():
+            rounds, offset = divmod(number, count)
+            if rounds and not offset:
+                pause = min(0.025 * 2 ** min(rounds, 8), 1, timeout / 10) * random.uniform(0.5, 1)
+                await asyncio.sleep(min(pause, deadline - time.monotonic()))
+            # Two members can hang without using up the timeout.
+            limit = min(max(timeout / min(count, 3), _MIN_ATTEMPT), deadline - time.monotonic())
+            if limit <= 0:
+                break
+            member, attempt = members[offset], _Attempt()
+            try:
+                response = await self._attempt(member, request, headers, limit, attempt)
+            except asyncio.CancelledError:
+                # Otherwise, a caller with a shorter timeout than `limit` would never leave a member that hangs.
+                member.left_at = time.monotonic()
+                raise
+            except (Error, *NETWORK_ERRORS) as error:
+                in_doubt |= request.once and attempt.transmissions > attempt.rejections
+                if isinstance(error, Error) and error.status not in _RETRYABLE and error.code not in UNSUPPORTED:
+                    if in_doubt and error.code not in _APPLY_ERRORS:
+                        raise OutcomeUnknown(f"the write may have been applied: {error}", error.code, error.status) from error
+                    raise
+                log.debug("%s failed at %s: %s", request.method, member.url, _describe(error))
+                member.fail()
+                # The last attempt can be too short for a response, which would be more informative than its timeout.
+                if not (isinstance(error, TimeoutError) and member.url in failures):
+                    failures[member.url] = error
+                if len(failures) == count and all(map(_is_permanent, failures.values())):
+                    break
+            else:
+                member.failed_at = -math.inf
+                return response
+        reasons = "; ".join(f"{url}: {_describe(failure)}" for url, failure in failures.items()) or "no time was left for an attempt"
+        code, status = next(((failure.code, failure.status) for failure in failures.values() if isinstance(failure, Error)), (None, None))
+        if in_doubt:
+            raise OutcomeUnknown(f"the write may have been applied, but no member confirmed it: {reasons}", code, status)
+        raise Unavailable(f"no member completed the request: {reasons}", code, status)
+
+    async def _attempt(self, member: Member, request: Request, headers: dict[str, str], limit: float, attempt: _Attempt) -> Response:
+        # The member times out first, because its error states the cause and the outcome.
+        server_timeout = duration(min(limit * 0.9, _MAX_SERVER_TIMEOUT), "timeout") if member.takes_timeout else None
+        sent_at = time.monotonic()
+        wait = max((request.wait_until or 0) - sent_at, 0)
+        params = {**request.params, "timeout": server_timeout, "wait": duration(wait, "wait") if wait else None}
+        query = "&".join(
+            f"{name}={value if isinstance(value, int) else escape(value)}" for name, value in params.items() if value is not None
+        )
+        async with asyncio.timeout(limit + wait) as scope:
+            guard = self.spawn(self._expire_if_unhealthy(member, scope)) if wait else None
+            try:
+                raw = await self._open().request(
+                    request.method,
+                    URL(f"{member.url}{request.path}?{query}", encoded=True),
+                    data=_payload(request.body),
+                    headers=headers,
+                    allow_redirects=False,
+                    timeout=aiohttp.ClientTimeout(sock_read=_MAX_SILENCE if request.stream else None),
+                    trace_request_ctx=attempt,
+                )
+                if request.stream and raw.status == 200:
+                    return Response(raw, b"", member, sent_at)
+                body = await raw.read()
+            finally:
+                if guard:
+                    guard.cancel()
+        if raw.status < 300:
+            return Response(raw, body, member, sent_at)
+        problem = _problem(body)
+        if problem is None:
+            attempt.rejections = int(raw.status < 500)
+            raise Error(f"{member.url} returned {raw.status} {raw.reason}, which is not an error of metcd", status=raw.status)
+        if server_timeout and problem.get("detail", "").startswith("`timeout` must be at most"):
+            member.takes_timeout = False
+            attempt.transmissions -= 1
+            return await self._attempt(member, request, headers, limit, attempt)
+        attempt.rejections = int(problem.get("outcome") == "not_applied" or raw.status < 500)
+        raise from_problem(problem, raw.status)
+
+    async def _expire_if_unhealthy(self, member: Member, scope: asyncio.Timeout) -> None:
+        await self.until_unhealthy(member)
+        if not scope.expired():
+            scope.reschedule(0)
+
+    def _open(self) -> aiohttp.ClientSession:
+        if self._closed:
+            raise Closed("the client is closed")
+        if self._session is None:
+            trace = aiohttp.TraceConfig()
+            trace.on_request_headers_sent.append(_count_transmission)
+            self._loop = asyncio.get_running_loop()
+            self._session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=0, ssl=self.settings.tls or True),
+                headers={"Authorization": f"Bearer {self.settings.token}"} if self.settings.token else None,
+                trace_configs=[trace],
+                response_class=_AbortingResponse,
+            )
+        if self._loop is not asyncio.get_running_loop():
+            raise RuntimeError("this AsyncClient belongs to another event loop: create one client per loop")
+        return self._session
+
+
+async def _count_transmission(_session: aiohttp.ClientSession, context: SimpleNamespace, _params: object) -> None:
+    context.trace_request_ctx.transmissions += 1
+
+
+def _payload(body: bytes | Json | None) -> aiohttp.Payload | None:
+    if isinstance(body, dict):
+        return aiohttp.BytesIOPayload(io.BytesIO(json.dumps(body).encode()), content_type="application/json")
+    return None if body is None else aiohttp.BytesIOPayload(io.BytesIO(body))
+
+
+def _problem(body: bytes) -> Json | None:
+    try:
+        problem = json.loads(body)
+    except ValueError:
+        return None
+    return problem if isinstance(problem, dict) and "code" in problem else None
+
+
+def _is_permanent(error: Exception) -> bool:
+    return isinstance(error, aiohttp.ClientSSLError) or (isinstance(error, Error) and error.code in UNSUPPORTED)
+
+
+def _describe(error: Exception) -> str:
+    if isinstance(error, Error) and error.code in UNSUPPORTED:
+        return f"{error}. Check the URL. Locks and elections need metcd 0.3.0"
+    if isinstance(error, aiohttp.ClientConnectorCertificateError):
+        return f"{error.certificate_error}. Check the host name, and pass the CA certificate in cacert or METCD_CACERT"
+    if isinstance(error, aiohttp.ClientConnectorError):
+        return f"cannot connect: {error.os_error}"
+    return "no response" if isinstance(error, TimeoutError) else str(error) or type(error).__name__

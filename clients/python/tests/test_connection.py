@@ -1,0 +1,140 @@
+"""Settings, TLS, credentials, retries and the outcome of failed writes."""
+
+import asyncio
+import socket
+import ssl
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from aiohttp import web
+from clusters import Metcd
+from harness import BINARY, PATIENCE, Cluster, Proxy, problem
+
+import metcd
+from metcd._settings import read_settings
+
+
+@pytest.mark.parametrize(
+    ("address", "token", "url"),
+    [
+        ("db", "", "http://db:3379"),
+        ("db:80", "secret", "https://db:80"),
+        ("localhost:1", "secret", "http://localhost:1"),
+        ("::1", "secret", "http://[::1]:3379"),
+        (" http://db/metcd/, http://db/metcd", "secret", "http://db/metcd"),
+    ],
+)
+def test_endpoints_are_completed_like_on_the_command_line(address: str, token: str, url: str) -> None:
+    settings = read_settings(address, token, None, None, None, 1)
+    assert settings.endpoints == (url,)
+    assert "secret" not in repr(settings)
+
+
+@pytest.mark.parametrize("endpoints", ["", "grpc://db", "http://", "http://db:x", "http://db?a", "http://a:secret@db"])
+def test_invalid_endpoints_are_rejected(endpoints: str) -> None:
+    with pytest.raises(ValueError, match="endpoint") as error:
+        metcd.Client(endpoints)
+    assert "secret" not in str(error.value)
+
+
+def test_tokens_permissions_and_certificates(cluster: Cluster, p: str) -> None:
+    context = ssl.create_default_context(cafile=cluster.cacert)
+    with metcd.Client(cluster.urls(), token=cluster.new_token("bob", "read", p) + "\n", cacert=context) as db:
+        assert db.get(p) is None
+        with pytest.raises(metcd.PermissionDenied, match="write"):
+            db.put(p, "")
+    with metcd.Client(cluster.urls(), token="", cacert=context) as db, pytest.raises(metcd.Unauthenticated):
+        db.get(p)
+
+    cluster.cli("cert", "new", cluster.files, "--client", "bob")
+    cluster.cli("user", "certificate", "bob")
+    files = Path(cluster.files, "clients/bob")
+    with metcd.Client(cluster.urls(), token="", cacert=cluster.cacert, cert=files / "cert.pem", key=files / "key.pem") as db:
+        assert db.get(p) is None
+
+
+def test_untrusted_certificate_fails_without_retries(cluster: Cluster) -> None:
+    trusts_nobody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    with metcd.Client(cluster.urls(), cacert=trusts_nobody, timeout=300) as db, pytest.raises(metcd.Unavailable, match="METCD_CACERT"):
+        db.put("a", "")
+    with pytest.raises(ValueError, match=r"CA certificate absent\.pem"):
+        metcd.Client(cacert="absent.pem")
+
+
+def test_write_that_was_never_sent_had_no_effect() -> None:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{unused.getsockname()[1]}"
+        with metcd.Client(url, timeout=0.3) as db, pytest.raises(metcd.Unavailable, match=url):
+            db.put("a", "")
+
+
+async def test_writes_with_lost_responses_are_applied_once(proxy: Proxy, p: str) -> None:
+    async def bad_gateway(_: web.Request) -> web.StreamResponse:
+        return web.Response(status=502, text="<html>")
+
+    async with proxy.client() as db:
+        proxy.faults = [problem(503, "no_leader"), proxy.lose_response, bad_gateway, problem(429, "overloaded")]
+        assert await db.create(p, "")
+        proxy.faults = [proxy.lose_response]
+        assert await db.txn([metcd.Compare(p, "version", "=", 1)], then=[metcd.Put(p, "")])
+        proxy.faults = [proxy.lose_response]
+        assert not await db.create(p, "")
+        assert (await db.list(p))[p].version == 2
+        proxy.faults = [proxy.lose_response]
+        assert await db.delete(p)
+        await db.put(p, "")
+        proxy.faults = [proxy.lose_response]
+        assert await db.delete_prefix(p) == 1
+
+
+async def test_a_later_rejection_does_not_hide_an_unknown_outcome(proxy: Proxy, p: str) -> None:
+    async with proxy.client() as db:
+        await db.get(p)  # aiohttp itself repeats a request that fails on a reused connection.
+        for fault in (proxy.lose_response, problem(504, "timeout", "unknown")):
+            proxy.faults = [fault, problem(401, "unauthenticated")]
+            with pytest.raises(metcd.OutcomeUnknown):
+                await db.put(p, "")
+        proxy.faults = [problem(503, "no_leader"), problem(401, "unauthenticated")]
+        with pytest.raises(metcd.Unauthenticated):
+            await db.put(p, "")
+
+
+async def test_timeout_covers_a_member_that_hangs(proxy: Proxy, p: str) -> None:
+    proxy.fault = proxy.hang
+    async with proxy.client(timeout=0.2) as db:
+        with pytest.raises(metcd.Unavailable, match="no response"):
+            await db.get(p)
+
+
+async def test_impatient_caller_leaves_a_member_that_hangs(cluster: Cluster, proxy: Proxy, p: str) -> None:
+    proxy.fault = proxy.hang
+    async with metcd.AsyncClient([proxy.url, cluster.url(0)], cacert=cluster.cacert, timeout=300) as db:
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(db.get(p), 0.1)
+        assert await asyncio.wait_for(db.get(p), PATIENCE) is None
+
+
+async def test_another_web_server_is_not_mistaken_for_a_missing_key(proxy: Proxy, p: str) -> None:
+    async def other(request: web.Request) -> web.StreamResponse:
+        return web.Response(status=404 if request.method == "GET" else 200, text="<html>")
+
+    proxy.fault = other
+    async with proxy.client() as db:
+        with pytest.raises(metcd.Error, match="404"):
+            await db.get(p)
+        with pytest.raises(metcd.Error, match="not from metcd"):
+            await db.put(p, "")
+
+
+def test_member_with_a_low_timeout_limit(tmp_path: Path) -> None:
+    class Strict(Metcd):
+        def settings(self, _index: int) -> list[str]:
+            return ["--set=limits.max_timeout=6s"]
+
+    with (
+        Strict(1, str(tmp_path / "member"), SimpleNamespace(bin=BINARY, wal="sled", store="memory")) as member,
+        metcd.Client(member.url(0), token="", timeout=PATIENCE) as db,
+    ):
+        assert db.create("a", "")

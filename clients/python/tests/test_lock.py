@@ -1,0 +1,156 @@
+"""Locks and elections."""
+
+import asyncio
+import os
+import signal
+import threading
+
+import pytest
+from aiohttp import web
+from harness import PATIENCE, Cluster, Proxy, eventually, problem, until
+
+import metcd
+
+
+async def acquire(db: metcd.AsyncClient, name: str) -> int:
+    async with db.lock(name, ttl=PATIENCE) as lock:
+        return lock.token
+
+
+async def test_waiters_acquire_in_order_and_cancelled_waiters_leave(cluster: Cluster, adb: metcd.AsyncClient, p: str) -> None:
+    name, waiters = p + "job", []
+    async with adb.lock(name, ttl=PATIENCE) as lock:
+        for _ in range(3):
+            waiters.append(asyncio.create_task(acquire(adb, name)))
+            await eventually(lambda: cluster.waiting(name) == len(waiters))
+        waiters[1].cancel()
+        await asyncio.wait([waiters[1]])
+        assert waiters[1].cancelled()
+        assert cluster.waiting(name) == 2
+    assert lock.token < await waiters[0] < await waiters[2]
+    assert not await adb.list(p)
+
+
+async def test_holder_that_is_cancelled_twice_still_releases(adb: metcd.AsyncClient, p: str) -> None:
+    holds = asyncio.Event()
+
+    async def hold() -> None:
+        async with adb.lock(p + "job", ttl=3600):
+            holds.set()
+            await asyncio.Future()
+
+    holder = asyncio.create_task(hold())
+    await holds.wait()
+    while holder.cancel():
+        await asyncio.wait([holder], timeout=0)
+    assert holder.cancelled()
+    assert await acquire(adb, p + "job")
+
+
+def test_application_role_locks_and_excludes_the_command_line(cluster: Cluster, p: str) -> None:
+    token = cluster.new_token("dave", "readwrite", f"lock/{p}a b+/")
+    with metcd.Client(cluster.urls(), token=token, cacert=cluster.cacert) as db:
+        with db.lock(f"lock/{p}a b+") as lock:
+            for wait in (0, 0.05):
+                with pytest.raises(metcd.LockBusy), db.lock(lock.name, wait=wait):
+                    pytest.fail("two holders")
+            with pytest.raises(Exception, match="exit status 3"):
+                cluster.cli("lock", f"{p}a b+", "--wait", "0s", "--", "true")
+            assert len(db.list(f"{lock.name}/")) == 1
+        assert int(cluster.cli("lock", f"{p}a b+", "--", "printenv", "METCD_FENCING_TOKEN")) > lock.token
+        with pytest.raises(metcd.PermissionDenied), db.lock("other"):
+            pytest.fail("no permission")
+
+
+def test_writes_of_a_former_holder_are_fenced(db: metcd.Client, p: str) -> None:
+    with db.lock(p.encode() + b"\xff") as lock:
+        assert db.create(p + "a", "held", fence=lock)
+    with db.lock(lock.name):
+        for write in (
+            lambda: db.put(p + "a", "", fence=lock),
+            lambda: db.create(p + "b", "", fence=lock),
+            lambda: db.delete(p + "a", fence=lock),
+            lambda: db.delete_prefix(p, fence=lock),
+            lambda: db.txn(then=[metcd.Delete(p + "a")], fence=lock),
+        ):
+            with pytest.raises(metcd.LockLost):
+                write()
+    assert [kv.text for kv in db.list(p).values()] == ["held"]
+
+
+@pytest.mark.parametrize("keeps_working", [True, False])
+async def test_eviction_is_reported_to_the_holder(cluster: Cluster, adb: metcd.AsyncClient, p: str, keeps_working: bool) -> None:
+    with pytest.raises(metcd.LockLost, match="key was deleted"):
+        async with adb.lock(p + "job", ttl=3600) as lock:
+            if keeps_working:
+                await eventually(lambda: any(cluster.call("GET", "/status", member=member)["watchers"] for member in range(3)))
+            cluster.call("DELETE", f"/v1/locks/{lock.name}?fencing_token={lock.token}")
+            if keeps_working:
+                await asyncio.Future()
+
+
+async def test_evicted_waiter_queues_again(cluster: Cluster, adb: metcd.AsyncClient, p: str) -> None:
+    async with adb.lock(p + "job", ttl=PATIENCE) as lock:
+        waiter = asyncio.create_task(acquire(adb, lock.name))
+        await eventually(lambda: cluster.waiting(lock.name))
+        (entry,) = cluster.call("GET", f"/v1/locks/{lock.name}")["waiters"]
+        cluster.call("DELETE", f"/v1/leases/{entry['lease']}")
+    assert await waiter > entry["fencing_token"]
+
+
+async def test_lost_responses_leave_no_second_entry(adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
+    seen = set()
+
+    async def lose_first(request: web.Request) -> web.StreamResponse:
+        is_new = request.path not in seen
+        seen.add(request.path)
+        return await (proxy.lose_response if is_new else proxy.forward)(request)
+
+    proxy.fault = lose_first
+    async with proxy.client() as db, db.lock(p + "job", ttl=PATIENCE, wait=0) as lock:
+        assert [kv.create_revision for kv in (await adb.list(p)).values()] == [lock.token]
+    assert not await adb.list(p)
+
+
+async def test_member_of_the_previous_release_is_skipped(cluster: Cluster, proxy: Proxy, p: str) -> None:
+    async def without_locks(request: web.Request) -> web.StreamResponse:
+        return await (problem(404, "unknown_route") if "/locks/" in request.path else proxy.forward)(request)
+
+    proxy.fault = without_locks
+    async with metcd.AsyncClient([proxy.url, cluster.url(0)], cacert=cluster.cacert, timeout=PATIENCE) as db:
+        assert await acquire(db, p + "job")
+    async with proxy.client() as db:
+        with pytest.raises(metcd.Unavailable, match=r"need metcd 0\.3\.0"):
+            await acquire(db, p + "job")
+
+
+def test_keyboard_interrupt_leaves_the_queue(cluster: Cluster, db: metcd.Client, p: str) -> None:
+    def interrupt() -> None:
+        until(lambda: cluster.waiting(p + "job"))
+        os.kill(os.getpid(), signal.SIGINT)
+
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    with db.lock(p + "job", ttl=PATIENCE):
+        threading.Thread(target=interrupt).start()
+        with pytest.raises(KeyboardInterrupt), db.lock(p + "job", ttl=3600):
+            pytest.fail("two holders")
+        assert cluster.waiting(p + "job") == 0
+    signal.signal(signal.SIGINT, previous)
+
+
+def test_close_reports_the_loss_and_does_not_release(cluster: Cluster, db: metcd.Client, p: str) -> None:
+    with pytest.raises(metcd.LockLost, match="client is closed"), db.lock(p + "job", ttl=PATIENCE) as lock:
+        db.close()
+        assert lock.wait_lost()
+    assert cluster.call("GET", f"/v1/locks/{lock.name}")["holder"]["fencing_token"] == lock.token
+
+
+async def test_observer_sees_each_leader_once(adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
+    async with proxy.client() as db, db.observe(p + "leader") as leaders:
+        assert await leaders.next() is await adb.leader(p + "leader") is None
+        async with adb.elect(p + "leader", b"\xff", ttl=PATIENCE) as leadership:
+            assert await leaders.next() == await adb.leader(p + "leader") == metcd.Leader(b"\xff", leadership.token)
+            await proxy.disconnect_all()
+            following = asyncio.create_task(leaders.next())
+            await eventually(lambda: len(proxy.requests) == 2)
+        assert await following is None

@@ -1,0 +1,104 @@
+"""Watches and mirrors."""
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+
+import pytest
+from harness import PATIENCE, Cluster, Proxy, eventually, problem, until
+
+import metcd
+
+
+def test_watch_starts_with_its_block_or_at_a_revision(db: metcd.Client, p: str) -> None:
+    first = db.put(p + "a", "1")
+    with db.watch(p, prefix=True, prev=True) as new, db.watch(p + "a", from_revision=first) as old:
+        with pytest.raises(TimeoutError):
+            new.next(timeout=0.01)
+        result = db.txn(then=[metcd.Delete(p + "a"), metcd.Put(p + "b", "x" * 1_000_000)])
+        deletion, put = next(new), next(new)
+        assert (deletion.type, deletion.revision, deletion.prev) == ("delete", result.revision, next(old).kv)
+        assert (put.type, put.revision, put.prev, len(put.kv.value)) == ("put", result.revision, None, 1_000_000)
+    with pytest.raises(metcd.Closed):
+        new.next()
+
+
+async def test_truncated_event_is_delivered_once(adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
+    proxy.faults = [partial(proxy.forward, cut_at=b"first"), problem(503, "no_leader"), partial(proxy.forward, cut_at=b"third")]
+    async with proxy.client() as db, db.watch(p) as events:
+        for value in ("first", "second", "third", "fourth"):
+            await adb.put(p, value)
+        assert [(await events.next()).kv.text for _ in range(4)] == ["first", "second", "third", "fourth"]
+    assert len(proxy.requests) == 4
+
+
+async def test_cancelled_waits_lose_no_event(adb: metcd.AsyncClient, p: str) -> None:
+    async with adb.watch(p) as events:
+        writes = asyncio.gather(*(adb.put(p, "") for _ in range(30)))
+        revisions: list[int] = []
+        async with asyncio.timeout(PATIENCE):
+            while len(revisions) < 30:
+                with suppress(TimeoutError):
+                    revisions.append((await asyncio.wait_for(anext(events), 0.001)).revision)
+        assert revisions == sorted(await writes)
+
+
+async def test_compaction_ends_a_watch_but_not_a_mirror(cluster: Cluster, adb: metcd.AsyncClient, proxy: Proxy, p: str) -> None:
+    await adb.put(p + "deleted", "")
+    async with proxy.client() as db, db.watch(p, prefix=True) as events, db.mirror(p) as mirror:
+        proxy.fault = proxy.disconnect
+        await proxy.disconnect_all()
+        await eventually(lambda: not mirror.connected)
+        await adb.txn(then=[metcd.Delete(p + "deleted"), metcd.Put(p + "new", "")])
+        cluster.compact()
+        snapshots = mirror.snapshots()
+        assert list(await snapshots.next()) == [p + "deleted"]
+
+        proxy.fault = proxy.forward
+        assert list(await snapshots.next()) == [p + "new"]
+        await adb.put(p + "newer", "")
+        assert await snapshots.next() == await adb.list(p)
+        assert mirror.connected
+        with pytest.raises(metcd.Compacted):
+            await events.next()
+
+
+def test_mirror_shows_entire_transactions(db: metcd.Client, p: str) -> None:
+    with db.mirror(p) as mirror:
+        empty = mirror.snapshot()
+        for number in range(20):
+            result = db.txn(then=[metcd.Put(p + name, str(number)) for name in "ab"])
+            assert len({kv.value for kv in mirror.values()}) <= 1
+        last = next(snapshot for snapshot in mirror.snapshots() if snapshot.revision == result.revision)
+        assert dict(mirror) == last == db.list(p)
+        assert (mirror[p + "a"].text, mirror.get(p + "c"), len(mirror), len(empty)) == ("19", None, 2, 0)
+        db.delete(p + "a")
+        until(lambda: p + "a" not in mirror)
+    with pytest.raises(metcd.Closed):
+        mirror.get(p + "b")
+
+
+def test_revoked_permission_is_raised_instead_of_stale_data(cluster: Cluster, p: str) -> None:
+    with (
+        metcd.Client(cluster.urls(), token=cluster.new_token("carol", "read", p), cacert=cluster.cacert) as db,
+        db.mirror(p) as mirror,
+        db.watch(p) as events,
+    ):
+        cluster.new_token("carol", "read", "other/")
+        cluster.call("PUT", f"/v1/kv/{p}", "secret")
+        with pytest.raises(metcd.PermissionDenied):
+            events.next()
+        with pytest.raises(metcd.PermissionDenied):
+            list(mirror.snapshots())
+        with pytest.raises(metcd.PermissionDenied):
+            mirror.get(p)
+
+
+async def test_close_ends_waiting_readers(adb: metcd.AsyncClient, p: str) -> None:
+    async with adb.watch(p) as events, adb.mirror(p) as mirror:
+        snapshots = mirror.snapshots()
+        await snapshots.next()
+        readers = asyncio.gather(events.next(), snapshots.next(), return_exceptions=True)
+        await asyncio.sleep(0)
+        await adb.aclose()
+        assert [type(result) for result in await readers] == [metcd.Closed, metcd.Closed]

@@ -13,7 +13,7 @@ use crate::v1::percent;
 
 /// Other names for the start of a route.
 const SYNONYMS: [(&str, &str); 14] = [
-    ("key keys kvs range list", "kv"),
+    ("key keys kvs range list get put set", "kv"),
     ("lease session sessions session/create lease/grant leases/grant", "leases"),
     ("lock mutex", "locks"),
     ("elect election", "elections"),
@@ -57,14 +57,16 @@ pub(crate) fn detail(problem: &Problem, parts: &Parts) -> Option<String> {
     let advice = match problem {
         Problem::UnknownParameter { name, .. } => return Some(format!("unknown parameter `{name}`: {}", mistake.of_parameter(name)?)),
         Problem::UnknownRoute(_) if route == Route::Unknown => return Some(format!("unknown route; {}", mistake.of_path()?)),
-        Problem::ReservedKey { .. } => {
-            let advice = mistake.of_reserved()?;
-            return Some(format!(
-                "`{}` does not support {}. {advice}. {}",
-                parts.uri.path(),
-                parts.method,
-                problem.detail()
-            ));
+        // No application has keys below a version of the API.
+        Problem::ReservedKey { .. } if ["v1/", "v2/"].iter().any(|version| mistake.path().starts_with(version)) => {
+            return Some(format!("`/{}` does not support {}. {}", mistake.path(), parts.method, mistake.of_method()?));
+        }
+        Problem::ReservedKey { .. } if route.allows(&Method::POST) => mistake.of_method().map(|advice| format!("The endpoint takes a POST. {advice}")),
+        Problem::Refused(RequestError::EmptyKey) if route == Route::Key && parts.method != Method::PUT => {
+            Some(format!("For example, {}", mistake.for_prefix(&mistake.parameter("prefix")?)))
+        }
+        Problem::InvalidRequest(_) if route == Route::Watch && matches!(mistake.parameter("prefix").as_deref(), Some("" | "true")) => {
+            Some(format!("Watch a prefix with `GET /v1/watch?prefix={}`", mistake.parameter("key")?))
         }
         Problem::MethodNotAllowed { .. } => mistake.of_method(),
         Problem::InvalidRequest(detail) if detail.starts_with("invalid JSON body") => mistake.example(),
@@ -110,22 +112,20 @@ impl Mistake<'_> {
         let prefix = prefix.trim_end_matches("%2A");
         match self.parts.method == Method::DELETE {
             // Advice must not delete all keys.
-            true if prefix.is_empty() => "delete the keys with a prefix by `DELETE /v1/kv?prefix=PREFIX`".to_owned(),
-            true => format!("delete the keys with this prefix by `DELETE /v1/kv?prefix={prefix}`"),
-            false => format!("list the keys with this prefix by `GET /v1/kv?prefix={prefix}`"),
+            true if prefix.is_empty() => "to delete all keys with a prefix, use `DELETE /v1/kv?prefix=PREFIX`".to_owned(),
+            true => format!("to delete all keys with this prefix, use `DELETE /v1/kv?prefix={prefix}`"),
+            false => format!("to list the keys with this prefix, use `GET /v1/kv?prefix={prefix}`"),
         }
     }
 
     fn of_missing_key(&self) -> Option<String> {
         let key = self.key()?;
-        let advice = if key.ends_with('/') || key.ends_with("%2A") {
-            format!("A path names one key: {}", self.for_prefix(&key))
-        } else if self.parts.method == Method::DELETE {
-            return None;
-        } else {
-            format!("If it is a folder, {}", self.for_prefix(&format!("{key}/")))
+        let prefix = match key.ends_with('/') || key.ends_with("%2A") {
+            true => key,
+            false if self.parts.method == Method::DELETE => return None,
+            false => format!("{key}/"),
         };
-        Some(self.or_endpoint(advice))
+        Some(self.or_endpoint(format!("A path names one key: {}", self.for_prefix(&prefix))))
     }
 
     /// Adds the endpoint that a short key resembles, such as `/v1/leases` for `/leases`.
@@ -206,27 +206,23 @@ impl Mistake<'_> {
         }
     }
 
-    /// Advises on a PUT or DELETE that a route does not support. The client may have meant the route instead of a key.
-    fn of_reserved(&self) -> Option<String> {
-        if self.route == Route::Unknown {
-            return Some(format!("Use {}", self.similar_request()?));
-        }
-        let is_plain_read =
-            !self.route.allows(&Method::POST) && !matches!(self.route, Route::Range | Route::Lease | Route::Users | Route::Roles);
-        if is_plain_read { None } else { self.of_method() }
-    }
-
     fn of_method(&self) -> Option<String> {
         let (path, method) = (self.path(), &self.parts.method);
         let reads = method == Method::GET || method == Method::HEAD;
+        let has_id = self.argument.iter().all(u8::is_ascii_digit);
         #[expect(clippy::wildcard_enum_match_arm, reason = "the other routes have general advice")]
         Some(match self.route {
             Route::ShortKey | Route::Key => self.or_endpoint(format!("Write the key with `curl -X PUT /{path} -d VALUE`")),
             Route::Root | Route::Range => "Write a key with `curl -X PUT /v1/kv/KEY -d VALUE`, or several with `POST /v1/txn`".to_owned(),
-            Route::Lease if !reads => format!("Renew the lease with `curl -X POST /{path}/keepalive`"),
+            Route::Unknown => format!("Use {}", self.similar_request()?),
+            Route::Member if reads => "List the members with `GET /members`".to_owned(),
+            Route::Member if !has_id => "Add a member with `POST /members`".to_owned(),
+            Route::Lease if !has_id => "Grant a lease with `POST /v1/leases`, and renew it with `POST /v1/leases/ID/keepalive`".to_owned(),
+            Route::Lease => format!("Renew the lease with `curl -X POST /{path}/keepalive`"),
             Route::Users | Route::Roles => format!("Create an entry with `PUT /{path}/NAME`"),
-            Route::Members | Route::Leases | Route::Tokens if method == Method::DELETE => {
-                format!("Remove an entry with `DELETE /{path}/ID`")
+            _ if !reads && resolve(&format!("/{path}/1")).is_ok_and(|entry| entry.route.allows(method)) => {
+                let placeholder = if path.ends_with("locks") { "NAME" } else { "ID" };
+                format!("Use `{method} /{path}/{placeholder}`")
             }
             route if route.allows(&Method::POST) => self.example().unwrap_or_else(|| format!("Use `curl -X POST /{path}`")),
             route if route.allows(&Method::PUT) && method == Method::POST => format!("Use `curl -X PUT /{path}`"),
@@ -290,11 +286,15 @@ impl Mistake<'_> {
         if let Some(lease) = RENEWALS.iter().find_map(|name| rest.strip_suffix(name)) {
             rest = format!("{lease}/keepalive");
         }
+        if let Some(lease) = rest.strip_suffix("/revoke").filter(|lease| lease.starts_with("leases/")) {
+            return Some(format!("`DELETE /v1/{lease}`"));
+        }
         if let Some(key) = rest.strip_prefix("watch/") {
             let name = if key.is_empty() || key.ends_with('/') { "prefix" } else { "key" };
             return Some(format!("`GET /v1/watch?{name}={key}`"));
         }
-        let rest = rest.trim_end_matches('/');
+        // One list has the locks and the elections.
+        let rest = Some(rest.trim_end_matches('/')).filter(|rest| *rest != "elections").unwrap_or("locks");
         let (route, meant) = [format!("/v1/{rest}"), format!("/{rest}")].into_iter().find_map(|meant| {
             let route = resolve(&meant).ok()?.route;
             (!matches!(route, Route::ShortKey | Route::Unknown | Route::Root)).then_some((route, meant))

@@ -35,7 +35,7 @@ export function cluster() {
 
   function show() {
     const { status, cluster } = now;
-    if (!status || !cluster) return;
+    if (!status || !cluster) return fill(reason, now.problem?.message);
     const [level, title, text] = tolerance();
     verdict.dataset.level = level;
     if (headline.textContent !== title) headline.textContent = title;

@@ -23,7 +23,7 @@ export function locks(path) {
     const begun = Date.now();
     if (!isOpen) return;
     try {
-      const pages = await Promise.all(prefixesIn(path).map(part => get(`v1/locks?prefix=${part}&limit=${LIMIT}`)));
+      const pages = await Promise.all(prefixesIn(path).map(locksIn));
       const found = pages.flatMap(page => page.locks);
       const waiting = found.reduce((sum, lock) => sum + lock.waiting, 0);
       fill(note, `${number(found.length)} held, ${plural(waiting, 'waiter')}.`, pages.some(page => page.more) && ' More locks exist: enter a longer prefix.');
@@ -34,7 +34,7 @@ export function locks(path) {
     } catch (problem) {
       fill(note, h('span', { class: 'error' }, problem.message));
     }
-    // The list reads all keys of the prefix, so a slow list is repeated less often.
+    // The list reads all leases, so a slow list is repeated less often.
     await pause(Math.min(30000, 500 + 10 * (Date.now() - begun)));
   });
 
@@ -81,6 +81,12 @@ export function locks(path) {
     return h('div', { class: 'notice' }, h('p', {}, 'No lock is held. New locks appear here automatically:'),
       h('pre', {}, 'metcd lock demo -- sleep 60'));
   }
+}
+
+/** Lists the locks whose keys have a prefix. The keys of the lock `a` have the prefix `a/`, but its name has not. */
+async function locksIn(prefix) {
+  const [page, own] = await Promise.all([get(`v1/locks?prefix=${prefix}&limit=${LIMIT}`), /[^/]\/$/.test(prefix) && get(urlOf(prefix.slice(0, -1), 'v1/locks/'))]);
+  return own?.holder ? { ...page, locks: [own, ...page.locks] } : page;
 }
 
 /** Returns the value of an entry in one line. `metcd lock` writes the host, the process ID and the time. */

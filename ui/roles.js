@@ -15,7 +15,7 @@ function describe(permission) {
   const shown = path => h('code', { class: 'key' }, readable(path));
   if (key !== undefined) return [`${permission.access} on the key `, shown(key)];
   if (prefix !== undefined) return prefix ? [`${permission.access} on the prefix `, shown(prefix)] : `${permission.access} on all keys`;
-  return [`${permission.access} from `, start ? shown(start) : 'the first key', end ? [' to before ', shown(end)] : ' to the last key'];
+  return [`${permission.access} on the keys from `, start ? shown(start) : 'the first key', end ? [' to ', shown(end), ' (exclusive)'] : ' to the last key'];
 }
 
 export const permissionList = permissions => h('ul', { class: 'plain' }, permissions.map(permission => h('li', {}, describe(permission))));

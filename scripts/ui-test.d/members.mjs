@@ -72,7 +72,14 @@ const cleanup = (directory, members) => async () => {
   rmSync(directory, { recursive: true, force: true });
 };
 
-/** Starts three members. `witness` is the ID of a witness. `shell` starts another member with a command line. */
+/** Returns a function that runs a command line of metcd in the background, and adds the process to `started`. */
+const shell = (binary, directory, started) => line => {
+  const one = member('sh', directory, `shell-${started.length}`, 0, [`metcd() { exec "$0" "$@"; }; ${line}`, binary], '-c');
+  one.start();
+  started.push(one);
+};
+
+/** Starts three members. `witness` is the ID of a witness. */
 export async function startCluster(binary, { settings = [], witness } = {}) {
   const directory = newDirectory();
   const ports = await freePairs(3);
@@ -84,11 +91,7 @@ export async function startCluster(binary, { settings = [], witness } = {}) {
   const started = [...members];
   return {
     members,
-    shell(line) {
-      const one = member('sh', directory, `shell-${started.length}`, 0, [`metcd() { exec "$0" "$@"; }; ${line}`, binary], '-c');
-      one.start();
-      started.push(one);
-    },
+    shell: shell(binary, directory, started),
     leader: async () => members[(await (await fetch(`${members[0].url}/leader`)).json()).id - 1],
     stop: cleanup(directory, started),
   };
@@ -116,7 +119,8 @@ export async function startSecure(binary, ...settings) {
   const run = (...args) => execFileSync(binary, ['--cacert', 'secure/ca.pem', '--endpoints', url, ...args], options).trim();
   one.start();
   await until('authentication', () => run('auth', 'status', '--timeout', '1s') === 'authentication is enabled');
-  return Object.assign(one, { url, token, run, directory, stop: cleanup(directory, [one]) });
+  const started = [one];
+  return Object.assign(one, { url, token, run, directory, shell: shell(binary, directory, started), stop: cleanup(directory, started) });
 }
 
 /** Serves pages by their paths, from an origin on another site. Other paths are empty pages. */

@@ -15,7 +15,7 @@ const row = (page, name) => page.getByRole('row').filter({ has: page.getByRole('
 async function startNewMember(page, cluster, yes, name) {
   const dialog = page.getByRole('dialog');
   const [port] = await freePairs(1);
-  await dialog.getByLabel('Peer URL').fill(`http://127.0.0.1:${port + 1}`);
+  await dialog.getByLabel('Peer URL').fill(`${new URL(page.url()).protocol}//127.0.0.1:${port + 1}`);
   await dialog.getByLabel('Name').fill(name);
   await dialog.getByRole('button', { name: yes, exact: true }).click();
   const command = await dialog.locator('pre').textContent();
@@ -88,24 +88,25 @@ export const operations = {
     assert.ok((await page.locator('path.rate').boundingBox()).height > 20);
   },
 
-  /** The commands for an added and for a replacing member work as shown, also with authentication. */
-  async startCommand({ page, ownCluster }) {
+  /** The commands for an added and for a replacing member work as shown, also with TLS and authentication. */
+  async startCommand({ page, ownCluster, secure }) {
     const cluster = await ownCluster();
     const [member, , lost] = cluster.members;
     await open(page, member, '#/cluster');
     await button(page, 'Add member').click();
     await startNewMember(page, cluster, 'Add', "it's $(new)");
 
-    const auth = (method, path, body) => fetch(`${member.url}/v1/auth${path}`, { method, body: JSON.stringify(body) }).then(response => response.json());
-    await auth('PUT', '/users/root', { roles: ['root'] });
-    const { token } = await auth('POST', '/tokens', { user: 'root' });
-    await auth('PUT', '', { enabled: true });
-    await logIn(page, '', token);
     await lost.kill();
     await verdict(page, 'Unreachable: node3');
     await button(page, 'Replace… node3').click();
     await startNewMember(page, cluster, 'Replace', 'successor');
     await row(page, 'node3').waitFor({ state: 'detached' });
+
+    const server = await secure();
+    await open(page, server, '#/cluster');
+    await logIn(page, '', server.token);
+    await button(page, 'Add member').click();
+    await startNewMember(page, server, 'Add', 'second');
   },
 
   /** A snapshot that is downloaded over TLS with a token can be restored. An incomplete snapshot is not saved. */
@@ -166,6 +167,14 @@ export const operations = {
     await shows(page, '1 held, 0 waiters.');
     await fetch(`${member.url}/v1/kv?prefix=locks/`, { method: 'DELETE' });
     await shows(page, 'No lock is held');
+  },
+
+  /** The lock of the command line shows its process. */
+  async commandLineLock({ page, ownCluster }) {
+    const { members: [member], shell } = await ownCluster();
+    shell(`metcd --endpoints ${member.url} lock job`);
+    await open(page, member, '#/locks');
+    await page.getByRole('row', { name: /lock\/job holder .*, process \d+, since / }).waitFor();
   },
 
   // METCD_OLD is the program of the previous release.

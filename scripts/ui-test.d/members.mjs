@@ -125,7 +125,8 @@ export async function startSecure(binary, ...settings) {
 
 /** Serves pages by their paths, from an origin on another site. Other paths are empty pages. */
 export async function startSite(pages) {
-  const server = createHttpServer((request, response) => response.setHeader('Content-Type', 'text/html').end(pages[request.url] ?? '<body>'));
+  const server = createHttpServer((request, response) => response.setHeader('Content-Type', request.url.endsWith('.js') ? 'text/javascript' : 'text/html')
+    .end(pages[request.url] ?? ''));
   await new Promise(resolve => server.listen(0, '127.0.0.1', resolve));
   return { origin: `http://localhost:${server.address().port}`, stop: () => close([server]) };
 }

@@ -59,9 +59,16 @@ pub(crate) fn detail(problem: &Problem, parts: &Parts) -> Option<String> {
         Problem::UnknownRoute(_) if route == Route::Unknown => return Some(format!("unknown route; {}", mistake.of_path()?)),
         // No application has keys below a version of the API.
         Problem::ReservedKey { .. } if ["v1/", "v2/"].iter().any(|version| mistake.path().starts_with(version)) => {
-            return Some(format!("`/{}` does not support {}. {}", mistake.path(), parts.method, mistake.of_method()?));
+            return Some(format!(
+                "`/{}` does not support {}. {}",
+                mistake.path(),
+                parts.method,
+                mistake.of_method()?
+            ));
         }
-        Problem::ReservedKey { .. } if route.allows(&Method::POST) => mistake.of_method().map(|advice| format!("The endpoint takes a POST. {advice}")),
+        Problem::ReservedKey { .. } if route.allows(&Method::POST) => {
+            mistake.of_method().map(|advice| format!("The endpoint takes a POST. {advice}"))
+        }
         Problem::Refused(RequestError::EmptyKey) if route == Route::Key && parts.method != Method::PUT => {
             Some(format!("For example, {}", mistake.for_prefix(&mistake.parameter("prefix")?)))
         }
@@ -294,7 +301,9 @@ impl Mistake<'_> {
             return Some(format!("`GET /v1/watch?{name}={key}`"));
         }
         // One list has the locks and the elections.
-        let rest = Some(rest.trim_end_matches('/')).filter(|rest| *rest != "elections").unwrap_or("locks");
+        let rest = Some(rest.trim_end_matches('/'))
+            .filter(|rest| *rest != "elections")
+            .unwrap_or("locks");
         let (route, meant) = [format!("/v1/{rest}"), format!("/{rest}")].into_iter().find_map(|meant| {
             let route = resolve(&meant).ok()?.route;
             (!matches!(route, Route::ShortKey | Route::Unknown | Route::Root)).then_some((route, meant))

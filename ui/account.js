@@ -1,13 +1,13 @@
 // The user of this tab and the keys that the user can read. They select what is shown. Only the server enforces permissions.
 
-import { get } from './api.js';
+import { call, get, loggedIn, status } from './api.js';
 import { pathIn } from './bytes.js';
 import { readOnly } from './kv.js';
 
 /** Keys that are listed for a permission with `start` and `end`. */
 const RANGE_KEYS = 200;
 
-const unrestricted = () => ({ user: null, roles: ['root'], permissions: [], prefixes: [''], keys: [], problem: undefined });
+const unrestricted = () => ({ user: null, roles: ['root'], permissions: [], prefixes: [''], keys: [], isAnonymous: false, problem: undefined });
 
 /** `GET /v1/auth/me`, with the readable `prefixes` and single `keys` as paths. `user` is null while authentication is disabled. */
 export const me = unrestricted();
@@ -15,11 +15,23 @@ export const me = unrestricted();
 /** Reloads `me`. After a failure, nothing is hidden, and `me.problem` is set. */
 export async function loadAccount() {
   try {
-    const found = await get('v1/auth/me');
-    Object.assign(me, unrestricted(), found, found.roles.includes('root') ? {} : await readableOf(found.permissions));
+    const found = loggedIn() ? await get('v1/auth/me') : await withoutToken();
+    Object.assign(me, unrestricted(), found, found.isAnonymous || found.roles.includes('root') ? {} : await readableOf(found.permissions));
   } catch (problem) {
     Object.assign(me, unrestricted(), { problem });
   }
+}
+
+/** The user `anonymous` cannot read its account, so its permissions are unknown unless it can read all keys. */
+async function withoutToken() {
+  try {
+    return await call('GET', 'v1/auth/me?consistency=serializable', undefined, null);
+  } catch (problem) {
+    if (problem.status !== 401) throw problem;
+  }
+  await status();
+  const readsAll = await call('GET', 'v1/kv?keys_only=true&limit=1&consistency=serializable', undefined, null).then(() => true, () => false);
+  return { user: 'anonymous', roles: [], prefixes: readsAll ? [''] : [], isAnonymous: true };
 }
 
 async function readableOf(permissions) {
@@ -39,6 +51,6 @@ async function readableOf(permissions) {
 export const hasRole = role => me.roles.includes('root') || me.roles.includes(role);
 /** Whether to show the controls that change members, users and roles. */
 export const administers = () => !readOnly && hasRole('root');
-export const mayList = prefix => me.prefixes.some(granted => prefix.startsWith(granted));
+export const mayList = prefix => (me.isAnonymous && prefix !== '') || me.prefixes.some(granted => prefix.startsWith(granted));
 /** Returns the readable parts of a prefix. */
 export const prefixesIn = prefix => (mayList(prefix) ? [prefix] : me.prefixes.filter(granted => granted.startsWith(prefix)));

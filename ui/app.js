@@ -116,8 +116,7 @@ const restart = live.serialized(async () => {
   isAsked = false;
   await loadAccount();
   hasAccount = true;
-  const isAnonymous = needsLogin() || (me.user === 'anonymous' && !loggedIn());
-  fill(account, me.user !== null && h('span', { class: 'key' }, me.user), isAnonymous ? loginButton() : loggedIn() && button('Log out', endSession, { class: 'quiet' }));
+  fill(account, me.user !== null && h('span', { class: 'key' }, me.user), needsLogin() || me.isAnonymous ? loginButton() : loggedIn() && button('Log out', endSession, { class: 'quiet' }));
   leasesTab.hidden = !hasRole('root');
   // Request the tree before the layout, because it determines the load time.
   reset(needsLogin() ? { prefixes: [], keys: [] } : me);

@@ -13,10 +13,11 @@ const PAGE = 30;
 export function restricted(path, view = 'folder') {
   const item = to => key => h('li', {}, link(readable(key), `#/${to}/${key}`, { class: 'key' }));
   const items = [...prefixesIn(path).map(item(view)), ...me.keys.filter(key => key.startsWith(path)).map(item('value'))];
+  const none = me.isAnonymous ? 'Log in, or search for a prefix that the user anonymous can read.' : 'Your roles can read no keys here. An administrator can grant the permission.';
   return {
     title: path ? readable(path) : 'Keys',
     node: [path ? crumbs(path) : h('h1', { tabindex: '-1' }, 'Your keys'),
-      h('p', {}, items.length ? 'Your roles can read:' : 'Your roles can read no keys here. An administrator can grant the permission.'), h('ul', { class: 'plain' }, items)],
+      h('p', {}, items.length ? 'Your roles can read:' : none), h('ul', { class: 'plain' }, items)],
   };
 }
 

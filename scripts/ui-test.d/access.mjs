@@ -142,7 +142,14 @@ export const access = {
     await grant([{ access: 'read', prefix: 'web/' }]);
     await auth('PUT', '/users/anonymous', { roles: ['app'] });
     await button(page, 'Log out').click();
-    await tree(page).getByRole('link', { name: 'z' }).waitFor();
-    await button(page, 'Log in').waitFor();
+    await shows(page, 'search for a prefix that the user anonymous can read');
+    await page.getByRole('searchbox').fill('web/');
+    await page.keyboard.press('Enter');
+    await page.getByRole('link', { name: 'web/z' }).click();
+    await shows(page, 'value of web/z');
+    await grant([{ access: 'read', prefix: '' }]);
+    await page.reload();
+    await tree(page).getByRole('link', { name: 'greeting' }).waitFor();
+    assert.equal(await button(page, 'Log in').count(), 1, 'a button, and no dialog');
   },
 };

@@ -94,9 +94,9 @@ export const origins = {
       wanted[prefix + key] = typeof value === 'string' ? value : [...value];
     };
     for (let batch = 0; batch < 9; batch++) {
-      const then = Array.from({ length: 120 }, (_, at) => ({ put: { key: `${prefix}${batch}-${at}`, value: '' } }));
-      assert.ok((await fetch(`${first.url}/v1/txn`, { method: 'POST', body: JSON.stringify({ then }) })).ok);
-      for (const operation of then) wanted[operation.put.key] = '';
+      const puts = Array.from({ length: 120 }, (_, at) => ({ put: { key: `${prefix}${batch}-${at}`, value: '' } }));
+      assert.ok((await fetch(`${first.url}/v1/txn`, { method: 'POST', body: `{"then":${JSON.stringify(puts)}}` })).ok);
+      for (const operation of puts) wanted[operation.put.key] = '';
     }
     await page.goto(origin);
     await startFollowing(page, first.url, prefix, { endpoints: members.map(({ url }) => url) });

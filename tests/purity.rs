@@ -12,6 +12,7 @@ const PURE: &[&str] = &[
     "replica",
     "recovery/log.rs",
     "server/first_start/decision.rs",
+    "server/first_start/decision/etcd.rs",
     "server/first_start/agreement.rs",
 ];
 

@@ -155,6 +155,14 @@ impl Api {
         self.0.access.node.reader().cluster_id()
     }
 
+    /// Returns the cluster ID and `term` as the etcd API reports them. After a conversion, they continue those of etcd.
+    pub fn etcd_cluster_and_term(&self, term: u64) -> (u64, u64) {
+        match self.0.access.node.shared().cluster_check.etcd_past() {
+            Some(past) => (past.cluster_id, past.term.saturating_add(term)),
+            None => (self.cluster_id(), term),
+        }
+    }
+
     /// Returns the ID of the leader, if it is known.
     pub fn leader_id(&self) -> Option<u64> {
         self.0.access.node.shared().leader()

@@ -171,7 +171,7 @@ pub fn described(restored: &Restored) -> String {
 }
 
 /// Derives the member ID and the storage engines from the data directory.
-fn config_of(data_dir: &Path) -> Result<config::Config, CliError> {
+pub(super) fn config_of(data_dir: &Path) -> Result<config::Config, CliError> {
     let identity = DataDir::open_offline(data_dir).map_err(CliError::failed)?.identity().clone();
     let id = identity
         .node_id
@@ -182,7 +182,6 @@ fn config_of(data_dir: &Path) -> Result<config::Config, CliError> {
         origin: format!("{} of the data directory", path),
     };
     let mut flags = vec![
-        flag("node.id", id.to_string()),
         flag("node.data_dir", data_dir.display().to_string()),
         flag("store.backend", identity.store_backend),
         flag("wal.engine", identity.wal_engine),
@@ -194,5 +193,9 @@ fn config_of(data_dir: &Path) -> Result<config::Config, CliError> {
         flags,
         ..Sources::default()
     };
-    config::load(&sources).map(|loaded| loaded.config).map_err(CliError::failed)
+    let mut config = config::load(&sources).map_err(CliError::failed)?.config;
+    // The IDs from etcd are above the limit of the key.
+    config.node.id = Some(id);
+    config.cluster.members.iter_mut().for_each(|member| member.id = id);
+    Ok(config)
 }

@@ -258,8 +258,10 @@ async fn serve(config: Config, log: LogHandle) -> Result<(), CliError> {
     let stop = stop_signal().map_err(|error| CliError::Failed(format!("cannot listen for signals: {error}")))?;
     match server::run(config, log, stop).await {
         Ok(()) => Ok(()),
-        Err(error @ ServerError::StartAgain) => {
-            tracing::warn!("an older cluster lists this member, whose own cluster has no data; starting again");
+        Err(error @ (ServerError::StartAgain | ServerError::ConvertAgain)) => {
+            if matches!(error, ServerError::StartAgain) {
+                tracing::warn!("an older cluster lists this member, whose own cluster has no data; starting again");
+            }
             Err(CliError::Failed(format!(
                 "{error} (the automatic restart failed: {})",
                 restart_process()

@@ -28,6 +28,17 @@ pub struct AsEtcd {
     pub compaction_interval: Duration,
     /// Lifetime of the tokens of etcd's `Authenticate`.
     pub tokens: TokenLifetime,
+    /// The directory of etcd's log, if it is outside of `member`.
+    pub wal_dir: Option<PathBuf>,
+    /// The start removes all other members.
+    pub force_new_cluster: bool,
+}
+
+impl super::Config {
+    /// Returns [`AsEtcd::force_new_cluster`].
+    pub fn forces_new_cluster(&self) -> bool {
+        self.as_etcd.as_ref().is_some_and(|etcd| etcd.force_new_cluster)
+    }
 }
 
 /// A certificate of `--auto-tls` or `--peer-auto-tls`.

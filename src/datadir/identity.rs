@@ -121,10 +121,12 @@ fn read_text(path: &Path) -> Result<Option<String>, DataDirError> {
 
 /// Runs before the checksum is verified, because a newer format may use another checksum.
 fn reject_newer(path: &Path, text: &str) -> Result<(), DataDirError> {
-    let format = toml::from_str::<toml::Table>(text)
-        .ok()
-        .and_then(|table| table.get("format")?.as_integer());
-    match format {
+    // A `toml::Table` cannot contain the member IDs of etcd.
+    #[derive(Deserialize)]
+    struct Head {
+        format: i64,
+    }
+    match toml::from_str(text).ok().map(|Head { format }| format) {
         Some(format) if format > i64::from(FORMAT) => Err(DataDirError::NewerFormat {
             path: path.display().to_string(),
             format,

@@ -16,6 +16,7 @@
 //! ├─ restored-open       marker: restored from a backup with authentication disabled
 //! ├─ wal/  store/  snapshots/
 //! ├─ before-recovery-1/  content before `metcd recover` (`replace.rs`)
+//! ├─ member              under the name `etcd`: the marker that stops etcd (`etcd.rs`)
 //! ```
 //!
 //! *Invariants*
@@ -28,8 +29,10 @@
 
 pub mod advertised;
 mod boot;
+pub mod etcd;
 pub mod file_system;
 mod identity;
+pub mod names;
 pub mod origin;
 mod replace;
 pub mod reserve;
@@ -72,6 +75,14 @@ pub enum DataDirError {
     /// The directory contains unrelated files.
     #[error("{path} is not a metcd data directory: it contains {found} and no identity.toml: choose another --data-dir, or empty this one")]
     Foreign { path: String, found: String },
+    /// etcd has the current data.
+    #[error(
+        "{0} contains data of etcd: start metcd with etcd's flags (`metcd etcd FLAGS`), which converts it, or choose another --data-dir"
+    )]
+    OfEtcd(String),
+    /// Another program uses the name of one of metcd's files.
+    #[error("{0} exists, and metcd needs that name in its data directory: rename it")]
+    Collision(String),
     /// An offline command was given a directory without an identity.
     #[error("{0} is not the data directory of a member: it has no identity.toml. Specify the --data-dir of `metcd serve`")]
     NoMembers(String),
@@ -159,7 +170,14 @@ impl DataDir {
     fn open_as(config: &Config, restores: bool) -> Result<Self, DataDirError> {
         let path = &config.node.data_dir;
         let io_error = |source| DataDirError::io(path, source);
+        let is_etcds = etcd::is_reverted(path) || (!Self::is_bound(path) && etcd::files_of_etcd(path).is_some());
+        if is_etcds && config.as_etcd.is_none() {
+            return Err(DataDirError::OfEtcd(path.display().to_string()));
+        }
         reject_foreign(path, config)?;
+        if config.as_etcd.is_some() {
+            etcd::obstacle(path)?;
+        }
         disk::create_dir_durably(path).map_err(io_error)?;
         let lock = lock(path)?;
         replace::settle(path)?;
@@ -175,8 +193,10 @@ impl DataDir {
         let identity = match found {
             Some(identity) if identity.cluster_id.is_some() => identity,
             unfinished => {
-                if unfinished.is_some() {
-                    unbound::clear_data(path).map_err(io_error)?;
+                match (&unfinished, &config.as_etcd) {
+                    (Some(_), _) => unbound::clear_data(path).map_err(io_error)?,
+                    (None, Some(etcd)) => names::choose(path, etcd.wal_dir.as_deref())?,
+                    (None, None) => {}
                 }
                 begin(path, config, unfinished)?
             }
@@ -223,17 +243,17 @@ impl DataDir {
 
     /// Returns the directory of the log.
     pub fn wal_dir(&self) -> PathBuf {
-        self.path.join(WAL_NAME)
+        names::locate(&self.path, WAL_NAME)
     }
 
     /// Returns the directory of the store.
     pub fn store_dir(&self) -> PathBuf {
-        self.path.join(STORE_NAME)
+        names::locate(&self.path, STORE_NAME)
     }
 
     /// Returns the directory of the snapshots.
     pub fn snapshot_dir(&self) -> PathBuf {
-        self.path.join(SNAPSHOTS_NAME)
+        names::locate(&self.path, SNAPSHOTS_NAME)
     }
 
     /// Returns the owner of the directory.
@@ -293,6 +313,11 @@ impl DataDir {
         } else {
             Ok(())
         }
+    }
+
+    /// Fails if the member was removed, or if the directory lacks acknowledged data.
+    pub fn check_marks(&self) -> Result<(), DataDirError> {
+        reject_marked(&self.path, &self.identity)
     }
 
     /// Records durably that the log exists.
@@ -377,6 +402,10 @@ fn reject_foreign(path: &Path, config: &Config) -> Result<(), DataDirError> {
     if path.join(identity::BOOT_NAME).exists() && path.join(WAL_NAME).exists() {
         return Err(DataDirError::damaged(&identity, "it is missing"));
     }
+    // etcd accepts other files.
+    if config.as_etcd.is_some() {
+        return Ok(());
+    }
     let mut foreign = Vec::new();
     for entry in entries {
         let entry = entry.map_err(|source| DataDirError::io(path, source))?;
@@ -403,6 +432,7 @@ fn is_ours(entry: &Path, config: &Config) -> bool {
     let name = entry.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     let is_unfinished = |of: &str| Path::new(name) == disk::temporary_name(Path::new(of));
     let is_known = [LOCK_NAME, replace::RESTORING_NAME, "lost+found"].contains(&name)
+        || names::is_prefixed_part(name)
         || [identity::IDENTITY_NAME, replace::RESTORING_NAME].into_iter().any(is_unfinished);
     let (entry, logs) = (
         std::path::absolute(entry).ok(),
@@ -411,8 +441,7 @@ fn is_ours(entry: &Path, config: &Config) -> bool {
     let is_log = entry
         .zip(logs)
         .is_some_and(|(entry, logs)| logs.starts_with(&entry) || entry.parent() == Some(&logs));
-    // etcd's `--auto-tls` keeps its certificates here.
-    is_known || is_log || name == "fixtures" && config.as_etcd.is_some()
+    is_known || is_log
 }
 
 /// Takes the lock and writes the PID for the error message of other processes.

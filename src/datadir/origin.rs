@@ -13,7 +13,7 @@ use crate::disk;
 pub(super) const ORIGIN_NAME: &str = "origin.toml";
 /// The file of a [`Claim`].
 pub const CLAIM_NAME: &str = "listed-by.toml";
-const RESTORED_OPEN_NAME: &str = "restored-open";
+pub(super) const RESTORED_OPEN_NAME: &str = "restored-open";
 
 /// The content of `origin.toml`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +39,26 @@ pub struct Founding {
     pub created_ms: u64,
     /// Whether a restore or a recovery provided the first state.
     pub is_restored: bool,
+    /// Set after a conversion of etcd's data, and after etcd's `--force-new-cluster`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<EtcdPast>,
+}
+
+/// The cluster that a new cluster continues for the clients of etcd.
+///
+/// Raft uses another cluster ID, because etcd gives each restore with one member list the same ID.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EtcdPast {
+    /// The cluster ID in the responses of the etcd API.
+    #[serde(with = "hex_always")]
+    pub cluster_id: u64,
+    /// The term of the last converted entry. The etcd API adds it to each term, because clients reject a lower term from the same cluster.
+    pub term: u64,
+    /// The index of that entry.
+    pub index: u64,
+    /// Identifies the snapshot of a restored etcd that has never had a leader. Otherwise 0.
+    #[serde(with = "hex_always")]
+    pub digest: u64,
 }
 
 /// An older cluster lists the address of this member. The member rejects requests while the file exists.

@@ -9,6 +9,7 @@
 //!
 //! *Invariants*
 //! - `replacing` is the commit point. If it exists, opening the directory completes the replacement. Otherwise `next` is discarded.
+//! - Files of other programs stay in place.
 //! - The old or the new `identity.toml` exists at all times.
 
 use std::fs;
@@ -18,11 +19,11 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, FileType, Statx, StatxAttributes, StatxFlags};
 
 use super::identity::{IDENTITY_NAME, verified, write_verified};
-use super::{DataDir, DataDirError, LOCK_NAME, reserve};
+use super::{DataDir, DataDirError, LOCK_NAME, names, reserve};
 use crate::disk;
 
-const NEXT_NAME: &str = "next";
-const MARKER_NAME: &str = "replacing";
+pub(super) const NEXT_NAME: &str = "next";
+pub(super) const MARKER_NAME: &str = "replacing";
 /// Exists while a backup is being restored.
 pub(super) const RESTORING_NAME: &str = "restoring";
 const KEPT_PREFIX: &str = "before-recovery-";
@@ -38,6 +39,13 @@ impl DataDir {
         }
         let next = self.path().join(NEXT_NAME);
         remove_tree(&next).map_err(|source| DataDirError::io(&next, source))?;
+        for part in names::PARTS
+            .map(names::prefixed)
+            .iter()
+            .filter(|part| self.path().join(part).is_dir())
+        {
+            disk::create_dir_durably(&next.join(part)).map_err(|source| DataDirError::io(&next, source))?;
+        }
         Ok(next)
     }
 
@@ -50,10 +58,8 @@ impl DataDir {
     /// replacement is completed when the directory is next opened.
     pub fn finish_next(self) -> Result<PathBuf, DataDirError> {
         let io_error = |source| DataDirError::io(self.path(), source);
-        let kept = (1..u32::MAX)
-            .map(|number| format!("{KEPT_PREFIX}{number}"))
-            .find(|name| !self.path().join(name).exists())
-            .ok_or_else(|| io_error(io::ErrorKind::AlreadyExists.into()))?;
+        let kept = super::etcd::unused_name(self.path(), KEPT_PREFIX).map_err(io_error)?;
+        let kept = kept.file_name().unwrap_or_default().display().to_string();
         let next = self.path().join(NEXT_NAME);
         disk::sync_dir(&next).map_err(io_error)?;
         let names = names_in(&next).map_err(io_error)?;
@@ -101,7 +107,8 @@ pub(super) fn settle(path: &Path) -> Result<(), DataDirError> {
 fn swap(path: &Path, next: &Path, kept: &Path, new: &[&str]) -> io::Result<()> {
     disk::create_dir_durably(kept)?;
     let is_in_place = |name: &str| new.contains(&name) && !next.join(name).exists();
-    for name in names_in(path)?.iter().filter(|name| !stays(name) && !is_in_place(name)) {
+    let is_old = |name: &str| names::is_own(name) && !new.contains(&names::prefixed(name).as_str()) && !is_in_place(name);
+    for name in names_in(path)?.iter().filter(|name| is_old(name)) {
         if name == IDENTITY_NAME {
             // The new identity replaces this file atomically at the end.
             disk::write_atomically(&kept.join(name), &fs::read(path.join(name))?)?;
@@ -129,29 +136,24 @@ pub(super) fn last_kept(path: &Path) -> Option<PathBuf> {
     Some(path.join(format!("{KEPT_PREFIX}{}", numbers.max()?)))
 }
 
-/// Returns whether the entry is excluded from a replacement.
-fn stays(name: &str) -> bool {
-    [LOCK_NAME, NEXT_NAME, MARKER_NAME, "lost+found"].contains(&name) || name.starts_with(KEPT_PREFIX)
-}
-
 fn names_in(dir: &Path) -> io::Result<Vec<String>> {
-    let name = |entry: io::Result<fs::DirEntry>| {
-        let name = entry?.file_name().into_string();
-        name.map_err(|name| io::Error::new(io::ErrorKind::InvalidData, format!("unexpected file name {}", name.display())))
-    };
+    let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());
     fs::read_dir(dir)?.map(name).collect()
 }
 
 /// Returns a mount point among the entries that must be moved.
 fn mount_point_in(dir: &Path) -> io::Result<Option<PathBuf>> {
-    let above = status(dir)?;
-    for name in names_in(dir)?.iter().filter(|name| !stays(name)) {
-        let path = dir.join(name);
-        if is_mount_point(&status(&path)?, &above) {
+    for name in names_in(dir)?.iter().filter(|name| names::is_own(name)) {
+        let path = names::locate(dir, name);
+        if is_mounted(&path)? {
             return Ok(Some(path));
         }
     }
     Ok(None)
+}
+
+pub(super) fn is_mounted(path: &Path) -> io::Result<bool> {
+    Ok(is_mount_point(&status(path)?, &status(&disk::parent_of(path).join("."))?))
 }
 
 fn status(path: &Path) -> io::Result<Statx> {
@@ -167,7 +169,7 @@ fn is_mount_point(entry: &Statx, above: &Statx) -> bool {
     FileType::from_raw_mode(entry.stx_mode.into()).is_dir() && device(entry) != device(above)
 }
 
-fn remove_tree(path: &Path) -> io::Result<()> {
+pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),

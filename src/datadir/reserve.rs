@@ -11,7 +11,7 @@ use crate::disk::{free_bytes, sync_dir};
 /// The size of the reserve file.
 pub const BYTES: u64 = 16 << 20;
 
-const NAME: &str = "reserve";
+pub(super) const NAME: &str = "reserve";
 
 /// Creates the file if twice [`BYTES`] are free. Returns whether the file exists.
 pub fn keep(data_dir: &Path) -> io::Result<bool> {

@@ -6,13 +6,13 @@ use std::{fs, io};
 use serde::{Deserialize, Serialize};
 
 use super::identity::{hex_always, read_toml, write_toml};
-use super::origin::{CLAIM_NAME, Founding, ORIGIN_NAME};
-use super::{DataDir, DataDirError, SNAPSHOTS_NAME, STORE_NAME, WAL_NAME, advertised};
+use super::origin::{CLAIM_NAME, EtcdPast, Founding, ORIGIN_NAME};
+use super::{DataDir, DataDirError, advertised, names};
 use crate::config::InitialMember;
 use crate::disk;
 
-const UNBOUND_NAME: &str = "first-start.toml";
-const DISCARDED_NAME: &str = "discarded";
+pub(super) const UNBOUND_NAME: &str = "first-start.toml";
+pub(super) const DISCARDED_NAME: &str = "discarded";
 
 /// The content of `first-start.toml`. The file is deleted when the directory is bound to its cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +34,9 @@ pub struct RestoredState {
     /// The first start raises the revision, so that two restores of one backup have different revisions.
     #[serde(default)]
     pub jumps: bool,
+    /// Set by etcd's `--force-new-cluster`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd: Option<EtcdPast>,
 }
 
 /// The durable state of one member in the agreement on a new cluster.
@@ -110,6 +113,21 @@ impl DataDir {
     pub fn note_discarded(&self) -> io::Result<()> {
         disk::write_atomically(&self.path.join(DISCARDED_NAME), b"The next start deletes this unused cluster.\n")
     }
+
+    /// Like [`note_discarded`](Self::note_discarded), for a member that is not running.
+    ///
+    /// # Errors
+    /// The files cannot be written.
+    pub fn discard(&self) -> Result<(), DataDirError> {
+        self.note_discarded().map_err(|source| DataDirError::io(&self.path, source))?;
+        settle_discard(&self.path)
+    }
+
+    /// Whether a directory has the data of a cluster, also from a restore. It needs no lock, and an unreadable identity counts as data.
+    pub fn is_bound(path: &Path) -> bool {
+        let has_cluster = super::Identity::read(path).map(|identity| identity.is_some_and(|identity| identity.cluster_id.is_some()));
+        has_cluster.unwrap_or(true) && !path.join(DISCARDED_NAME).exists()
+    }
 }
 
 /// Completes [`DataDir::note_discarded`]. The identity without a cluster is the commit point.
@@ -131,8 +149,8 @@ pub(super) fn settle_discard(path: &Path) -> Result<(), DataDirError> {
 /// Deletes what an interrupted first start or restore left in a directory without a cluster. Raft has never run on that data, or it was
 /// discarded. The subdirectories stay, because they can be mount points.
 pub(super) fn clear_data(path: &Path) -> io::Result<()> {
-    for directory in [WAL_NAME, STORE_NAME, SNAPSHOTS_NAME] {
-        empty(&path.join(directory))?;
+    for directory in names::PARTS {
+        empty(&names::locate(path, directory))?;
     }
     Ok(())
 }

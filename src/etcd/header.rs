@@ -8,11 +8,12 @@ use crate::api::KeyValue;
 impl Front {
     /// Returns this member's response header for `revision`.
     pub(super) fn header(&self, revision: u64) -> Option<ResponseHeader> {
+        let (cluster_id, raft_term) = self.api.etcd_cluster_and_term(self.api.term());
         Some(ResponseHeader {
-            cluster_id: self.api.cluster_id(),
+            cluster_id,
             member_id: self.api.id(),
             revision: signed(revision),
-            raft_term: self.api.term(),
+            raft_term,
         })
     }
 }

@@ -57,7 +57,7 @@ impl Front {
             db_size: bytes,
             leader: status.node.leader.unwrap_or(0),
             raft_index: status.node.commit_index,
-            raft_term: status.node.term,
+            raft_term: self.api.etcd_cluster_and_term(status.node.term).1,
             raft_applied_index: status.node.applied_index,
             errors,
             db_size_in_use: bytes,

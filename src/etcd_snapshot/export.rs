@@ -10,7 +10,7 @@ use ring::digest::{Context, SHA256};
 use super::accounts::{self, EtcdAccounts};
 use super::bbolt::{Layout, PAGE_BYTES, Writer};
 use super::schema::{self, LeaseRecord};
-use super::{CHECKSUM_BYTES, STORAGE_VERSION};
+use super::{Bootstrap, CHECKSUM_BYTES, STORAGE_VERSION};
 use crate::state::outcome::KeyValue;
 use crate::state::{HistoryEntry, SnapshotView, StateError, StateExport};
 
@@ -36,6 +36,8 @@ pub struct Export {
     stage: Stage,
     checksum: Context,
     sent_bytes: u64,
+    /// Set for the database of a data directory.
+    raft: Option<Bootstrap>,
 }
 
 #[derive(Clone, Copy)]
@@ -68,7 +70,13 @@ impl Export {
             stage: Stage::Measuring,
             checksum: Context::new(&SHA256),
             sent_bytes: 0,
+            raft: None,
         })
+    }
+
+    /// Produces a `member/snap/db` instead, which has the state of Raft and no checksum.
+    pub(super) fn into_database(self, raft: Bootstrap) -> Export {
+        Export { raft: Some(raft), ..self }
     }
 
     /// Describes the users that cannot authenticate in etcd as they do in metcd.
@@ -83,7 +91,7 @@ impl Export {
     pub fn next_chunk(&mut self) -> Result<Option<Chunk>, StateError> {
         let (pages, layout) = match self.stage {
             Stage::Measuring => {
-                let (_, finished) = self.pass.step(&self.view, &self.accounts)?;
+                let (_, finished) = self.pass.step(&self.view, &self.accounts, self.raft.as_ref())?;
                 let Some(layout) = finished else {
                     return Ok(Some(Chunk::default()));
                 };
@@ -92,8 +100,9 @@ impl Export {
                 (layout.meta_pages(), layout)
             }
             Stage::Writing(layout) => {
-                let (pages, finished) = self.pass.step(&self.view, &self.accounts)?;
+                let (pages, finished) = self.pass.step(&self.view, &self.accounts, self.raft.as_ref())?;
                 match finished {
+                    Some(found) if found == layout && self.raft.is_some() => self.stage = Stage::End,
                     Some(found) if found == layout => self.stage = Stage::Checksum,
                     Some(_) => return Err(StateError::Corrupt("two reads of one snapshot view differ".into())),
                     None => {}
@@ -138,7 +147,12 @@ impl Pass {
     }
 
     /// Returns the completed pages, and the layout after the last page.
-    fn step(&mut self, view: &SnapshotView, accounts: &EtcdAccounts) -> Result<(Vec<u8>, Option<Layout>), StateError> {
+    fn step(
+        &mut self,
+        view: &SnapshotView,
+        accounts: &EtcdAccounts,
+        raft: Option<&Bootstrap>,
+    ) -> Result<(Vec<u8>, Option<Layout>), StateError> {
         let mut layout = None;
         if !self.has_all_keys {
             match self.state.next_entries(STEP_BYTES)? {
@@ -148,7 +162,7 @@ impl Pass {
         } else if !self.put_leases() {
             self.writer.end_bucket(schema::LEASES);
             self.put_accounts(accounts);
-            self.put_meta(view);
+            self.put_meta(view, raft);
             layout = Some(self.writer.finish());
         }
         Ok((self.writer.take_pages(), layout))
@@ -207,13 +221,25 @@ impl Pass {
         writer.end_bucket(schema::ROLES);
     }
 
-    fn put_meta(&mut self, view: &SnapshotView) {
+    fn put_meta(&mut self, view: &SnapshotView, raft: Option<&Bootstrap>) {
+        if let Some(raft) = raft {
+            for (id, member) in raft.member_records() {
+                self.writer.put(id.as_bytes(), member.as_bytes());
+            }
+            self.writer.end_bucket(schema::MEMBERS);
+            self.writer.end_bucket(schema::REMOVED_MEMBERS);
+            self.writer.put(schema::CONFIGURATION, raft.configuration_json().as_bytes());
+            self.writer.put(schema::APPLIED_INDEX, &raft.position.index.to_be_bytes());
+        }
         if view.compacted_revision > 0 {
             let compacted = schema::revision_key(view.compacted_revision, 0);
             self.writer.put(schema::FINISHED_COMPACTION, &compacted);
             self.writer.put(schema::SCHEDULED_COMPACTION, &compacted);
         }
         self.writer.put(schema::STORAGE_VERSION, STORAGE_VERSION.as_bytes());
+        if let Some(raft) = raft {
+            self.writer.put(schema::APPLIED_TERM, &raft.position.term.to_be_bytes());
+        }
         self.writer.end_bucket(schema::META);
     }
 }

@@ -19,11 +19,11 @@ use prost::Message;
 use super::members::Change;
 use super::{EtcdFileError, corrupt};
 
-const METADATA: i64 = 1;
-const ENTRY: i64 = 2;
-const HARD_STATE: i64 = 3;
-const CHECKSUM: i64 = 4;
-const SNAPSHOT: i64 = 5;
+pub(super) const METADATA: i64 = 1;
+pub(super) const ENTRY: i64 = 2;
+pub(super) const HARD_STATE: i64 = 3;
+pub(super) const CHECKSUM: i64 = 4;
+pub(super) const SNAPSHOT: i64 = 5;
 const NORMAL_ENTRY: i32 = 0;
 /// An interrupted write leaves at least one sector of its record empty.
 const SECTOR_BYTES: u64 = 512;
@@ -39,13 +39,13 @@ pub struct Position {
 }
 
 #[derive(Message)]
-struct Record {
+pub(super) struct Record {
     #[prost(int64, tag = "1")]
-    kind: i64,
+    pub(super) kind: i64,
     #[prost(uint32, tag = "2")]
-    checksum: u32,
+    pub(super) checksum: u32,
     #[prost(bytes = "bytes", tag = "3")]
-    data: Bytes,
+    pub(super) data: Bytes,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -57,23 +57,23 @@ pub(super) struct Metadata {
 }
 
 #[derive(Message)]
-struct EntryRecord {
+pub(super) struct EntryRecord {
     #[prost(int32, tag = "1")]
-    kind: i32,
+    pub(super) kind: i32,
     #[prost(uint64, tag = "2")]
-    term: u64,
+    pub(super) term: u64,
     #[prost(uint64, tag = "3")]
-    index: u64,
+    pub(super) index: u64,
     #[prost(bytes = "bytes", tag = "4")]
-    data: Bytes,
+    pub(super) data: Bytes,
 }
 
 #[derive(Message)]
-struct HardState {
+pub(super) struct HardState {
     #[prost(uint64, tag = "1")]
-    term: u64,
+    pub(super) term: u64,
     #[prost(uint64, tag = "3")]
-    commit: u64,
+    pub(super) commit: u64,
 }
 
 #[derive(Message)]
@@ -125,7 +125,10 @@ pub(super) struct Log {
 }
 
 /// Returns the files of a log in order. A missing directory has none.
-pub(super) fn files(directory: &Path) -> Result<Vec<PathBuf>, EtcdFileError> {
+///
+/// # Errors
+/// The directory cannot be listed.
+pub fn files(directory: &Path) -> Result<Vec<PathBuf>, EtcdFileError> {
     let failed = |source| EtcdFileError::Open {
         path: directory.to_owned(),
         source,

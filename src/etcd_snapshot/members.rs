@@ -14,7 +14,7 @@ use super::content::for_each;
 use super::{EtcdFileError, corrupt, schema};
 
 const ADD_VOTER: i32 = 0;
-const REMOVE: i32 = 1;
+pub(super) const REMOVE: i32 = 1;
 const UPDATE: i32 = 2;
 const ADD_LEARNER: i32 = 3;
 
@@ -59,13 +59,13 @@ impl Fields {
 }
 
 #[derive(Message)]
-struct ConfigurationChange {
+pub(super) struct ConfigurationChange {
     #[prost(int32, tag = "2")]
-    kind: i32,
+    pub(super) kind: i32,
     #[prost(uint64, tag = "3")]
-    member_id: u64,
+    pub(super) member_id: u64,
     #[prost(bytes = "bytes", tag = "4")]
-    context: Bytes,
+    pub(super) context: Bytes,
 }
 
 /// A request of the v2 API, or the name and client URLs that a starting etcd 3.6 publishes. Other requests have neither.
@@ -168,11 +168,11 @@ pub(super) struct Members {
 
 /// A `.snap` file.
 #[derive(Message)]
-struct SnapFile {
+pub(super) struct SnapFile {
     #[prost(uint32, tag = "1")]
-    checksum: u32,
+    pub(super) checksum: u32,
     #[prost(bytes = "bytes", tag = "2")]
-    snapshot: Bytes,
+    pub(super) snapshot: Bytes,
 }
 
 #[derive(Message)]

@@ -1,7 +1,7 @@
 //! Snapshots in the format of etcd 3.4 to 3.7: a [`bbolt`] file, followed by its SHA-256.
 //!
 //! [`Export`] streams a state as such a file. [`Import`] converts a snapshot or a data directory to the records of a state. It
-//! replays the log of a [`Directory`]. [`Survey`] inspects the directory of a running etcd.
+//! replays the log of a [`Directory`]. [`Survey`] inspects the directory of a running etcd. [`Bootstrap`] writes a directory.
 //!
 //! *Invariants*
 //! - Both directions keep keys, history, revisions, versions, lease IDs, users, roles and the authentication status.
@@ -12,6 +12,7 @@
 
 mod accounts;
 pub mod bbolt;
+mod bootstrap;
 mod content;
 mod directory;
 mod export;
@@ -28,11 +29,12 @@ mod survey;
 use std::io;
 use std::path::PathBuf;
 
+pub use self::bootstrap::Bootstrap;
 pub use self::directory::Directory;
 pub use self::export::{Chunk, Export, NoAdministrator};
 pub use self::file::{EtcdFile, is_etcd_file};
 pub use self::import::{Import, KeyRecords, Summary};
-pub use self::log::Position;
+pub use self::log::{Position, files as log_files};
 pub use self::members::EtcdMember;
 pub use self::survey::Survey;
 

@@ -48,6 +48,8 @@ pub(super) const FINISHED_COMPACTION: &[u8] = b"finishedCompactRev";
 pub(super) const SCHEDULED_COMPACTION: &[u8] = b"scheduledCompactRev";
 /// A version such as `3.6.0`. Absent before etcd 3.6.
 pub(super) const STORAGE_VERSION: &[u8] = b"storageVersion";
+/// The voters and learners in JSON. Absent before etcd 3.5.
+pub(super) const CONFIGURATION: &[u8] = b"confState";
 /// A big-endian `u64`.
 pub(super) const APPLIED_INDEX: &[u8] = b"consistent_index";
 /// A big-endian `u64`. Absent before etcd 3.5.

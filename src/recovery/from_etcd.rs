@@ -35,6 +35,6 @@ pub fn restore_from_etcd(source: &Path, config: &Config) -> Result<Restored, Rec
     }
     Ok(Restored {
         warnings: summary.warnings,
-        ..write_member(&state, Some(keys), data_dir, config, false)?
+        ..write_member(&state, Some(keys), data_dir, config, false, None)?
     })
 }

@@ -5,23 +5,30 @@
 //! - [`restore`] prepares a member of a new cluster from a backup.
 //! - [`restore_from_etcd`] does the same from a snapshot or a data directory of etcd.
 //! - [`force_new_cluster`] creates a new cluster from the state and the log of one member after quorum loss.
+//! - [`convert`] and [`revert()`] change the owner of a directory between etcd and metcd, and [`keep_only_member`] is etcd's recovery.
 //!
 //! [`reconcile`] is PURE, and the simulation also uses it.
 
+mod conversion;
+mod forced;
 mod from_etcd;
 mod log;
 mod new_cluster;
 mod offline;
 mod replay;
+mod revert;
 mod start;
 
 use std::io;
 use std::path::PathBuf;
 
+pub use conversion::{convert, digest_of_restored, find_data_of_etcd, has_log_of_etcd, peer_url_of};
+pub use forced::keep_only_member;
 pub use from_etcd::restore_from_etcd;
 pub use log::reconcile;
 pub use new_cluster::{REVISION_JUMP, Restored, create, force_new_cluster, prepare_restore, random_cluster_id, restore};
 pub use replay::replay;
+pub use revert::{RevertOptions, RevertedCluster, revert, revert_unbound};
 pub use start::{RecoveredMember, check_formats, open};
 
 use crate::datadir::{DataDirError, WAY_OUT};

@@ -20,7 +20,7 @@ use super::RecoveryError;
 use super::offline::latest_state;
 use crate::config::Config;
 use crate::datadir::DataDir;
-use crate::datadir::origin::{self, Founding, Origin};
+use crate::datadir::origin::{self, EtcdPast, Founding, Origin};
 use crate::datadir::unbound::{self, RestoredState, Unbound};
 use crate::disk::create_dir_durably;
 use crate::snapshot::{self, RecordSource, SnapshotError, SnapshotReader, files};
@@ -270,7 +270,7 @@ fn begin(mut state: State, more: Option<Kept>, data_dir: DataDir, cluster_id: u6
         false => REVISION_JUMP,
     };
     state.force_new_cluster(cluster_id, &initial_members(config), jump)?;
-    write_member(&state, more, data_dir, config, !is_single)
+    write_member(&state, more, data_dir, config, !is_single, None)
 }
 
 pub(super) fn initial_members(config: &Config) -> Vec<MemberRecord> {
@@ -283,13 +283,14 @@ pub(super) fn initial_members(config: &Config) -> Vec<MemberRecord> {
 }
 
 /// Writes the first snapshot of the new cluster, then the identity. A witness gets no keys, leases or users. With `jumps`, the first start
-/// raises the revision.
+/// raises the revision. With `etcd`, the cluster continues that one for the clients of etcd.
 pub(super) fn write_member(
     state: &State,
     more: Option<impl RecordSource + 'static>,
     mut data_dir: DataDir,
     config: &Config,
     jumps: bool,
+    etcd: Option<EtcdPast>,
 ) -> Result<Restored, RecoveryError> {
     let id = data_dir
         .node_id()
@@ -308,6 +309,7 @@ pub(super) fn write_member(
         fingerprint: cluster_id,
         members: config.cluster.members.clone(),
         jumps: jumps && !config.node.witness,
+        etcd,
     };
     data_dir.write_unbound(&Unbound {
         restored: Some(restored),

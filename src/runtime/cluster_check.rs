@@ -1,11 +1,12 @@
 //! The result of comparing the cluster of this member with its configuration. `server::cluster_check` computes it.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 
-use crate::datadir::origin::Founding;
+use crate::datadir::origin::{EtcdPast, Founding};
 
 /// Whether the check allows a member to serve keys.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,11 +42,15 @@ pub(crate) struct CheckReport {
 pub(crate) struct ClusterCheck {
     /// Lets requests skip the lock.
     is_blocked: AtomicBool,
+    etcd_past: OnceLock<EtcdPast>,
     latest: RwLock<(CheckReport, Option<String>)>,
 }
 
 impl ClusterCheck {
     pub(crate) fn publish(&self, report: CheckReport, conflict: Option<String>) {
+        if let Some(past) = report.founding.and_then(|founding| founding.etcd) {
+            self.etcd_past.get_or_init(|| past);
+        }
         let mut latest = self.latest.write();
         *latest = (report, conflict);
         self.is_blocked.store(report.state == CheckState::Blocked, Ordering::Relaxed);
@@ -53,6 +58,11 @@ impl ClusterCheck {
 
     pub(crate) fn report(&self) -> CheckReport {
         self.latest.read().0
+    }
+
+    /// Returns [`Founding::etcd`] without a lock.
+    pub(crate) fn etcd_past(&self) -> Option<&EtcdPast> {
+        self.etcd_past.get()
     }
 
     /// Describes the conflict and its remedy.

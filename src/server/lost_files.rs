@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::datadir::WAY_OUT;
+use crate::datadir::{WAY_OUT, names};
 use crate::replica::Fatal;
 use crate::runtime::NodeShared;
 
@@ -68,7 +68,7 @@ impl Anchor {
 
 /// Records the current files, and returns the task that stops the member after their loss.
 pub(super) fn watch(data_dir: &Path, shared: Arc<NodeShared>) -> impl Future<Output = ()> + use<> {
-    let anchor = |(name, rule): &(&str, Rule)| Anchor::new(data_dir.join(name), *rule);
+    let anchor = |(name, rule): &(&str, Rule)| Anchor::new(names::locate(data_dir, name), *rule);
     let anchors: Arc<[Anchor]> = NEEDED.iter().filter_map(anchor).collect();
     async move {
         loop {

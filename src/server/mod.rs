@@ -6,11 +6,13 @@ mod certificate;
 mod clients;
 mod cluster_check;
 mod contacts;
+mod conversion;
 pub mod descriptors;
 mod etcd_lines;
 pub mod files;
 mod first_admin;
 mod first_start;
+mod forced;
 mod free_space;
 mod full_store;
 mod level;
@@ -37,7 +39,7 @@ use tokio::sync::mpsc::{Sender, channel, unbounded_channel};
 use addresses::keep_addresses;
 use clients::Clients;
 use descriptors::Descriptors;
-use first_start::{Settled, join};
+use first_start::{Listening, Settled, join};
 use peer_port::PeerPort;
 use peer_thread::PeerThread;
 use stop::Running;
@@ -49,7 +51,7 @@ use crate::backup;
 use crate::config::Config;
 use crate::consensus::{self, Consensus};
 use crate::datadir::advertised::{Advertised, AdvertisedInfo};
-use crate::datadir::{DataDir, DataDirError, origin};
+use crate::datadir::{self, DataDir, DataDirError, origin};
 use crate::front;
 use crate::recovery::{self, RecoveryError};
 use crate::replica::admission::Admissions;
@@ -111,6 +113,9 @@ pub enum ServerError {
     /// The member has discarded a cluster without data. The caller starts the process again, because the engines can still be open.
     #[error("an older cluster lists this member, whose own cluster had no data and was discarded: start this member again")]
     StartAgain,
+    /// Like `StartAgain`, for a cluster from the data of etcd that has never had a leader.
+    #[error("the conversion of etcd's data has got no majority and was discarded: start this member again")]
+    ConvertAgain,
 }
 
 impl ServerError {
@@ -140,6 +145,11 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     // An invalid key file is reported before the member joins a cluster.
     backup_destination(&config)?;
     first_admin::read_root_token(&config.auth).map_err(ServerError::Config)?;
+    let mut data_of_etcd = recovery::find_data_of_etcd(&config)?;
+    if data_of_etcd.is_none() && config.forces_new_cluster() {
+        forced::force_new_cluster(&config).await?;
+        data_of_etcd = recovery::find_data_of_etcd(&config)?;
+    }
     let mut data_dir = DataDir::open(&config).inspect_err(|error| etcd_lines::not_opened(&config, error))?;
     check_witness(&config, &data_dir)?;
     recovery::check_formats(&config, &data_dir)?;
@@ -152,7 +162,11 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     let mut stop = pin!(stop);
     let settle = async {
         let port = PeerPort::bind(&config).await?;
-        Ok((first_start::settle(&config, &mut data_dir, &port, &clients).await?, port))
+        let settled = first_start::settle(&config, &mut data_dir, data_of_etcd, &port, &clients).await?;
+        if config.as_etcd.is_some() {
+            data_dir.seal(&datadir::etcd::Marker::of(&config))?;
+        }
+        Ok((settled, port))
     };
     let settled = tokio::select! {
         settled = settle => settled.map(Some),
@@ -209,6 +223,13 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
     }
     match failure.or_else(|| failed_in_stopping(&shared)) {
         None if starts_again && stop.now_or_never().is_none() => {
+            if datadir::etcd::is_converting(data_dir.path()) {
+                // A vote can have been in flight.
+                if conversion::is_unused(&shared) {
+                    data_dir.note_discarded()?;
+                }
+                return Err(ServerError::ConvertAgain);
+            }
             // A write can have been in flight when the member began to reject requests.
             if cluster_check::is_unused_cluster(&config, &shared.reader) {
                 data_dir.note_discarded()?;
@@ -246,7 +267,7 @@ async fn start(
     config: Arc<Config>,
     log: LogHandle,
     data_dir: &mut DataDir,
-    (settled, mut port): (Settled, PeerPort),
+    ((settled, listening), mut port): ((Settled, Option<Listening>), PeerPort),
     clients: &Clients,
     signals: Arc<cluster_check::Signals>,
 ) -> Result<(Running, front::Service, Option<backup::Service>), ServerError> {
@@ -322,6 +343,13 @@ async fn start(
     spawn_while_running(&shared, keep_addresses(shared.clone(), transport.clone()));
     spawn_while_running(&shared, open_ports::warn_of(config.unauthenticated_ports(), shared.clone()));
     spawn_while_running(&shared, level::follow(config.clone(), shared.clone()));
+    if datadir::etcd::is_converting(data_dir.path()) {
+        let (path, timeout) = (data_dir.path().to_owned(), election_timeout(&config));
+        spawn_while_running(&shared, conversion::follow(path, timeout, shared.clone(), signals.clone()));
+    }
+    if let Some(listening) = listening {
+        listening.close().await;
+    }
     let check = cluster_check::Checker::new(config.clone(), cluster_id, shared.clone(), transport.clone(), signals);
     // The responses to peers contain the report of the check.
     let peer_server = protocol.peer_thread.handle().spawn(serve_peers);

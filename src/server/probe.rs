@@ -23,6 +23,8 @@ pub enum Response {
     Silent,
     /// A server responds that cannot be identified. The text describes the response.
     Foreign(String),
+    /// etcd responds, with this version.
+    Etcd(String),
     /// A member that belongs to no cluster yet.
     Starting(Report),
     Member(Remote),
@@ -42,6 +44,26 @@ pub struct Report {
     /// It takes part in the agreement on a new cluster.
     pub is_voting: bool,
     pub votes: Votes,
+    /// Set if its directory contains the data of etcd.
+    pub etcd: Option<EtcdLog>,
+    /// With `--force-new-cluster`, the ID that etcd's clients know for its cluster.
+    pub forces: Option<u64>,
+}
+
+/// The log in a directory of etcd. A position is a term and an index.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcdLog {
+    pub cluster_id: u64,
+    pub member_id: u64,
+    pub last: (u64, u64),
+    /// The last entry that is known to be committed.
+    pub committed: (u64, u64),
+    /// See [`EtcdPast::digest`](crate::datadir::origin::EtcdPast::digest).
+    pub digest: u64,
+    /// The voters at the end of the log.
+    pub voters: Vec<u64>,
+    /// The member has won the election, and writes the first state.
+    pub is_converting: bool,
 }
 
 /// The member of a cluster that responded at a peer URL.
@@ -99,6 +121,12 @@ pub async fn respond(transport: &Transport, own_cluster: u64, url: &str) -> Resp
         },
         Err(error) => error,
     };
+    if matches!(error, FetchError::Refused { status: 400..500, .. })
+        && let Ok(versions) = transport.fetch_version(url, TIMEOUT).await
+        && let Some(version) = versions["etcdserver"].as_str()
+    {
+        return Response::Etcd(version.to_owned());
+    }
     match error {
         FetchError::Unreachable(_) | FetchError::Refused { status: 500.., .. } => Response::Silent,
         FetchError::BadUrl(_) | FetchError::Untrusted(_) | FetchError::Refused { .. } => Response::Foreign(error.to_string()),

@@ -152,16 +152,16 @@ impl State {
         self.shared.begin_replacement();
     }
 
-    /// Initializes an empty state identically on all initial members: applied index 1, term 1, and `members` as voters.
+    /// Initializes an empty state identically on all initial members: applied index 1, term 1, and `members` in their target roles.
     pub fn bootstrap(&mut self, cluster_id: u64, members: &[MemberRecord]) -> Result<(), StateError> {
         if self.core.meta.applied_index != 0 {
             return Err(StateError::Corrupt("cannot bootstrap a state that is not empty".into()));
         }
-        let conf = ConfRecord::of_voters(members)?;
+        let conf = ConfRecord::of_members(members)?;
         let meta = &mut self.core.meta;
         (meta.applied_index, meta.applied_term, meta.cluster_id) = (1, 1, cluster_id);
         meta.conf = conf;
-        self.core.members.insert_voters(members);
+        self.core.members.insert_initial(members);
         self.core.raise_feature_level();
         self.commit(Gathered::default(), None)
     }

@@ -319,7 +319,7 @@ fn version_and_exit_codes_match_etcd() {
     assert!(etcd(&["--version"]).text().starts_with("etcd Version: 3.7."));
     assert!(etcd(&["--help"]).text().contains("--peer-trusted-ca-file"));
     assert_eq!(etcd(&["--no-such-flag"]).code, 2);
-    assert_eq!(etcd(&["--force-new-cluster"]).code, 1);
+    assert_eq!(etcd(&["--discovery-srv=example.invalid"]).code, 1);
     let url = format!("https://127.0.0.1:{}", crate::support::free_port());
     let urls = ["--listen-client-urls", &url, "--advertise-client-urls", &url];
     let unreadable = etcd(&[&urls[..], &["--cert-file=absent.crt", "--key-file=member.key"]].concat());

@@ -1,6 +1,7 @@
 //! Snapshots in the format of etcd, between real processes. `scripts/compat snapshots` runs a longer test with etcd 3.7.
 
 mod etcd;
+mod in_place;
 mod logs;
 
 use std::path::Path;

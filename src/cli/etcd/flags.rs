@@ -44,6 +44,8 @@ const GROUPS: &[Group] = &[
     (Translated("a YAML file that replaces all flags and variables"), &[("config-file", Text)]),
     (Translated("node.name"), &[("name", Text)]),
     (Translated("node.data_dir"), &[("data-dir", Text)]),
+    (Translated("the log of etcd for a conversion. The log of metcd is in the data directory"), &[("wal-dir", Text)]),
+    (Translated("a recovery at the start, which removes all other members"), &[("force-new-cluster", Bool)]),
     (Translated("listen.client, listen.extra_client_urls, listen.sockets"), &[("listen-client-urls", Text), ("listen-client-http-urls", Text)]),
     (Translated("listen.peer, listen.extra_peers"), &[("listen-peer-urls", Text)]),
     (Translated("listen.metrics_urls"), &[("listen-metrics-urls", Text)]),
@@ -80,7 +82,6 @@ const GROUPS: &[Group] = &[
     (Translated("log.rotation, log.keep_files, log.keep_age, log.compress"), &[("enable-log-rotation", Bool), ("log-rotation-config-json", Text)]),
     (Translated("log.format"), &[("log-format", Text)]),
     (Ignored("metcd hashes passwords with fixed costs"), &[("bcrypt-cost", Number)]),
-    (Ignored("the log is stored in the data directory"), &[("wal-dir", Text)]),
     (Ignored("metcd schedules snapshots by the size of the log and of the store"), &[
         ("snapshot-count", Number), ("max-snapshots", Number), ("max-wals", Number),
     ]),
@@ -134,7 +135,6 @@ const GROUPS: &[Group] = &[
     (Rejected("list the members in --initial-cluster"), &[
         ("discovery", Text), ("discovery-srv", Text), ("discovery-token", Text), ("discovery-endpoints", Text),
     ]),
-    (Rejected("run `metcd recover --force-new-cluster --data-dir DIR` once, then start without this flag"), &[("force-new-cluster", Bool)]),
     (Rejected("connect the clients to the members, which all serve every request"), &[("proxy", Text)]),
 ];
 
@@ -155,6 +155,7 @@ pub(super) fn find(name: &str) -> Option<Definition> {
 pub(super) fn help() -> String {
     let mut text = "Runs a metcd member with the flags of etcd.\n\n\
         Usage: etcd [FLAGS], or metcd etcd [FLAGS]\n\n\
+        A data directory of etcd is converted at the start. `metcd etcd revert --data-dir DIR` converts it back.\n\
         Each flag is also a variable, for example ETCD_DATA_DIR. Variables such as METCD__STORE__BACKEND set metcd's own keys.\n"
         .to_owned();
     for (effect, flags) in GROUPS {

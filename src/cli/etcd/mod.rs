@@ -5,11 +5,13 @@
 //!
 //! As in etcd, the exit code is 2 for a command line that cannot be parsed, and 1 for a rejected configuration.
 
+mod directory;
 mod flags;
 mod go;
 mod input;
 mod logs;
 mod network;
+mod revert;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -36,6 +38,11 @@ pub(super) fn arguments(args: &[OsString]) -> Option<&[OsString]> {
 
 /// Runs a member with etcd's flags.
 pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
+    if let [command, args @ ..] = args
+        && command == "revert"
+    {
+        return revert::run(args);
+    }
     let env: Vec<(OsString, OsString)> = std::env::vars_os().collect();
     match input::read(args, &env)? {
         Request::Help => print(&flags::help()),

@@ -3,24 +3,23 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt::Display;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::directory::Directory;
 use super::flags::Effect;
 use super::go::parse_duration;
 use super::input::Input;
 use super::network::Network;
 use crate::config::{self, AsEtcd, Flag, FlagValue, InitialMember, ListenUrl, TokenLifetime, parse_etcd_peer_url as parse_peer_url};
-use crate::datadir::advertised::Advertised;
-use crate::datadir::origin::Origin;
-use crate::datadir::{Identity, initial_cluster_id};
+use crate::datadir::initial_cluster_id;
 use crate::member_url::{Flaw, MemberUrl};
 use crate::socket_url::SocketUrl;
 
 const DEFAULT_CLIENT_URL: &str = "http://localhost:2379";
 /// The flags that can contain Unix sockets.
 const CLIENT_LISTENERS: [&str; 2] = ["listen-client-urls", "listen-client-http-urls"];
-const DEFAULT_PEER_URL: &str = "http://localhost:2380";
+pub(super) const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 const DEFAULT_QUOTA_BYTES: i64 = 2 << 30;
 /// The upper bounds of `history.retain` and `history.retain_revisions`, which disable automatic compaction in practice.
 const MAX_RETENTION: Duration = Duration::from_secs(3_650 * 86_400);
@@ -35,15 +34,6 @@ const PERIODIC_INTERVAL: Duration = Duration::from_secs(3_600);
 const MAX_VALUE_BYTES: i64 = 2 << 20;
 const MAX_REQUEST_BYTES: i64 = 8 << 20;
 
-/// A data directory that belongs to a cluster. As in etcd, it takes precedence over the `--initial-` flags.
-pub(super) struct Directory {
-    identity: Identity,
-    /// The last advertised peer URL.
-    peer_url: Option<String>,
-    /// The fingerprint of its cluster.
-    fingerprint: Option<u64>,
-}
-
 /// metcd's settings.
 #[derive(Debug)]
 pub(super) struct Translated {
@@ -56,22 +46,8 @@ pub(super) struct Translated {
 
 /// Translates the flags for the data directory that they name.
 pub(super) fn translate(input: &Input, env: &[(OsString, OsString)]) -> Result<Translated, String> {
-    let path = data_dir(input);
-    // `serve` reports an unreadable identity.
-    let identity = Identity::read(Path::new(&path)).ok().flatten();
-    if Path::new(&path).join("member/snap/db").exists() {
-        return Err(format!(
-            "{path} contains data of etcd, which metcd does not convert in place. Save a snapshot with `etcdctl snapshot save FILE`, stop \
-             all members, move {path} away, and run `metcd snapshot restore FILE --data-dir {path}` (docs/migration.md)"
-        ));
-    }
-    let directory = identity.filter(|identity| identity.cluster_id.is_some()).map(|identity| Directory {
-        fingerprint: (Origin::read(Path::new(&path)).founding.map(|founding| founding.fingerprint)).or(identity.cluster_id),
-        identity,
-        peer_url: Advertised::read(Path::new(&path)).peer_url().map(str::to_owned),
-    });
-    let is_member = directory.is_some() || Path::new(&path).join("member/snap/db").exists();
-    settings(input, env, directory.as_ref(), is_member, Network::SYSTEM)
+    let directory = Directory::find(Path::new(&data_dir(input)), wal_dir(input).as_deref(), input);
+    settings(input, env, directory.as_ref(), directory.is_some(), Network::SYSTEM)
 }
 
 fn name(input: &Input) -> &str {
@@ -107,6 +83,10 @@ pub(super) fn data_dir(input: &Input) -> String {
     input.text("data-dir").map_or_else(|| path(&format!("{}.etcd", name(input))), path)
 }
 
+pub(super) fn wal_dir(input: &Input) -> Option<PathBuf> {
+    input.text("wal-dir").map(|text| path(text).into())
+}
+
 /// etcd does not expand `~`. metcd 0.2.0 did, so a path that exists only in the home directory stays in use.
 pub(super) fn path(text: &str) -> String {
     let literal = Path::new(text);
@@ -140,6 +120,8 @@ pub(super) fn settings(
     translation.unsupported(is_member);
     translation.set("name", "node.name", name(input));
     translation.set("data-dir", "node.data_dir", data_dir(input));
+    translation.as_etcd.wal_dir = wal_dir(input);
+    translation.as_etcd.force_new_cluster = input.is_true("force-new-cluster");
     translation.attempt(Translation::tls_versions);
     translation.attempt(Translation::clients);
     translation.attempt(Translation::peers);
@@ -234,7 +216,7 @@ impl<'a> Translation<'a> {
             match given.flag.effect {
                 Effect::Ignored(reason) => self.note(given.flag.name, format_args!("has no effect: {reason}")),
                 Effect::Rejected(_) if ["false", "off"].contains(&given.value.as_str()) => {}
-                Effect::Rejected(_) if is_member && given.flag.name != "force-new-cluster" => {
+                Effect::Rejected(_) if is_member => {
                     self.note(given.flag.name, "has no effect: the data directory belongs to a cluster");
                 }
                 Effect::Rejected(remedy) => self.errors.push(format!("{} is not supported: {remedy}", given.origin)),
@@ -488,9 +470,9 @@ impl<'a> Translation<'a> {
         // All members derive the same IDs from the sorted names.
         let numbered = || (1_u64..).zip(&members);
         let list = || numbered().map(|(id, (_, url))| format!("{id}={url}"));
-        if let Some(Directory { identity, fingerprint, .. }) = directory {
-            if !identity.cluster_name.is_empty() {
-                self.set("initial-cluster-token", "cluster.name", &identity.cluster_name);
+        if let Some(Directory { cluster_name, member, .. }) = directory {
+            if !cluster_name.is_empty() {
+                self.set("initial-cluster-token", "cluster.name", cluster_name);
             }
             // The original list still provides addresses, and shows that the first start was correct.
             let initial = numbered().filter_map(|(id, (_, url))| {
@@ -499,8 +481,8 @@ impl<'a> Translation<'a> {
                     peer_url: parse_peer_url(url).ok()?,
                 })
             });
-            let is_original = *fingerprint == Some(initial_cluster_id(&identity.cluster_name, &initial.collect::<Vec<_>>()));
-            if let Some(id) = identity.node_id.filter(|_| is_original && !is_joining) {
+            let listed_cluster = initial_cluster_id(cluster_name, &initial.collect::<Vec<_>>());
+            if let Some((id, _)) = member.filter(|(_, fingerprint)| *fingerprint == listed_cluster && !is_joining) {
                 self.set_list(FLAG, "cluster.members", list());
                 self.set(FLAG, "node.id", id);
             } else if !is_joining && !self.has_variable("cluster.join") && !self.has_variable("cluster.future_peers") {

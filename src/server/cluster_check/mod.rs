@@ -46,7 +46,8 @@ const FIRST_ELECTION_TIMEOUTS: u32 = 4;
 pub struct Signals {
     /// Filled by the peer listener.
     pub contacts: Contacts,
-    /// This member has created a cluster that [is unused](is_unused_cluster), and an older cluster lists it.
+    /// This member has created a cluster that [is unused](is_unused_cluster), and an older cluster lists it. Or its conversion has got
+    /// no majority.
     pub start_again: Notify,
 }
 

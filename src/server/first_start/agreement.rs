@@ -76,6 +76,7 @@ mod tests {
         level: 4,
         created_ms: 1,
         is_restored: false,
+        etcd: None,
     };
 
     /// Lets one member read `peers`, and appends its new votes to its history. Returns the cluster ID if it is chosen.

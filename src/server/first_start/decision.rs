@@ -6,6 +6,10 @@
 //! - A restored member creates no cluster while a cluster that lists its address can write.
 //! - A member never takes an ID that another data directory has used.
 //! - A silent peer causes a wait or no effect, so the result does not depend on the start order.
+//!
+//! `decision/etcd.rs` has the rules for a directory with the data of etcd.
+
+mod etcd;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +21,7 @@ use crate::datadir::origin::Founding;
 use crate::datadir::unbound::{Unbound, Votes};
 use crate::server::addresses::is_same_url;
 use crate::server::level;
-use crate::server::probe::{Remote, Report, Response, can_write};
+use crate::server::probe::{EtcdLog, Remote, Report, Response, can_write};
 use crate::state::command::MemberRecord;
 
 /// Time for which a member listens before it creates a cluster. A running cluster retries a missing member every 500 ms.
@@ -34,6 +38,8 @@ pub struct Own<'a> {
     pub id: Option<u64>,
     pub incarnation: u64,
     pub directory: &'a Unbound,
+    /// The log of etcd in the directory, and the URLs of its peers.
+    pub etcd: Option<(&'a EtcdLog, &'a [String])>,
 }
 
 /// Everything that comes from outside.
@@ -67,6 +73,8 @@ pub enum Decision {
         cluster_id: u64,
         founding: Option<Founding>,
     },
+    /// Create a cluster from the log of etcd in this directory.
+    Convert(Founding),
     Join(Join),
     /// Register at these client URLs without an ID, as the successor of a lost member.
     Replace(Vec<String>),
@@ -100,8 +108,11 @@ fn wait(reason: impl Into<Option<String>>) -> Decision {
     })
 }
 
-/// Decides among create, join, replace, wait and refuse.
+/// Decides among create, convert, join, replace, wait and refuse.
 pub fn decide(own: &Own<'_>, survey: &Survey) -> Decision {
+    if let Some((log, _)) = own.etcd {
+        return etcd::decide(own, log, survey);
+    }
     let cluster = &own.config.cluster;
     if !own.is_restored() && !cluster.join.is_empty() {
         return Decision::Join(Join::Register(cluster.join.clone()));
@@ -119,7 +130,20 @@ pub fn decide(own: &Own<'_>, survey: &Survey) -> Decision {
 
 impl Own<'_> {
     fn is_restored(&self) -> bool {
-        self.directory.restored.is_some()
+        self.directory.restored.is_some() || self.etcd.is_some()
+    }
+
+    /// Returns [`Report::forces`].
+    pub fn forces(&self) -> Option<u64> {
+        match self.etcd {
+            Some((log, _)) => self.config.forces_new_cluster().then_some(log.cluster_id),
+            None => Some(self.directory.restored.as_ref()?.etcd?.cluster_id),
+        }
+    }
+
+    fn has_pending_probes(&self, survey: &Survey) -> bool {
+        let is_unprobed = self.expected_urls().iter().any(|url| !survey.peers.contains_key(url));
+        is_unprobed || survey.peers.values().any(|peer| matches!(peer.response, Response::Pending))
     }
 
     /// Returns the fingerprint of the cluster that this member would create.
@@ -127,6 +151,7 @@ impl Own<'_> {
         let cluster = &self.config.cluster;
         match &self.directory.restored {
             Some(restored) => Some(restored.fingerprint),
+            None if self.etcd.is_some() => self.etcd.map(|(log, _)| log.cluster_id),
             None => (!cluster.joins()).then(|| initial_cluster_id(&cluster.name, &cluster.members)),
         }
     }
@@ -156,7 +181,9 @@ impl Own<'_> {
     pub fn expected_urls(&self) -> Vec<String> {
         let cluster = &self.config.cluster;
         let listed = self.initial_peers().map(|member| &member.peer_url);
-        let joined = cluster.join_peers.iter().filter(|url| !self.is_restored() && !self.has_url(url));
+        let follows_flags = self.directory.restored.as_ref().is_none_or(|restored| restored.etcd.is_some());
+        let of_etcd = self.etcd.iter().flat_map(|(_, urls)| *urls);
+        let joined = (cluster.join_peers.iter().filter(|_| follows_flags).chain(of_etcd)).filter(|url| !self.has_url(url));
         let mut urls: Vec<String> = listed.chain(joined).chain(self.future_peers()).cloned().collect();
         urls.sort();
         urls.dedup();
@@ -189,6 +216,8 @@ impl Own<'_> {
             expects: self.expected_urls(),
             is_voting,
             votes: self.fingerprint().map(|fingerprint| self.votes(fingerprint)).unwrap_or_default(),
+            etcd: self.etcd.map(|(log, _)| log.clone()),
+            forces: self.forces(),
         }
     }
 
@@ -291,6 +320,12 @@ impl<'a> Cluster<'a> {
                 self.id
             ));
         }
+        if self.is_converting() {
+            return wait(format!(
+                "cluster {:016x} converts the data of etcd, and needs a majority of members with that data: start its other members",
+                self.id
+            ));
+        }
         let initial = self.initial_record(own);
         if initial.is_some_and(|record| own.can_use(record)) {
             return self.follow_creation(survey);
@@ -319,7 +354,9 @@ impl<'a> Cluster<'a> {
     /// Joins as a listed member that no other directory has used.
     fn take(&self, own: &Own<'_>, record: &MemberRecord, survey: &Survey) -> Decision {
         let (config, id) = (own.config, record.id);
-        if config.id_is_given && own.id != Some(id) && !config.cluster.replace_lost_members {
+        // The flags of etcd contain no ID, and cannot predict the IDs of a converted cluster.
+        let is_from_etcd = config.as_etcd.is_some() && self.founding.is_some_and(|founding| founding.etcd.is_some());
+        if config.id_is_given && own.id != Some(id) && !config.cluster.replace_lost_members && !is_from_etcd {
             return self.refuse(
                 own,
                 &format!(
@@ -432,6 +469,10 @@ fn objection(own: &Own<'_>, survey: &Survey) -> Option<String> {
                 "a cluster expects its member {id} at this address, but does not respond to this member: check the network and tls.peer, \
                  or use --join"
             )),
+            (Response::Etcd(_), _) if is_expected => Some(format!(
+                "etcd is running at {place}, and metcd and etcd cannot form one cluster. To convert the cluster, stop etcd on all members, \
+                 and start metcd on their data directories. To keep etcd, start it here again: this member has changed none of its files"
+            )),
             (Response::Foreign(_), _) if is_expected => Some(format!(
                 "{place} has a server that can belong to another cluster: etcd, a member with other tls.peer settings, or another \
                  program. Stop it, or correct the TLS settings or the --member list"
@@ -440,7 +481,11 @@ fn objection(own: &Own<'_>, survey: &Survey) -> Option<String> {
             (Response::Starting(report), _) if !own.is_restored() => {
                 let expects_own = report.expects.iter().any(|url| own.has_url(url));
                 let creates_other = report.fingerprint.is_some() && report.fingerprint != own.fingerprint();
-                if report.is_restored && (is_expected || expects_own) {
+                if report.etcd.is_some() && (is_expected || expects_own) {
+                    Some(format!(
+                        "{place} has a member with the data of etcd, and this member is empty: start a majority of members with that data"
+                    ))
+                } else if report.is_restored && (is_expected || expects_own) {
                     Some(format!(
                         "{place} has a restored member, and this member is empty: run the same `metcd snapshot restore` with the same \
                          --member list here, or start a majority of restored members"
@@ -454,7 +499,8 @@ fn objection(own: &Own<'_>, survey: &Survey) -> Option<String> {
                     None
                 }
             }
-            (Response::Pending | Response::Silent | Response::Foreign(_) | Response::Starting(_) | Response::Member(_), _) => None,
+            (Response::Pending | Response::Silent | Response::Foreign(_) | Response::Etcd(_), _)
+            | (Response::Starting(_) | Response::Member(_), _) => None,
         }
     });
     let has_mismatch = !own.is_restored() && survey.tls_mismatch_at.is_some_and(|at| survey.elapsed < at + WAIT_FOR_ALL);
@@ -468,17 +514,15 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
     let Some(id) = own.id else {
         return Decision::Refuse("an initial member needs an ID: specify --id".to_owned());
     };
-    if let Some(reason) = objection(own, survey) {
+    if let Some(reason) = objection(own, survey).or_else(|| etcd::forced_elsewhere(own, own.forces()?, survey)) {
         return wait(reason);
     }
-    let expected = own.expected_urls();
-    let is_unprobed = expected.iter().any(|url| !survey.peers.contains_key(url));
-    if is_unprobed || survey.peers.values().any(|peer| matches!(peer.response, Response::Pending)) {
+    if own.has_pending_probes(survey) {
         return wait(None);
     }
     let report_of = |member: &InitialMember| match &survey.peers.get(&member.peer_url)?.response {
         Response::Starting(report) => Some((member.id, report)),
-        Response::Pending | Response::Silent | Response::Foreign(_) | Response::Member(_) => None,
+        Response::Pending | Response::Silent | Response::Foreign(_) | Response::Etcd(_) | Response::Member(_) => None,
     };
     let (peers, others): (BTreeMap<u64, &Report>, BTreeMap<u64, &Report>) = (own.initial_peers().filter_map(report_of))
         .partition(|(id, report)| report.fingerprint == Some(fingerprint) && report.id == Some(*id));
@@ -502,6 +546,7 @@ fn create(own: &Own<'_>, fingerprint: u64, survey: &Survey) -> Decision {
         level: levels.fold(level::advertised(&own.config.cluster), u32::min),
         created_ms: survey.now_ms,
         is_restored: own.is_restored(),
+        etcd: own.directory.restored.as_ref().and_then(|restored| restored.etcd),
     };
     if total == 1 {
         // The restore of a single member has drawn the ID.

@@ -80,12 +80,7 @@ impl PeerEvents for NoEvents {
     fn refused(&self, _peer: u64, _code: &str, _detail: String) {}
 }
 
-pub(super) fn probing_transport(
-    config: &Config,
-    data_dir: &DataDir,
-    cluster_id: u64,
-    security: Security,
-) -> Result<Transport, ServerError> {
+pub fn probing_transport(config: &Config, data_dir: &DataDir, cluster_id: u64, security: Security) -> Result<Transport, ServerError> {
     let identity = Identity {
         cluster_id,
         member: data_dir.node_id().unwrap_or(0),

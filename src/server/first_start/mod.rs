@@ -1,10 +1,11 @@
-//! The first start of an empty or restored directory. The member listens on its peer port and probes its peers until [`decide`] selects a
+//! The first start of a directory that is empty, restored or from etcd. The member listens on its peer port and probes its peers until [`decide`] selects a
 //! cluster. `serve`, `witness`, `etcd`, the chart and the first start after each restore or recovery run this code.
 //!
 //! The directory stays unbound until then, so a member that is stopped or rejected can start again with other settings.
 
 mod agreement;
 mod decision;
+mod from_etcd;
 pub(super) mod join;
 
 use std::collections::BTreeSet;
@@ -15,6 +16,7 @@ use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::Clients;
@@ -26,11 +28,13 @@ use crate::config::{Config, default_name};
 use crate::datadir::DataDir;
 use crate::datadir::origin::{Founding, Origin, is_restored_open};
 use crate::datadir::unbound::Unbound;
+use crate::etcd_snapshot::Directory;
 use crate::front::Waiting;
 use crate::recovery;
 use crate::runtime::now_ms;
 use crate::transport::{FirstStartServer, FirstStartService, SenderIdentity, Transport};
 use decision::{Decision, Join, Own, Survey, decide};
+use from_etcd::EtcdData;
 
 /// Interval between decisions, and between the probes of a peer that is also starting.
 const INTERVAL: Duration = Duration::from_millis(40);
@@ -64,47 +68,78 @@ impl FirstStartService for Listener {
     }
 }
 
+/// The peer listener of the first start.
+pub struct Listening {
+    /// Dropping the sender closes the listener.
+    is_open: oneshot::Sender<()>,
+    serving: JoinHandle<()>,
+}
+
+impl Listening {
+    /// Closes the listener and its connections.
+    pub async fn close(self) {
+        drop(self.is_open);
+        let _ = timeout(QUIET_FOR, self.serving).await;
+    }
+}
+
 /// Returns the identity in the directory, or binds the directory to a cluster. Runs until it succeeds, fails or is dropped.
-pub async fn settle(config: &Config, data_dir: &mut DataDir, port: &PeerPort, clients: &Clients) -> Result<Settled, ServerError> {
+///
+/// After a conversion, the listener stays open while the member loads its state. Its peers would otherwise select another member.
+pub async fn settle(
+    config: &Config,
+    data_dir: &mut DataDir,
+    etcd: Option<Directory>,
+    port: &PeerPort,
+    clients: &Clients,
+) -> Result<(Settled, Option<Listening>), ServerError> {
     let Some(directory) = data_dir.unbound()? else {
         let bound = data_dir.node_id().zip(data_dir.identity().cluster_id);
         let (id, cluster_id) =
             bound.ok_or_else(|| ServerError::Refused("identity.toml has no member ID: use an empty --data-dir".into()))?;
         let peer_urls = Vec::new();
-        return Ok(Settled { id, cluster_id, peer_urls });
+        return Ok((Settled { id, cluster_id, peer_urls }, None));
     };
-    let own = own(config, data_dir, &directory);
+    let etcd = match etcd {
+        Some(files) => Some(EtcdData::new(config, data_dir, files).await?),
+        None => None,
+    };
+    let own = own(config, data_dir, &directory, etcd.as_ref());
     let probing_as = own.fingerprint().unwrap_or(0);
     let transport = join::probing_transport(config, data_dir, probing_as, port.security.clone())?;
     let listener = Arc::new(Listener {
         contacts: Contacts::default(),
         report: Mutex::new(own.report(false)),
     });
-    // Dropping the sender closes the listener.
-    let (is_listening, closed) = oneshot::channel::<()>();
+    let (is_open, closed) = oneshot::channel::<()>();
     let serving = tokio::spawn(port.serve(FirstStartServer(listener.clone()), async { drop(closed.await) })?);
     let mut start = FirstStart {
         config,
         data_dir,
         directory,
+        etcd,
         clients,
         port,
         listener,
     };
     let settled = start.run(&transport, probing_as).await;
-    drop(is_listening);
-    // A peer must not find an empty member on an open connection after the directory is bound.
-    let _ = timeout(QUIET_FOR, serving).await;
+    let mut listening = Some(Listening { is_open, serving });
+    let has_converted = start.etcd.is_some_and(|etcd| etcd.log.is_converting);
+    if let Some(listening) = listening.take_if(|_| !has_converted) {
+        // A peer must not find an empty member on an open connection after the directory is bound.
+        listening.close().await;
+    }
     clients.set_waiting(None);
-    settled
+    Ok((settled?, listening))
 }
 
-fn own<'a>(config: &'a Config, data_dir: &DataDir, directory: &'a Unbound) -> Own<'a> {
+fn own<'a>(config: &'a Config, data_dir: &DataDir, directory: &'a Unbound, etcd: Option<&'a EtcdData>) -> Own<'a> {
     Own {
         config,
-        id: data_dir.node_id(),
+        id: etcd.map(|etcd| etcd.log.member_id).or(data_dir.node_id()),
         incarnation: data_dir.identity().incarnation,
         directory,
+        etcd: etcd.map(|etcd| (&etcd.log, etcd.peer_urls.as_slice())),
     }
 }
 
@@ -112,6 +147,7 @@ struct FirstStart<'a> {
     config: &'a Config,
     data_dir: &'a mut DataDir,
     directory: Unbound,
+    etcd: Option<EtcdData>,
     clients: &'a Clients,
     port: &'a PeerPort,
     listener: Arc<Listener>,
@@ -119,7 +155,7 @@ struct FirstStart<'a> {
 
 impl FirstStart<'_> {
     fn own(&self) -> Own<'_> {
-        own(self.config, self.data_dir, &self.directory)
+        own(self.config, self.data_dir, &self.directory, self.etcd.as_ref())
     }
 
     async fn run(&mut self, transport: &Transport, probing_as: u64) -> Result<Settled, ServerError> {
@@ -128,7 +164,7 @@ impl FirstStart<'_> {
         let (mut in_flight, mut logged) = (BTreeSet::new(), None);
         let mut mismatches = 0;
         let expects_users = self.config.auth.root_token_file.is_some() || self.config.cluster.join_token_file.is_some();
-        let has_users = self.directory.restored.is_some() && !is_restored_open(self.data_dir.path());
+        let has_users = self.etcd.is_some() || (self.directory.restored.is_some() && !is_restored_open(self.data_dir.path()));
         let public = (!expects_users && !has_users).then(|| Arc::new(self.config.clone()));
         loop {
             let contacts = self.listener.contacts.recent();
@@ -158,13 +194,18 @@ impl FirstStart<'_> {
             }
             let wait = match decide(&self.own(), &survey) {
                 Decision::Create { cluster_id, founding } => return self.create(cluster_id, founding),
+                Decision::Convert(founding) => return self.convert(founding).await,
                 Decision::Join(Join::Listed { cluster_id, id, peer_urls }) => {
                     tracing::info!(
                         id,
                         cluster = format!("{cluster_id:016x}"),
                         "joining the cluster that lists this peer URL"
                     );
-                    return self.joined(Settled { id, cluster_id, peer_urls });
+                    let settled = Settled { id, cluster_id, peer_urls };
+                    return match founding_after_etcd(&survey, cluster_id) {
+                        Some(founding) => self.continue_etcd(settled, founding),
+                        None => self.joined(settled),
+                    };
                 }
                 Decision::Join(Join::Register(urls)) => return self.register(&urls, self.data_dir.node_id()).await,
                 Decision::Replace(urls) => {
@@ -243,11 +284,21 @@ impl FirstStart<'_> {
     }
 }
 
+/// Returns the founding of a cluster that continues one of etcd. Its members need it for their first response.
+fn founding_after_etcd(survey: &Survey, cluster_id: u64) -> Option<Founding> {
+    survey.peers.values().find_map(|peer| {
+        let Response::Member(remote) = &peer.response else { return None };
+        (remote.report.founding).filter(|founding| remote.cluster_id == cluster_id && founding.etcd.is_some())
+    })
+}
+
 /// Lists the responses for the log.
 fn describe(survey: &Survey) -> String {
     let peers = survey.peers.iter().map(|(url, peer)| match &peer.response {
         Response::Pending | Response::Silent => format!("{url}: no response"),
         Response::Foreign(detail) => format!("{url}: {detail}"),
+        Response::Etcd(version) => format!("{url}: etcd {}", version.escape_debug()),
+        Response::Starting(Report { etcd: Some(log), .. }) => format!("{url}: data of etcd, term {}, index {}", log.last.0, log.last.1),
         Response::Starting(report) if report.is_restored => format!("{url}: restored"),
         Response::Starting(_) => format!("{url}: empty"),
         Response::Member(remote) => format!("{url}: cluster {:016x}", remote.cluster_id),

@@ -28,7 +28,43 @@ impl State {
     /// # Errors
     /// Fails if member IDs are zero or duplicated, the state is uninitialized, or the store fails.
     pub fn force_new_cluster(&mut self, cluster_id: u64, members: &[MemberRecord], revision_jump: u64) -> Result<(), StateError> {
-        let conf = ConfRecord::of_voters(members)?;
+        let write = self.replace_members(cluster_id, members)?;
+        let dead_bytes = crate::state::apply::dead_bytes_until(&*self.store, u64::MAX)?;
+        let core = &mut self.core;
+        let meta = &mut core.meta;
+        meta.revision += revision_jump;
+        // The target of a revision jump has no events.
+        meta.compact(meta.revision, revision_jump > 0);
+        meta.forgotten_bytes = dead_bytes;
+        core.samples.forget_before(core.meta.revision);
+        self.commit(write, None)?;
+        // The compaction invalidates the previous checkpoint of the counts.
+        self.shared.counts.copy(&*self.store, &self.core.meta)
+    }
+
+    /// Like [`force_new_cluster`](Self::force_new_cluster), but keeps the revision and the history. The other members count as removed.
+    ///
+    /// # Errors
+    /// As for that function.
+    pub fn keep_only(&mut self, cluster_id: u64, members: &[MemberRecord]) -> Result<(), StateError> {
+        let old = &self.core.members;
+        let used: Vec<u64> = old.present.keys().chain(&old.removed).copied().collect();
+        let write = self.replace_members(cluster_id, members)?;
+        self.commit(write, None)?;
+        self.add_removed(&used)
+    }
+
+    /// Records the IDs that the predecessor of a new cluster has used.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn add_removed(&mut self, ids: &[u64]) -> Result<(), StateError> {
+        self.core.members.insert_removed(ids);
+        self.commit(Gathered::default(), None)
+    }
+
+    fn replace_members(&mut self, cluster_id: u64, members: &[MemberRecord]) -> Result<Gathered, StateError> {
+        let conf = ConfRecord::of_members(members)?;
         if self.core.meta.applied_index == 0 {
             return Err(StateError::Corrupt("the state is not initialized".into()));
         }
@@ -39,27 +75,16 @@ impl State {
         for table in [Table::Member, Table::Session] {
             empty(&*self.store, table, &mut write)?;
         }
-        let dead_bytes = crate::state::apply::dead_bytes_until(&*self.store, u64::MAX)?;
         let core = &mut self.core;
         core.members = Members::default();
         core.sessions.forget();
         core.reports.forget();
-        core.members.insert_voters(members);
-        let meta = &mut core.meta;
-        meta.cluster_id = cluster_id;
-        meta.conf = conf;
-        meta.revision += revision_jump;
-        // The target of a revision jump has no events.
-        meta.compact(meta.revision, revision_jump > 0);
-        meta.forgotten_bytes = dead_bytes;
-        core.samples.forget_before(core.meta.revision);
-        let gathered = Gathered {
+        core.members.insert_initial(members);
+        (core.meta.cluster_id, core.meta.conf) = (cluster_id, conf);
+        Ok(Gathered {
             write,
             ..Gathered::default()
-        };
-        self.commit(gathered, None)?;
-        // The compaction invalidates the previous checkpoint of the counts.
-        self.shared.counts.copy(&*self.store, &self.core.meta)
+        })
     }
 }
 

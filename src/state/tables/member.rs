@@ -38,12 +38,15 @@ pub(in crate::state) fn conflict(code: ConflictCode, detail: impl Into<String>) 
 
 impl Members {
     /// Inserts the initial members of a cluster.
-    pub(in crate::state) fn insert_voters(&mut self, members: &[MemberRecord]) {
-        for member in members {
-            self.insert(MemberRecord {
-                wanted_role: MemberRole::Voter as i32,
-                ..member.clone()
-            });
+    pub(in crate::state) fn insert_initial(&mut self, members: &[MemberRecord]) {
+        members.iter().for_each(|member| self.insert(member.clone()));
+    }
+
+    /// Records IDs that an earlier cluster has used, except those of present members.
+    pub(in crate::state) fn insert_removed(&mut self, ids: &[u64]) {
+        for id in ids.iter().filter(|id| !self.present.contains_key(*id)) {
+            self.removed.insert(*id);
+            self.dirty.insert(*id);
         }
     }
 

@@ -7,7 +7,7 @@ use raft::eraftpb::ConfState;
 
 use crate::state::auth::AuthMeta;
 use crate::state::error::StateError;
-use crate::state::log::command::MemberRecord;
+use crate::state::log::command::{MemberRecord, MemberRole};
 use crate::state::log::level::{FIRST, SECOND, decode_whole};
 use crate::store::{KvStore, Table, WriteBatch};
 
@@ -189,16 +189,19 @@ pub(in crate::state) struct ConfRecord {
 }
 
 impl ConfRecord {
-    /// Returns the configuration of a new cluster, in which all `members` are voters.
-    pub(in crate::state) fn of_voters(members: &[MemberRecord]) -> Result<ConfRecord, StateError> {
-        let mut voters: Vec<u64> = members.iter().map(|member| member.id).collect();
-        voters.sort_unstable();
-        voters.dedup();
-        if voters.len() != members.len() || voters.first().is_none_or(|id| *id == 0) {
+    /// Returns the configuration of a new cluster, in which all `members` have their target roles.
+    pub(in crate::state) fn of_members(members: &[MemberRecord]) -> Result<ConfRecord, StateError> {
+        let mut ids: Vec<u64> = members.iter().map(|member| member.id).collect();
+        ids.sort_unstable();
+        ids.dedup();
+        let is_learner = |id: &u64| (members.iter()).any(|member| member.id == *id && member.wanted_role() == MemberRole::Learner);
+        let (learners, voters): (Vec<u64>, Vec<u64>) = ids.iter().copied().partition(is_learner);
+        if ids.len() != members.len() || ids.contains(&0) || voters.is_empty() {
             return Err(StateError::Corrupt("initial members need unique, nonzero IDs".into()));
         }
         Ok(ConfRecord {
             voters,
+            learners,
             ..ConfRecord::default()
         })
     }

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use crate::program::program;
 use crate::support::{Done, Running, nowhere, run, until};
 
-fn is_installed(name: &str) -> bool {
+pub fn is_installed(name: &str) -> bool {
     std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).any(|directory| directory.join(name).is_file())
 }
 
@@ -43,7 +43,7 @@ pub fn ok(url: &str, line: &str) -> String {
 }
 
 /// Runs a command that etcd 3.6 moved from etcdctl to etcdutl. Asserts success and returns stdout.
-fn offline(args: &[&str]) -> String {
+pub fn offline(args: &[&str]) -> String {
     let done = run(tool(if is_installed("etcdutl") { "etcdutl" } else { "etcdctl" }).args(args), b"");
     assert_eq!(done.code, 0, "{args:?}: {}", done.stderr);
     done.text()

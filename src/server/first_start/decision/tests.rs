@@ -108,6 +108,7 @@ fn proposal(own: &Own<'_>) -> Proposal {
             level: 4,
             created_ms: 5,
             is_restored: own.is_restored(),
+            etcd: None,
         },
     }
 }
@@ -127,6 +128,7 @@ fn response(kind: Kind, id: u64, own: &Own<'_>) -> Response {
                 promised: proposal.ballot,
                 accepted: Some(proposal),
             },
+            ..Report::default()
         })
     };
     let (has_fingerprint, record, is_led) = match kind {
@@ -294,6 +296,7 @@ fn check(own: &Own<'_>, setup: Setup, peers: [Kind; 2], stranger: Option<Kind>, 
             assert!(all().any(is_lost) && !urls.is_empty(), "{}", case());
             "replace"
         }
+        Decision::Convert(_) => panic!("the directory has no data of etcd"),
         Decision::Refuse(message) => {
             // An exit without a response would depend on the start order.
             assert!(has_cluster && !own.is_restored(), "{}", case());
@@ -320,6 +323,7 @@ fn every_combination_of_directory_settings_and_responses_keeps_the_invariants() 
             }
             let restored = is_restored.then(|| RestoredState {
                 jumps: true,
+                etcd: None,
                 fingerprint: BACKUP,
                 members: config.cluster.members.clone(),
             });
@@ -328,6 +332,7 @@ fn every_combination_of_directory_settings_and_responses_keeps_the_invariants() 
                 id: Some(1),
                 incarnation: INCARNATION,
                 directory: &Unbound { restored, votes: None },
+                etcd: None,
             };
             let listed = if own.expected_urls().is_empty() { &kinds[..1] } else { &kinds[..] };
             for (position, &second) in listed.iter().enumerate() {
@@ -363,6 +368,7 @@ fn every_combination_of_directory_settings_and_responses_keeps_the_invariants() 
 fn unused_id_is_taken_only_from_a_current_member_table() {
     let config = config(Setup::Listed, false);
     let own = Own {
+        etcd: None,
         config: &config,
         id: Some(1),
         incarnation: INCARNATION,

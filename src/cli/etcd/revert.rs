@@ -1,0 +1,74 @@
+//! `metcd etcd revert`: returns a data directory to etcd.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::Parser;
+
+use crate::cli::backup::config_of;
+use crate::cli::client::output::warn;
+use crate::cli::{CliError, print};
+use crate::datadir::DataDir;
+use crate::recovery::{self, RevertOptions};
+
+/// Convert the data directory of a stopped member for etcd 3.4 to 3.7.
+#[derive(Debug, Parser)]
+#[command(
+    name = "metcd etcd revert",
+    no_binary_name = true,
+    after_help = "Example:\n  metcd etcd revert --data-dir /var/lib/etcd\n\nStop all members, run the command for each of them, and start etcd \
+                  with the unchanged flags. etcd serves when all voting members have started."
+)]
+struct Revert {
+    /// Data directory of the member.
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// The --wal-dir of etcd, if it has one.
+    #[arg(long, value_name = "DIR")]
+    wal_dir: Option<PathBuf>,
+    /// Omit a member that does not return, by its name or hexadecimal ID. Repeat for each such member, and use the same list on all others.
+    #[arg(long, value_name = "MEMBER")]
+    without: Vec<String>,
+    /// Scheme of the peer URLs. Default: as at the last start under the name etcd.
+    #[arg(long, value_name = "SCHEME", value_parser = ["http", "https"])]
+    peer_scheme: Option<String>,
+}
+
+/// Runs the command with the arguments after `revert`.
+pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
+    let args = match Revert::try_parse_from(args) {
+        Ok(args) => args,
+        Err(help) if !help.use_stderr() => return print(&help.to_string()),
+        Err(error) => {
+            let text = error.to_string();
+            let cause = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+            let cause = cause.split_whitespace().collect::<Vec<_>>().join(" ");
+            return Err(CliError::Usage(format!("{cause}: see `metcd etcd revert --help`")));
+        }
+    };
+    let path = crate::config::find_home(&args.data_dir).map_err(CliError::Usage)?;
+    let options = RevertOptions {
+        wal_dir: args.wal_dir,
+        has_peer_tls: args.peer_scheme.map(|scheme| scheme == "https"),
+        without: args.without,
+    };
+    let reverted = match DataDir::is_bound(&path) {
+        true => recovery::revert(&config_of(&path)?, &options),
+        false => recovery::revert_unbound(&path).map(|()| None),
+    };
+    let Some(cluster) = reverted.map_err(CliError::failed)? else {
+        return print(&format!(
+            "{} has its original files of etcd, because metcd has stored no write there. If the command prints a cluster ID for other \
+             members, omit this member there with --without\n",
+            path.display()
+        ));
+    };
+    cluster.warnings.iter().for_each(|warning| warn(&format!("warning: {warning}")));
+    print(&format!(
+        "{} is a directory of etcd at revision {}, with the cluster ID {:x}. etcd serves when these members have started with that ID: {}\n",
+        path.display(),
+        cluster.revision,
+        cluster.cluster_id,
+        cluster.voters.join(", ")
+    ))
+}

@@ -1,0 +1,180 @@
+//! Takes over a data directory of etcd in place. `server::first_start` decides whose log becomes the state of the cluster.
+
+use std::path::Path;
+
+use super::RecoveryError;
+use crate::config::{Config, parse_etcd_peer_url};
+use crate::datadir::etcd::{self, Reverted};
+use crate::datadir::{DataDir, origin};
+use crate::disk::create_dir_durably;
+use crate::etcd_snapshot::{Directory, EtcdFile, EtcdFileError, EtcdMember, Import};
+use crate::member_url::MemberUrl;
+use crate::snapshot::{self, files};
+use crate::state::command::{MemberRecord, MemberRole};
+
+/// The term of the entries that `etcdutl snapshot restore` and the first start of etcd write. A leader has a higher term.
+const FIRST_TERM: u64 = 1;
+
+fn in_directory(data_dir: &Path) -> impl Fn(EtcdFileError) -> RecoveryError {
+    move |source| RecoveryError::EtcdFile {
+        file: data_dir.to_owned(),
+        source,
+    }
+}
+
+/// Whether etcd would continue as a member with the directory `member`. An unreadable log counts.
+pub fn has_log_of_etcd(member: &Path, wal_dir: Option<&Path>) -> bool {
+    let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+    !crate::etcd_snapshot::log_files(&wal).is_ok_and(|files| files.is_empty())
+}
+
+/// Opens the files of etcd. Returns `None` if they contain no member and no keys, as after a failed attempt to join.
+pub(super) fn open_files(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<Directory>, RecoveryError> {
+    let Some(member) = etcd::files_of_etcd(data_dir) else {
+        return Ok(None);
+    };
+    let (database, has_log) = (member.join("snap/db"), has_log_of_etcd(&member, wal_dir));
+    let open = || {
+        if !has_log && (!database.exists() || Import::read(EtcdFile::open(&database)?, data_dir)?.summary.revision <= 1) {
+            return Ok(None);
+        }
+        Directory::open(&member, wal_dir).map(Some)
+    };
+    open().map_err(in_directory(data_dir))
+}
+
+/// Under the name `etcd`, returns the files of etcd that this start must convert. If the directory also has a member of metcd, decides which
+/// data is current, and leaves the directory bound only if that is the data of metcd.
+///
+/// # Errors
+/// etcd is running, its files are unusable, or both programs have data that the other lacks.
+pub fn find_data_of_etcd(config: &Config) -> Result<Option<Directory>, RecoveryError> {
+    let Some(settings) = &config.as_etcd else { return Ok(None) };
+    let (path, wal_dir) = (&config.node.data_dir, settings.wal_dir.as_deref());
+    if !DataDir::is_bound(path) {
+        return open_files(path, wal_dir);
+    }
+    let data_dir = DataDir::open_offline(path)?;
+    let found = match etcd::is_owned_by_etcd(path) {
+        true => open_files(path, wal_dir)?,
+        false => None,
+    };
+    match (data_dir.reverted()?, &found) {
+        (None, None) => {
+            data_dir.clear_revert()?;
+            return Ok(None);
+        }
+        (Some(reverted), Some(directory)) if is_unchanged(&reverted, directory) => {
+            tracing::info!("etcd has not written since `metcd etcd revert`; continuing with the files of metcd");
+            data_dir.undo_revert(&reverted)?;
+            return Ok(None);
+        }
+        (None, Some(directory)) if !is_restored_snapshot(directory, path)? => {
+            let path = path.display();
+            return Err(RecoveryError::Refused(format!(
+                "{path} contains a member of metcd, and data that etcd has written without `metcd etcd revert`. To keep the data of metcd, \
+                 move {path}/member away. To keep the data of etcd, move all other files away"
+            )));
+        }
+        (Some(_), _) | (None, Some(_)) => {}
+    }
+    let mut next = config.clone();
+    next.node.data_dir = data_dir.begin_next()?;
+    drop(DataDir::open(&next)?);
+    let kept = data_dir.finish_next()?;
+    tracing::warn!(kept = %kept.display(), "the earlier data of metcd is outdated and was moved; it can be deleted");
+    Ok(found)
+}
+
+/// Whether no leader of etcd has added an entry to the files of `metcd etcd revert`.
+pub(super) fn is_unchanged(reverted: &Reverted, directory: &Directory) -> bool {
+    (directory.cluster_id, directory.last.index) == (reverted.cluster_id, reverted.last_index)
+}
+
+fn is_restored_snapshot(directory: &Directory, data_dir: &Path) -> Result<bool, RecoveryError> {
+    let import = || Import::replay(directory, directory.last.index, data_dir).map_err(in_directory(data_dir));
+    Ok(directory.last.term <= FIRST_TERM && import()?.summary.revision > 1)
+}
+
+/// Distinguishes directories with equal logs that were restored from different snapshots. Returns 0 if the log identifies the content.
+///
+/// # Errors
+/// The files of etcd are unusable.
+pub fn digest_of_restored(directory: &Directory, data_dir: &Path) -> Result<u64, RecoveryError> {
+    if directory.last.term > FIRST_TERM {
+        return Ok(0);
+    }
+    let import = Import::replay(directory, directory.last.index, data_dir).map_err(in_directory(data_dir))?;
+    Ok(xxhash_rust::xxh3::xxh3_64(&import.summary.digest))
+}
+
+/// Returns the peer URL that a member of etcd has in metcd. As for `--initial-cluster`, it is the smallest one.
+pub fn peer_url_of(member: &EtcdMember) -> Option<String> {
+    member.peer_urls.iter().filter_map(|url| parse_etcd_peer_url(url).ok()).min()
+}
+
+/// Returns the members at the end of the log. With `--force-new-cluster`, only this member remains.
+fn members(config: &Config, directory: &Directory, level: u32) -> Result<(Vec<MemberRecord>, Vec<u64>), RecoveryError> {
+    let (mut members, mut removed) = (directory.members(directory.last.index), directory.removed(directory.last.index));
+    if config.forces_new_cluster() {
+        let own = members.iter().find(|member| member.id == directory.member_id).cloned();
+        removed.extend(members.iter().map(|member| member.id));
+        removed.retain(|id| *id != directory.member_id);
+        members = vec![EtcdMember {
+            id: directory.member_id,
+            is_learner: false,
+            ..own.unwrap_or_default()
+        }];
+    }
+    let is_alone = members.len() == 1;
+    let record = |member: EtcdMember| {
+        // `etcdutl snapshot restore` has the default `localhost`, which peers that are added later cannot reach.
+        let is_usable = |url: &String| !(is_alone && MemberUrl::parse(url).is_ok_and(|url| url.is_loopback()));
+        let configured = (member.id == directory.member_id).then(|| config.advertise.peer_url.clone());
+        let peer_url = peer_url_of(&member).filter(is_usable).or(configured).ok_or_else(|| {
+            RecoveryError::Refused(format!(
+                "member {:x} of etcd has no http or https peer URL: start etcd, and run `etcdctl member update`",
+                member.id
+            ))
+        })?;
+        let role = if member.is_learner {
+            MemberRole::Learner
+        } else {
+            MemberRole::Voter
+        };
+        Ok(MemberRecord {
+            id: member.id,
+            name: member.name,
+            peer_url,
+            client_url: member.client_urls.into_iter().next().unwrap_or_default(),
+            wanted_role: role as i32,
+            feature_level: level,
+            ..MemberRecord::default()
+        })
+    };
+    Ok((members.into_iter().map(record).collect::<Result<_, RecoveryError>>()?, removed))
+}
+
+/// Writes the first snapshot of the cluster from the entire log of etcd. Returns its revision and the warnings.
+///
+/// # Errors
+/// The files of etcd are unusable, or the snapshot cannot be written.
+pub fn convert(
+    config: &Config,
+    directory: &Directory,
+    snapshot_dir: &Path,
+    (cluster_id, level): (u64, u32),
+) -> Result<(u64, Vec<String>), RecoveryError> {
+    let data_dir = &config.node.data_dir;
+    let (members, removed) = members(config, directory, level)?;
+    let import = Import::replay(directory, directory.last.index, data_dir).map_err(in_directory(data_dir))?;
+    let summary = import.summary.clone();
+    let (mut state, keys) = import.into_cluster(cluster_id, &members)?;
+    state.add_removed(&removed)?;
+    if !summary.is_auth_enabled {
+        origin::mark_restored_open(data_dir)?;
+    }
+    create_dir_durably(snapshot_dir)?;
+    snapshot::write_file_with(state.snapshot_view(), keys, &files::path_of(snapshot_dir, state.applied().index))?;
+    Ok((summary.revision, summary.warnings))
+}

@@ -1,0 +1,242 @@
+//! Returns the data directory of a stopped member to etcd.
+//!
+//! *Invariants*
+//! - The result contains the entire log of the member. etcd selects the newest state among all voters ([`Bootstrap`]).
+//! - The result has a new cluster ID, so it forms no cluster with a directory from before the conversion, or with another member list.
+//! - The files of metcd stay. They are current until etcd adds an entry.
+
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use super::conversion::{is_unchanged, open_files};
+use super::{RecoveryError, offline};
+use crate::config::Config;
+use crate::datadir::etcd::{self, Marker, Reverted};
+use crate::datadir::{DataDir, names};
+use crate::disk;
+use crate::etcd_snapshot::{self, Bootstrap, EtcdMember, Export, Position};
+use crate::state::State;
+
+/// The settings of etcd that the directory does not determine.
+#[derive(Debug, Clone, Default)]
+pub struct RevertOptions {
+    /// etcd's `--wal-dir`.
+    pub wal_dir: Option<PathBuf>,
+    /// Whether the peer URLs have the scheme `https`. Default: as at the last start under the name `etcd`.
+    pub has_peer_tls: Option<bool>,
+    /// Names or hexadecimal IDs of members that do not return.
+    pub without: Vec<String>,
+}
+
+/// The cluster that etcd finds in a reverted directory.
+#[derive(Debug, Clone)]
+pub struct RevertedCluster {
+    /// Equal on all members that form one cluster.
+    pub cluster_id: u64,
+    /// The revision of this member.
+    pub revision: u64,
+    /// The names of the members that must start before etcd serves.
+    pub voters: Vec<String>,
+    /// Content that is missing in etcd.
+    pub warnings: Vec<String>,
+}
+
+/// Returns a directory that belongs to no cluster of metcd to etcd.
+///
+/// # Errors
+/// The directory has no files of etcd.
+pub fn revert_unbound(path: &Path) -> Result<(), RecoveryError> {
+    if etcd::files_of_etcd(path).is_none() {
+        let path = path.display();
+        return Err(RecoveryError::Refused(format!(
+            "{path} contains no member of metcd or etcd: specify the --data-dir of a member"
+        )));
+    }
+    match etcd::is_converting(path) {
+        true => Ok(DataDir::open_offline(path)?.unseal()?),
+        false => Ok(()),
+    }
+}
+
+/// Writes the files of etcd. Returns `None` if the files from before the conversion are current and in place again.
+///
+/// # Errors
+/// See [`RecoveryError`]. etcd then still exits on the directory, and the command can be repeated.
+pub fn revert(config: &Config, options: &RevertOptions) -> Result<Option<RevertedCluster>, RecoveryError> {
+    let (path, wal_dir) = (&config.node.data_dir, options.wal_dir.as_deref());
+    let data_dir = DataDir::open_offline(path)?;
+    data_dir.check_marks()?;
+    let earlier = data_dir.reverted()?;
+    let last_start = Marker::read(path).or(earlier.as_ref().map(|earlier| earlier.marker.clone()));
+    if let (Some(flag), None) = (last_start.as_ref().and_then(|marker| marker.wal_dir.as_ref()), wal_dir) {
+        return Err(RecoveryError::Refused(format!(
+            "the member ran with --wal-dir={flag}, where etcd expects its log: specify that directory with --wal-dir"
+        )));
+    }
+    let found = match etcd::is_owned_by_etcd(path) {
+        true => open_files(path, wal_dir)?,
+        false => None,
+    };
+    if earlier.is_some() || found.is_some() {
+        let repeated = earlier.as_ref().zip(found.as_ref());
+        if !repeated.is_some_and(|(earlier, found)| is_unchanged(earlier, found)) {
+            return Err(RecoveryError::Refused(format!(
+                "{} has been used by etcd since metcd stopped, so the data of metcd can be outdated: start etcd",
+                path.display()
+            )));
+        }
+    }
+    let state = offline::latest_state(config, &data_dir, &path.join(names::BACKUP_SCRATCH))?;
+    if etcd::is_converting(path) {
+        // This member has acknowledged no entry. If that holds for a majority, the cluster has committed none.
+        if state.applied().index <= 1 {
+            data_dir.discard()?;
+            data_dir.unseal()?;
+            return Ok(None);
+        }
+        etcd::keep_files_of_etcd(path)?;
+    }
+    let mut marker = last_start.clone().unwrap_or_else(|| Marker::of(config));
+    marker.has_peer_tls = (options.has_peer_tls.or(last_start.map(|marker| marker.has_peer_tls))).ok_or_else(|| {
+        RecoveryError::Refused("the directory does not record whether the peers use TLS: specify --peer-scheme http or https".into())
+    })?;
+    marker.wal_dir = wal_dir.map(|path| path.display().to_string());
+    let own_id = data_dir.node_id().unwrap_or_default();
+    let (members, mut warnings) = members(&state, own_id, marker.has_peer_tls, &options.without)?;
+    let (view, applied) = (state.snapshot_view(), state.applied());
+    let (cluster_id, revision) = (cluster_id(view.cluster_id, &members), view.revision);
+    let export = Export::new(view).map_err(|error| RecoveryError::Refused(error.to_string()))?;
+    warnings.extend_from_slice(export.warnings());
+    let voters = members.iter().filter(|member| !member.is_learner).map(name_of).collect();
+    let (term, index) = (applied.term, applied.index);
+    let bootstrap = Bootstrap::new(cluster_id, own_id, members, Position { term, index });
+
+    if let Some(wal_dir) = wal_dir.filter(|wal_dir| wal_dir.join("FORMAT").exists()) {
+        return Err(RecoveryError::Refused(format!(
+            "{} contains the log of metcd: choose another --wal-dir for this command and for etcd",
+            wal_dir.display()
+        )));
+    }
+    drop(found);
+    if let Some(earlier) = &earlier {
+        data_dir.undo_revert(earlier)?;
+    }
+    let member = data_dir.begin_revert()?;
+    let wal = wal_dir.map_or_else(|| member.join("wal"), Path::to_owned);
+    let write = || {
+        bootstrap.write_database(export, &member.join("snap"))?;
+        move_log_away(&wal)?;
+        bootstrap.write_log(&wal)?;
+        let owner = path.metadata()?;
+        [member.as_path(), &wal].into_iter().try_for_each(|tree| give(tree, &owner))
+    };
+    write().map_err(|error| {
+        RecoveryError::Refused(format!(
+            "cannot write the files of etcd to {}: {error}: check the permissions and the disk space, and repeat the command",
+            path.display()
+        ))
+    })?;
+    data_dir.finish_revert(&Reverted {
+        cluster_id,
+        last_index: bootstrap.last_index(),
+        marker,
+    })?;
+    Ok(Some(RevertedCluster {
+        cluster_id,
+        revision,
+        voters,
+        warnings,
+    }))
+}
+
+fn name_of(member: &EtcdMember) -> String {
+    match member.name.is_empty() {
+        true => format!("{:x}", member.id),
+        false => member.name.clone(),
+    }
+}
+
+/// Returns the members for etcd, which has no witnesses, and the warnings.
+fn members(state: &State, own_id: u64, has_tls: bool, without: &[String]) -> Result<(Vec<EtcdMember>, Vec<String>), RecoveryError> {
+    let (conf, mut records) = (state.applied().conf_state, state.reader().members());
+    let mut warnings = Vec::new();
+    records.retain(|record| {
+        warnings.extend(
+            record
+                .witness
+                .then(|| format!("the witness {} is omitted, because etcd has no witnesses", record.id)),
+        );
+        !record.witness
+    });
+    let member = |record: crate::state::command::MemberRecord| {
+        // etcd requires a port.
+        let address = record.peer_url.trim_start_matches("http://").trim_end_matches('/');
+        let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+        let (scheme, port) = (if has_tls { "https" } else { "http" }, if has_port { "" } else { ":80" });
+        EtcdMember {
+            id: record.id,
+            peer_urls: vec![format!("{scheme}://{address}{port}")],
+            client_urls: Vec::from_iter(Some(record.client_url).filter(|url| !url.is_empty())),
+            name: record.name,
+            is_learner: !conf.voters.contains(&record.id) && !conf.voters_outgoing.contains(&record.id),
+        }
+    };
+    let mut members: Vec<EtcdMember> = records.into_iter().map(member).collect();
+    if members.iter().all(|member| member.id != own_id) {
+        return Err(RecoveryError::Refused(
+            "this member was removed, or has not received the data of its cluster: add it to etcd with an empty directory".into(),
+        ));
+    }
+    let is_named = |member: &EtcdMember, name: &String| member.id != own_id && [&member.name, &format!("{:x}", member.id)].contains(&name);
+    if let Some(name) = without.iter().find(|name| !members.iter().any(|member| is_named(member, name))) {
+        let peers: Vec<String> = members.iter().filter(|member| member.id != own_id).map(name_of).collect();
+        return Err(RecoveryError::Refused(format!(
+            "--without {name} names no peer of this member: choose from [{}]",
+            peers.join(", ")
+        )));
+    }
+    members.retain(|member| !without.iter().any(|name| is_named(member, name)));
+    let voters = members.iter().filter(|member| !member.is_learner).count();
+    if voters == 0 {
+        members.iter_mut().for_each(|member| member.is_learner = false);
+    }
+    if !without.is_empty() && 2 * voters < conf.voters.len() {
+        warnings.push("a majority of the voters is omitted, so writes that reached only those members are lost".to_owned());
+    }
+    Ok((members, warnings))
+}
+
+fn cluster_id(old_id: u64, members: &[EtcdMember]) -> u64 {
+    let ids = std::iter::once(old_id).chain(members.iter().map(|member| member.id));
+    xxhash_rust::xxh3::xxh3_64(&ids.flat_map(u64::to_le_bytes).collect::<Vec<u8>>()).max(1)
+}
+
+/// Moves the log from before the conversion to a subdirectory, which etcd ignores.
+fn move_log_away(wal: &Path) -> io::Result<()> {
+    let files = etcd_snapshot::log_files(wal).map_err(io::Error::other)?;
+    if files.is_empty() {
+        return Ok(());
+    }
+    let kept = etcd::unused_name(wal, "before-metcd-")?;
+    disk::create_dir_durably(&kept)?;
+    for file in files {
+        fs::rename(&file, kept.join(file.file_name().unwrap_or_default()))?;
+    }
+    disk::sync_dir(&kept).and_then(|()| disk::sync_dir(wal))
+}
+
+/// If root runs the command, the new files get the owner of the data directory, as which etcd runs.
+fn give(path: &Path, owner: &fs::Metadata) -> io::Result<()> {
+    let found = path.symlink_metadata()?;
+    if !rustix::process::geteuid().is_root() || owner.uid() == 0 {
+        return Ok(());
+    }
+    if found.uid() == 0 {
+        lchown(path, Some(owner.uid()), Some(owner.gid()))?;
+    }
+    match found.is_dir() {
+        true => fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), owner)),
+        false => Ok(()),
+    }
+}

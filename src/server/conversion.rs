@@ -1,0 +1,44 @@
+//! Ends the conversion of a data directory of etcd, or starts it again if its cluster gets no majority.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::cluster_check::Signals;
+use crate::datadir::etcd;
+use crate::runtime::NodeShared;
+
+const INTERVAL: Duration = Duration::from_millis(50);
+/// Election timeouts after which the peers are assumed to have stopped, or to have joined another member.
+const ELECTION_TIMEOUTS: u32 = 8;
+const MIN_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Whether this member has neither voted nor stored an entry, so that its cluster does not depend on it. The first snapshot has index 1
+/// and term 1, and a pre-vote keeps the term.
+pub fn is_unused(shared: &NodeShared) -> bool {
+    let view = shared.view();
+    view.term <= 1 && view.last_index <= 1
+}
+
+/// Runs until the cluster has committed an entry, or until it requests a new start.
+pub async fn follow(data_dir: PathBuf, election_timeout: Duration, shared: Arc<NodeShared>, signals: Arc<Signals>) {
+    let deadline = Instant::now() + MIN_PATIENCE.max(ELECTION_TIMEOUTS * election_timeout);
+    while shared.applied_index() <= 1 {
+        if Instant::now() > deadline && is_unused(&shared) {
+            tracing::warn!("the conversion of etcd's data has got no majority; starting again");
+            return signals.start_again.notify_one();
+        }
+        sleep(INTERVAL).await;
+    }
+    match tokio::task::spawn_blocking(move || etcd::keep_files_of_etcd(&data_dir)).await {
+        Ok(Ok(kept)) => tracing::info!(
+            kept = %kept.display(),
+            "the conversion is complete; the files of etcd are outdated and can be deleted. `metcd etcd revert` returns to etcd"
+        ),
+        Ok(Err(error)) => tracing::warn!(%error, "cannot rename the files of etcd; the next start tries again"),
+        // The process is exiting.
+        Err(_) => {}
+    }
+}

@@ -1,0 +1,466 @@
+//! etcd and metcd take turns on the same data directories and flags.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::{Value, json};
+
+use super::etcd::{has_etcd, is_installed, offline, ok};
+use crate::program::{METCD, program, wait_for};
+use crate::support::{Done, Running, metcd, nowhere, run, until};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Program {
+    Etcd,
+    Metcd,
+}
+use Program::{Etcd, Metcd};
+
+struct Member {
+    name: String,
+    dir: PathBuf,
+    url: String,
+    peer_url: String,
+    flags: Vec<String>,
+    token: String,
+    process: Option<Running>,
+}
+
+fn encoded(text: &str) -> String {
+    BASE64_STANDARD.encode(text)
+}
+
+impl Member {
+    fn new(root: &Path, name: &str) -> Member {
+        let (dir, url, peer_url) = (root.join(name), nowhere(), nowhere());
+        let flags = format!(
+            "--name={name} --data-dir={} --listen-client-urls={url} --advertise-client-urls={url} --listen-peer-urls={peer_url} \
+             --initial-advertise-peer-urls={peer_url} --initial-cluster={name}={peer_url} --bcrypt-cost=4 --heartbeat-interval=30 \
+             --election-timeout=300 --backend-batch-interval=1h",
+            dir.display()
+        );
+        Member {
+            name: name.to_owned(),
+            flags: flags.split(' ').map(str::to_owned).collect(),
+            dir,
+            url,
+            peer_url,
+            token: String::new(),
+            process: None,
+        }
+    }
+
+    fn spawn(&mut self, command: &mut Command) -> &mut Member {
+        self.kill();
+        let log = std::fs::File::create(self.dir.with_extension("log")).unwrap();
+        let command = command.args(&self.flags).env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+        if self.name == "b" {
+            command.envs([("METCD__STORE__BACKEND", "sled"), ("METCD__WAL__ENGINE", "raft-engine")]);
+        }
+        self.process = Some(Running(command.stdout(Stdio::null()).stderr(log).spawn().unwrap()));
+        self
+    }
+
+    fn start(&mut self, which: Program) -> &mut Member {
+        match which {
+            Etcd => self.spawn(&mut program("etcd")),
+            Metcd => self.spawn(program(METCD).arg("etcd")),
+        }
+    }
+
+    fn kill(&mut self) {
+        self.process = None;
+    }
+
+    fn log(&self) -> String {
+        std::fs::read_to_string(self.dir.with_extension("log")).unwrap()
+    }
+
+    fn has_exited(&mut self) -> bool {
+        self.process.as_mut().unwrap().0.try_wait().unwrap().is_some()
+    }
+
+    #[track_caller]
+    fn reports(&mut self, text: &str) {
+        until(text, || {
+            let (has_exited, log) = (self.has_exited(), self.log());
+            assert!(log.contains(text) || !has_exited, "{text}: {log}");
+            log.contains(text)
+        });
+    }
+
+    #[track_caller]
+    fn exits(&mut self, text: &str) {
+        assert!(!self.process.as_mut().unwrap().end().success());
+        assert!(self.log().contains(text), "{text}: {}", self.log());
+    }
+
+    fn try_call(&self, path: &str, body: &Value) -> Option<Value> {
+        let (url, token) = (format!("{}/v3/{path}", self.url), format!("Authorization: {}", self.token));
+        let done = run(program("curl").args(["-sfm3", "-H", &token, "-d", &body.to_string(), &url]), b"");
+        (done.code == 0).then(|| serde_json::from_slice(&done.stdout).unwrap())
+    }
+
+    /// Repeats the request until it succeeds.
+    #[track_caller]
+    fn call(&mut self, path: &str, body: Value) -> Value {
+        wait_for(&format!("{path} on {}", self.name), || {
+            assert!(!self.has_exited(), "{}", self.log());
+            self.try_call(path, &body)
+        })
+    }
+
+    #[track_caller]
+    fn put(&mut self, key: &str) {
+        self.call("kv/put", json!({"key": encoded(key), "value": encoded(key)}));
+    }
+
+    #[track_caller]
+    fn range(&mut self) -> Value {
+        self.call("kv/range", json!({"key": "AA==", "range_end": "AA=="}))
+    }
+
+    #[track_caller]
+    fn keys(&mut self) -> String {
+        let key = |kv: &Value| String::from_utf8(BASE64_STANDARD.decode(kv["key"].as_str().unwrap()).unwrap()).unwrap();
+        let range = self.range();
+        Vec::from_iter(range["kvs"].as_array().into_iter().flatten().map(key)).join(" ")
+    }
+
+    #[track_caller]
+    fn members(&mut self) -> Vec<Value> {
+        let mut members = self.call("cluster/member/list", json!({}))["members"].as_array().unwrap().clone();
+        members.sort_by_key(|member| member["name"].to_string());
+        members
+    }
+
+    fn log_in(&mut self) -> &mut Member {
+        self.token.clear();
+        let login = self.call("auth/authenticate", json!({"name": "root", "password": "secret"}));
+        self.token = login["token"].as_str().unwrap().to_owned();
+        self
+    }
+
+    fn try_revert(&mut self, flags: &[&str]) -> Done {
+        self.kill();
+        run(metcd().args(["etcd", "revert", "--data-dir"]).arg(&self.dir).args(flags), b"")
+    }
+
+    #[track_caller]
+    fn revert(&mut self, flags: &[&str]) -> &mut Member {
+        let done = self.try_revert(flags);
+        assert_eq!((done.code, &*done.stderr), (0, ""));
+        self
+    }
+
+    fn is_owned_by_etcd(&self) -> bool {
+        self.dir.join("member").is_dir()
+    }
+}
+
+fn list<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
+    let entries = members.into_iter().map(|member| format!("{}={}", member.name, member.peer_url));
+    format!("--initial-cluster={}", Vec::from_iter(entries).join(","))
+}
+
+/// Starts three members, which all have the key `first`.
+fn three(root: &Path, which: Program) -> [Member; 3] {
+    let mut members = ["a", "b", "c"].map(|name| Member::new(root, name));
+    let list = list(&members);
+    for member in &mut members {
+        member.flags.push(list.clone());
+        member.start(which);
+    }
+    members[0].put("first");
+    members.iter_mut().for_each(|member| assert_eq!(member.keys(), "first"));
+    members
+}
+
+fn kill<const N: usize>(members: [&mut Member; N]) {
+    members.into_iter().for_each(Member::kill);
+}
+
+fn copy(from: &Path, to: &Path) {
+    let _ = std::fs::remove_dir_all(to);
+    assert_eq!(run(program("cp").args(["-a", "--sparse=always"]).arg(from).arg(to), b"").code, 0);
+}
+
+#[test]
+fn three_members_and_a_learner_keep_their_data_and_identities_in_both_directions() {
+    if !has_etcd("the conversion of a cluster") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let ([mut a, mut b, mut c], mut learner) = (three(root.path(), Etcd), Member::new(root.path(), "d"));
+    a.call("cluster/member/add", json!({"peerURLs": [learner.peer_url], "isLearner": true}));
+    let joins = [list([&a, &b, &c, &learner]), "--initial-cluster-state=existing".to_owned()];
+    learner.flags.extend(joins);
+    learner.start(Etcd).reports("published");
+    let (members, lease) = (a.members(), a.call("lease/grant", json!({"TTL": 600}))["ID"].clone());
+
+    // A rolling change stops at its first member, which can return.
+    a.start(Metcd).reports("etcd is running at the address of a peer");
+    b.put("second");
+    assert_eq!(a.start(Etcd).keys(), "first second");
+
+    // Only b has all writes among a and b. c and the learner come late.
+    a.kill();
+    b.call("kv/put", json!({"key": encoded("third"), "lease": lease}));
+    let before = b.range();
+    kill([&mut b, &mut c, &mut learner]);
+    a.start(Metcd).reports("waits for a majority");
+    assert!(a.is_owned_by_etcd());
+    b.start(Metcd);
+    assert_eq!(a.range()["kvs"], before["kvs"]);
+    let header = b.range()["header"].clone();
+    for field in ["cluster_id", "member_id", "revision"] {
+        assert_eq!(header[field], before["header"][field], "{field}");
+    }
+    let term = |header: &Value| header["raft_term"].as_str().unwrap().parse::<u64>().unwrap();
+    assert!(term(&header) > term(&before["header"]));
+    assert_eq!(a.members(), members);
+    assert_eq!(a.call("lease/timetolive", json!({"ID": lease}))["grantedTTL"], "600");
+    learner.start(Metcd).reports("the conversion is complete");
+    assert_eq!(c.start(Metcd).range()["header"]["cluster_id"], header["cluster_id"]);
+
+    // The members stop at different revisions, and those with the older states start first.
+    a.kill();
+    b.put("with-b");
+    b.kill();
+    let _ = c.try_call("kv/put", &json!({"key": encoded("without-quorum")}));
+    kill([&mut c, &mut learner]);
+    a.start(Etcd).exits("member");
+    for member in [&mut a, &mut b, &mut learner, &mut c] {
+        member.revert(&[]).start(Etcd);
+    }
+    let keys = a.keys();
+    assert!(keys.starts_with("first second third with-b"), "{keys}");
+    assert_eq!([b.keys(), c.keys()], [&*keys; 2]);
+    until("the placeholders are removed", || a.members() == members);
+    c.kill();
+    a.put("back");
+
+    kill([&mut a, &mut b, &mut learner]);
+    b.start(Metcd);
+    c.start(Metcd);
+    assert_eq!(c.keys(), format!("back {keys}"));
+    assert_eq!(c.members(), members);
+}
+
+#[test]
+fn single_member_with_users_other_files_and_a_wal_directory() {
+    if !has_etcd("the conversion of a member") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let mut a = Member::new(root.path(), "a");
+    let (wal, backup) = (a.dir.join("wal").display().to_string(), a.dir.join("snapshots/monday.db"));
+    a.flags.push(format!("--wal-dir={wal}"));
+    a.start(Etcd).put("first");
+    std::fs::create_dir(a.dir.join("snapshots")).unwrap();
+    ok(&a.url, &format!("snapshot save {}", backup.display()));
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        ok(&a.url, line);
+    }
+    a.log_in().put("second");
+    let before = a.range()["kvs"].clone();
+    assert_eq!(a.start(Metcd).log_in().range()["kvs"], before);
+    a.put("third");
+    a.reports("member.before-metcd-1");
+
+    assert!(a.try_revert(&[]).stderr.contains("specify that directory with --wal-dir"));
+    a.revert(&["--wal-dir", &wal]);
+    let serve = run(metcd().args(["serve", "--data-dir"]).arg(&a.dir), b"");
+    assert!(serve.stderr.contains("contains data of etcd"), "{}", serve.stderr);
+    a.start(Metcd).reports("continuing with the files of metcd");
+    a.log_in().put("with-metcd");
+    a.revert(&["--wal-dir", &wal]).start(Etcd).log_in().put("with-etcd");
+    assert!(a.try_revert(&["--wal-dir", &wal]).stderr.contains("has been used by etcd"));
+    assert_eq!(a.start(Metcd).log_in().keys(), "first second third with-etcd with-metcd");
+
+    // The usual restore replaces only the files of etcd.
+    a.kill();
+    let restored = root.path().join("restored");
+    offline(&[
+        "snapshot",
+        "restore",
+        backup.to_str().unwrap(),
+        "--data-dir",
+        restored.to_str().unwrap(),
+    ]);
+    std::fs::remove_file(a.dir.join("member")).unwrap();
+    std::fs::rename(restored.join("member"), a.dir.join("member")).unwrap();
+    a.flags.pop();
+    a.token.clear();
+    assert_eq!(a.start(Metcd).keys(), "first");
+    assert_eq!(a.members()[0]["peerURLs"], json!([a.peer_url]));
+    assert!(backup.exists() && a.dir.join("member.before-metcd-1/snap/db").exists());
+}
+
+#[test]
+fn restored_members_form_one_cluster_from_one_snapshot() {
+    if !has_etcd("the conversion of restored directories") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let mut source = Member::new(root.path(), "source");
+    source.start(Etcd);
+    let [old, new] = ["old", "new"].map(|key| {
+        let file = root.path().join(key).display().to_string();
+        source.put(key);
+        ok(&source.url, &format!("snapshot save {file}"));
+        file
+    });
+    let mut members = ["a", "b", "c"].map(|name| Member::new(root.path(), name));
+    let list = list(&members);
+    for (member, file) in members.iter_mut().zip([&old, &new, &new]) {
+        let flags = [0, 1, 5].map(|position| member.flags[position].as_str());
+        offline(&[&["snapshot", "restore", file, &list], &flags[..]].concat());
+        member.flags.push(list.clone());
+    }
+    let [mut a, mut b, mut c] = members;
+    b.start(Metcd);
+    a.start(Metcd).reports("restored from different snapshots");
+    c.start(Metcd).put("next");
+    assert_eq!([a.keys(), b.keys()], ["new next old"; 2]);
+}
+
+#[test]
+fn a_conversion_without_a_majority_is_discarded() {
+    if !has_etcd("a conversion that loses its majority") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [mut a, mut b, mut c] = three(root.path(), Etcd);
+    b.kill();
+    a.put("second");
+    kill([&mut a, &mut c]);
+    // b supports the log of a, and cannot join: the name of a file is in use.
+    std::fs::create_dir_all(b.dir.join("origin.toml.tmp")).unwrap();
+    a.start(Metcd);
+    b.start(Metcd).exits("origin.toml");
+    std::fs::remove_dir(b.dir.join("origin.toml.tmp")).unwrap();
+    a.reports("has got no majority");
+    until("a has returned its directory", || a.is_owned_by_etcd());
+    b.start(Etcd);
+    c.start(Etcd).put("third");
+    c.kill();
+    assert_eq!(b.start(Metcd).keys(), "first second third");
+    // A member without its directory also gets the data.
+    std::fs::remove_dir_all(&c.dir).unwrap();
+    assert_eq!(c.start(Metcd).keys(), "first second third");
+}
+
+#[test]
+fn old_and_diverged_directories_do_not_join() {
+    if !has_etcd("directories that missed the conversion") {
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let [mut a, mut b, mut c] = three(root.path(), Etcd);
+    let id = c.range()["header"]["member_id"].clone();
+    kill([&mut a, &mut b, &mut c]);
+    c.flags.push("--force-new-cluster".to_owned());
+    c.start(Etcd).put("only-on-c");
+    let keys = c.keys();
+    c.kill();
+    c.flags.pop();
+    a.start(Metcd);
+    b.start(Metcd);
+    a.put("second");
+    c.start(Metcd).reports("etcd has committed writes on this member");
+    assert_eq!(c.start(Etcd).keys(), keys);
+    c.kill();
+
+    // A member that never returns is omitted on the way back.
+    assert!(a.try_revert(&["--without", "x"]).stderr.contains("names no peer"));
+    a.revert(&[]).start(Metcd).call("cluster/member/remove", json!({"ID": id}));
+    c.start(Metcd).exits("which was removed");
+    b.kill();
+    assert_eq!(a.revert(&["--without", "b"]).start(Etcd).keys(), "first second");
+}
+
+#[test]
+fn force_new_cluster_keeps_revisions_and_creates_one_cluster() {
+    for first in [Metcd, Etcd] {
+        if first == Etcd && !has_etcd("--force-new-cluster on a directory of etcd") {
+            return;
+        }
+        let root = tempfile::tempdir().unwrap();
+        let [mut a, mut b, mut c] = three(root.path(), first);
+        let before = a.range();
+        a.flags.push("--force-new-cluster".to_owned());
+        b.flags.push("--force-new-cluster".to_owned());
+        a.kill();
+        b.range();
+        match first {
+            Metcd => a.start(Metcd).exits("has a quorum"),
+            Etcd => a.start(Metcd).reports("etcd is running"),
+        }
+        kill([&mut a, &mut b, &mut c]);
+        let after = a.start(Metcd).range();
+        for field in ["cluster_id", "member_id", "revision"] {
+            assert_eq!(after["header"][field], before["header"][field], "{field}");
+        }
+        a.put("second");
+        b.start(Metcd).reports("Set --force-new-cluster on only one member");
+        assert_eq!(a.start(Metcd).keys(), "first second");
+        assert!(a.log().contains("finds no other member") && a.members().len() == 1);
+        let old = a.call("kv/range", json!({"key": encoded("first"), "revision": 1}));
+        assert_eq!(old["kvs"], Value::Null, "the history is kept");
+        assert!(a.dir.join("member").is_file());
+    }
+}
+
+#[test]
+fn a_kill_at_each_change_of_the_owner_loses_no_write() {
+    if !has_etcd("a conversion that is killed") {
+        return;
+    }
+    if !is_installed("strace") {
+        let _ = writeln!(std::io::stderr(), "!!! NOT TESTED: a conversion that is killed. It needs strace");
+        return;
+    }
+    let root = tempfile::tempdir().unwrap();
+    let (mut a, saved) = (Member::new(root.path(), "a"), root.path().join("saved"));
+    a.start(Etcd).put("first");
+    a.kill();
+    // The call, its path, the number of such calls up to the kill, and whether etcd then owns the directory.
+    let rename = "?rename,?renameat";
+    let forth = [
+        ("renameat2", "member", 1, true),
+        (rename, "identity.toml.tmp", 2, false),
+        (rename, "member.converting", 1, false),
+    ];
+    let back = [
+        (rename, "reverted.toml.tmp", 1, false),
+        ("renameat2", "member", 1, false),
+        ("fsync", "member.reverting/wal", 2, false),
+    ];
+    for (arguments, steps) in [(&["etcd"][..], forth), (&["etcd", "revert"][..], back)] {
+        copy(&a.dir, &saved);
+        for (call, path, number, is_etcds) in steps {
+            copy(&saved, &a.dir);
+            let mut strace = program("strace");
+            strace.args(["-f", "-o/dev/null", &format!("-einject={call}:signal=KILL:when={number}"), "-P"]);
+            strace.arg(a.dir.join(path)).arg(METCD).args(arguments);
+            let flags = if arguments.len() == 1 { &a.flags[..] } else { &a.flags[1..2] };
+            assert_ne!(run(strace.args(flags), b"").code, 0, "{call} {path}");
+            assert_eq!(a.is_owned_by_etcd(), is_etcds, "{call} {path}");
+            if !is_etcds {
+                a.start(Etcd).exits("member");
+            }
+            // Each direction can be the next step.
+            let killed = root.path().join("killed");
+            copy(&a.dir, &killed);
+            assert_eq!(a.revert(&[]).start(Etcd).keys(), "first", "{call} {path}");
+            a.kill();
+            copy(&killed, &a.dir);
+            assert_eq!(a.start(Metcd).keys(), "first", "{call} {path}");
+            a.kill();
+        }
+    }
+}

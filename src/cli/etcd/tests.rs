@@ -296,12 +296,15 @@ fn data_directory_takes_precedence_over_missing_or_changed_initial_flags() {
 }
 
 #[test]
-fn data_directory_of_etcd_is_rejected_with_the_command_that_converts_it() {
+fn data_directory_of_etcd_takes_precedence_over_the_initial_flags() {
     let directory = tempfile::tempdir().unwrap();
-    std::fs::create_dir_all(directory.path().join("member/snap")).unwrap();
-    std::fs::write(directory.path().join("member/snap/db"), "").unwrap();
-    let error = try_load(&format!("--data-dir={}", directory.path().display()), &[]).unwrap_err();
-    assert!(error.to_string().contains("metcd snapshot restore FILE --data-dir"), "{error}");
+    let list = "--name=a --initial-advertise-peer-urls=http://127.0.0.1:1 --initial-cluster=b=http://127.0.0.1:2,c=http://127.0.0.1:3";
+    let line = format!("--data-dir={} {list}", directory.path().display());
+    assert!(try_load(&line, &[]).is_err());
+    let wal = directory.path().join("member/wal");
+    std::fs::create_dir_all(&wal).unwrap();
+    std::fs::write(wal.join("0000000000000000-0000000000000000.wal"), "").unwrap();
+    assert_eq!(config(&line).cluster.join_peers, ["http://127.0.0.1:2", "http://127.0.0.1:3"]);
 }
 
 #[test]

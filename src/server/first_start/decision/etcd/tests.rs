@@ -72,6 +72,7 @@ fn converted(has_committed: bool, change: impl FnOnce(&mut Remote)) -> (u64, Res
 /// Returns the kind of the decision, or its message. The other members of 1 to 3 are silent.
 fn outcome(log: &EtcdLog, force_new_cluster: bool, responses: &[(u64, Response)]) -> String {
     let mut config = Config::default();
+    config.cluster.members.clear();
     config.advertise.peer_url = url(log.member_id);
     config.as_etcd = Some(AsEtcd {
         force_new_cluster,

@@ -26,6 +26,8 @@ pub struct AsEtcd {
     pub skips_peer_names: bool,
     /// Minimum time between automatic compactions, and before the first one.
     pub compaction_interval: Duration,
+    /// Duration above which a unary call of the etcd API is logged.
+    pub slow_calls: Option<Duration>,
     /// Lifetime of the tokens of etcd's `Authenticate`.
     pub tokens: TokenLifetime,
     /// The directory of etcd's log, if it is outside of `member`.

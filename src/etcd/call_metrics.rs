@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -29,6 +29,9 @@ pub(super) struct CallMetrics {
 /// The counters of one method.
 #[derive(Default)]
 struct Method {
+    name: String,
+    /// A timed call that takes longer is logged.
+    slow_after: Option<Duration>,
     /// The label `grpc_type`.
     kind: &'static str,
     is_timed: bool,
@@ -50,7 +53,7 @@ pub(super) struct Call {
 }
 
 impl CallMetrics {
-    pub(super) fn new(descriptions: &DescriptorPool) -> CallMetrics {
+    pub(super) fn new(descriptions: &DescriptorPool, slow_after: Option<Duration>) -> CallMetrics {
         let methods = descriptions.services().flat_map(|service| service.methods().collect::<Vec<_>>());
         let methods = methods.map(|method| {
             let name = format!("{}/{}", method.parent_service().full_name(), method.name());
@@ -62,6 +65,8 @@ impl CallMetrics {
             };
             let is_timed = kind == "unary" && !WAITING.contains(&name.as_str());
             let method = Method {
+                name: name.clone(),
+                slow_after,
                 kind,
                 is_timed,
                 ..Method::default()
@@ -242,8 +247,20 @@ impl Call {
 impl Drop for Call {
     fn drop(&mut self) {
         self.method.handled[self.code as usize].fetch_add(1, Relaxed);
-        if self.method.is_timed {
-            self.method.durations[usize::from(self.code == Code::Ok)].observe(self.started.elapsed());
+        if !self.method.is_timed {
+            return;
+        }
+        let took = self.started.elapsed();
+        self.method.durations[usize::from(self.code == Code::Ok)].observe(took);
+        if self.method.slow_after.is_some_and(|limit| took > limit) {
+            let (method, took) = (format!("/{}", self.method.name), format!("{took:?}"));
+            // The message and the fields are those that queries for etcd's slow requests use.
+            tracing::warn!(
+                code = self.code.name(),
+                "response type" = method,
+                "time spent" = took,
+                "request stats"
+            );
         }
     }
 }

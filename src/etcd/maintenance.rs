@@ -7,9 +7,9 @@ use super::call::RpcCall;
 use super::header::signed;
 use super::message::Stream;
 use super::proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, HashRequest,
-    HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
-    alarm_request::AlarmAction,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeRequest, HashKvRequest,
+    HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
+    StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
 };
 use super::status::{Code, Status};
 use super::{CLUSTER_VERSION, Front, VERSION, error, range};
@@ -136,6 +136,17 @@ impl Front {
         let is_corrupt = status.node.quarantined.is_some().then(|| alarm(AlarmType::Corrupt));
         Ok(is_full.into_iter().chain(is_corrupt).collect())
     }
+}
+
+/// Returns the error of each `Downgrade`. etcd accepts only its previous minor version as the target.
+pub(super) fn reject_downgrade(request: &DowngradeRequest) -> Status {
+    let is_previous = request.version.split('.').take(2).eq(["3", "6"]);
+    if request.action() != DowngradeAction::Cancel && !is_previous {
+        return error::invalid("invalid downgrade target version");
+    }
+    Status::unimplemented(
+        "etcdserver: metcd has no downgrade mode: until every member has the new release, each can go back to the old one",
+    )
 }
 
 /// Splits a chunk of a snapshot into messages. `remaining_bytes` follow the chunk.

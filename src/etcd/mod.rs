@@ -86,6 +86,7 @@ impl Etcd {
     /// Creates the services. `config` must be validated.
     pub fn new(api: Api, config: Arc<Config>) -> Etcd {
         let descriptions = json::descriptions();
+        let slow_calls = config.as_etcd.as_ref().and_then(|as_etcd| as_etcd.slow_calls);
         Etcd {
             front: Front {
                 api,
@@ -96,7 +97,7 @@ impl Etcd {
                 shared: Arc::default(),
             },
             json: Arc::new(json::Calls::new(&descriptions)),
-            calls: Arc::new(call_metrics::CallMetrics::new(&descriptions)),
+            calls: Arc::new(call_metrics::CallMetrics::new(&descriptions, slow_calls)),
         }
     }
 }

@@ -10,7 +10,7 @@ use super::call::{Bounds, Head};
 use super::call_metrics::Call;
 use super::message::{ResponseFrames, Stream, decode, decode_all, encode_all, frame};
 use super::status::{Code, Status};
-use super::{Etcd, Front, error, health};
+use super::{Etcd, Front, error, health, maintenance};
 use crate::api::Caller;
 use crate::telemetry::{AUDIT_TARGET, admit_rejection};
 
@@ -194,9 +194,7 @@ impl Front {
             "etcdserverpb.Maintenance/HashKV" => one(messages, |request| front.hash_kv(call, request)).await,
             "etcdserverpb.Maintenance/MoveLeader" => one(messages, |request| front.move_leader(call, request)).await,
             "etcdserverpb.Maintenance/Snapshot" => Ok(encode_all(front.snapshot(call, first(messages).await?).await?)),
-            "etcdserverpb.Maintenance/Downgrade" => Err(Status::unimplemented(
-                "etcdserver: metcd has no downgrade mode: until every member has the new release, each can go back to the old one",
-            )),
+            "etcdserverpb.Maintenance/Downgrade" => Err(maintenance::reject_downgrade(&first(messages).await?)),
             "v3lockpb.Lock/Lock" => one(messages, |request| front.lock(request)).await,
             "v3lockpb.Lock/Unlock" => one(messages, |request| front.unlock(call, request)).await,
             "v3electionpb.Election/Campaign" => one(messages, |request| front.campaign(request)).await,

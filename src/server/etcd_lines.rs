@@ -1,13 +1,40 @@
 //! The log lines of etcd that entry scripts wait for, with `etcd.drop_in`.
 //!
-//! Bitnami's script starts a member beside a healthy cluster and waits for one of these lines without a time limit. After any line except
-//! that of [`connected`], it deletes the data directory and adds the member again. These lines therefore require proof that the directory
+//! Bitnami's script starts a member beside a healthy cluster and waits for one of these lines without a time limit. After a line of
+//! [`stopped`] or [`other_cluster`], it deletes the data directory and adds the member again. These lines therefore require proof that the directory
 //! cannot serve in that cluster.
 
 use crate::api::{Api, Caller};
 use crate::config::Config;
 use crate::datadir::DataDirError;
 use crate::replica::Verdict;
+
+/// Logs the main settings under the names of etcd's flags.
+pub(super) fn settings(config: &Config) {
+    if config.etcd.drop_in {
+        tracing::info!(
+            name = config.node.name,
+            "data-dir" = %config.node.data_dir.display(),
+            "quota-backend-bytes" = config.limits.max_store_bytes,
+            "max-request-bytes" = config.etcd.max_request_bytes,
+            "snapshot-catchup-entries" = config.raft.keep_entries,
+            "starting an etcd server"
+        );
+    }
+}
+
+/// Logs the client listeners of a member that has become ready.
+pub(super) fn serving(config: &Config) {
+    let ports = config.client_listeners().map(|url| (url.address.to_string(), url.is_secure));
+    let sockets = config.listen.sockets.iter().map(|url| (url.path.clone(), url.is_secure));
+    for (address, is_secure) in ports.chain(sockets).filter(|_| config.etcd.drop_in) {
+        tracing::info!(
+            address,
+            "serving client traffic {}",
+            if is_secure { "securely" } else { "insecurely" }
+        );
+    }
+}
 
 /// Logs the peers of a member that has become ready. An earlier line could precede the notice of its removal.
 pub(super) fn connected(config: &Config, api: &Api) {

@@ -15,11 +15,13 @@ const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
 /// Waits until `/readyz` would succeed for the first time.
 pub async fn report(config: Arc<Config>, api: Api) {
+    super::etcd_lines::settings(&config);
     while !api.is_ready().await {
         tokio::time::sleep(INTERVAL).await;
     }
     super::etcd_lines::connected(&config, &api);
     tracing::info!("ready to serve client requests");
+    super::etcd_lines::serving(&config);
     if let Some(socket) = std::env::var_os(NOTIFY_SOCKET)
         && let Err(error) = notify(&socket)
     {

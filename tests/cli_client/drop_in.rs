@@ -170,8 +170,12 @@ fn log_has_the_fields_of_etcd_in_each_output_and_rotates() {
     let member = Member::new();
     fs::write(member.dir.path().join("etcd.out"), vec![b'\n'; 1 << 20]).unwrap();
     let rotation = r#"--log-rotation-config-json={"MaxSize": 1, "compress": true}"#;
-    let mut running = member.serve(&["--log-outputs=stdout,etcd.out", "--enable-log-rotation", rotation]);
-    until("readiness is logged", || member.read("etcd.out").contains("ready to serve"));
+    let slow = "--warning-unary-request-duration=1ns";
+    let mut running = member.serve(&["--log-outputs=stdout,etcd.out", "--enable-log-rotation", rotation, slow]);
+    assert_eq!(member.call("kv/put", &json!({"key": "YQ=="})).0, 200);
+    until("readiness is logged", || {
+        member.read("etcd.out").contains("serving client traffic insecurely")
+    });
     running.signal("TERM");
     assert!(running.end().success());
     let log = member.read("etcd.out");
@@ -179,6 +183,13 @@ fn log_has_the_fields_of_etcd_in_each_output_and_rotates() {
         (member.read("stdout"), member.read("stderr").contains("ready to serve")),
         (log.clone(), false)
     );
+    for text in [
+        "ready to serve client requests",
+        r#""quota-backend-bytes":2147483648"#,
+        r#""response type":"/etcdserverpb.KV/Put""#,
+    ] {
+        assert!(log.contains(text), "{text} is missing in {log}");
+    }
     for line in log.lines() {
         let line: Value = serde_json::from_str(line).unwrap();
         assert!(

@@ -147,6 +147,8 @@ fn grpc_errors_are_statuses() {
         &serde_json::json!({"action": "VALIDATE", "version": "3.6"}),
     );
     assert!(downgrade.text().contains("until every member has the new release"), "{downgrade:?}");
+    let invalid = server.post("/v3/maintenance/downgrade", &serde_json::json!({"version": "3.0"}));
+    assert!(invalid.text().contains("invalid downgrade target version"), "{invalid:?}");
 }
 
 #[test]

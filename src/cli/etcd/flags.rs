@@ -80,6 +80,7 @@ const GROUPS: &[Group] = &[
     (Translated("log.level"), &[("log-level", Text), ("debug", Bool)]),
     (Translated("log.outputs"), &[("log-outputs", Text), ("log-output", Text)]),
     (Translated("log.rotation, log.keep_files, log.keep_age, log.compress"), &[("enable-log-rotation", Bool), ("log-rotation-config-json", Text)]),
+    (Translated("the duration above which a call is logged"), &[("warning-unary-request-duration", Duration)]),
     (Translated("log.format"), &[("log-format", Text)]),
     (Ignored("metcd hashes passwords with fixed costs"), &[("bcrypt-cost", Number)]),
     (Ignored("metcd schedules snapshots by the size of the log and of the store"), &[
@@ -121,8 +122,8 @@ const GROUPS: &[Group] = &[
         ("enable-pprof", Bool), ("enable-distributed-tracing", Bool), ("distributed-tracing-address", Text),
         ("distributed-tracing-service-name", Text), ("distributed-tracing-instance-id", Text), ("distributed-tracing-sampling-rate", Number),
     ]),
-    (Ignored("metcd has one logger, and reports slow requests at its own threshold"), &[
-        ("logger", Text), ("log-package-levels", Text), ("warning-unary-request-duration", Duration), ("warning-apply-duration", Duration),
+    (Ignored("metcd has one logger, and counts slow applies in a metric"), &[
+        ("logger", Text), ("log-package-levels", Text), ("warning-apply-duration", Duration),
     ]),
     (Ignored("it applies only to a mode that metcd rejects"), &[
         ("discovery-fallback", Text), ("discovery-proxy", Text), ("discovery-srv-name", Text),

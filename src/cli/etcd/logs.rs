@@ -1,11 +1,15 @@
 //! Converts etcd's flags for logging.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
+use super::go::parse_duration;
 use super::translate::Translation;
 
 const OUTPUTS: &str = "log-outputs";
 const ROTATION: &str = "log-rotation-config-json";
+const DEFAULT_SLOW_CALL: Duration = Duration::from_millis(300);
 const DEFAULT_MEBIBYTES: u64 = 100;
 /// The upper bounds of `log.keep_files` and `log.keep_age`.
 const MAX_FILES: u64 = 10_000;
@@ -24,6 +28,8 @@ impl Translation<'_> {
             Some("console") => self.set("log-format", "log.format", "text"),
             Some(other) => return Err(format!("{}: {other:?} is not json or console", self.origin("log-format"))),
         }
+        let slow = self.input.text("warning-unary-request-duration").and_then(parse_duration);
+        self.as_etcd.slow_calls = Some(slow.filter(|slow| !slow.is_zero()).unwrap_or(DEFAULT_SLOW_CALL));
         let files = self.log_outputs()?;
         if !self.input.is_true("enable-log-rotation") {
             if files > 0 {

@@ -494,6 +494,28 @@ fn the_command_line_shares_locks_and_elections_with_the_other_apis() {
 }
 
 #[test]
+fn etcdctl_and_the_command_line_wait_for_each_other() {
+    if !crate::etcd_snapshots::etcd::has_etcd("the lock of etcdctl") {
+        return;
+    }
+    let server = Server::start();
+    let contenders = |count: &str| until("the contenders", || server.ok(&["ls", "job/", "--count"]).trim() == count);
+    let mut first = server.command();
+    let mut first = Running(first.args(["lock", "--prefix", "", "job"]).stdout(Stdio::null()).spawn().unwrap());
+    contenders("1");
+    let mut etcdctl = crate::program::program("etcdctl");
+    etcdctl.args(["--endpoints", &server.url, "--dial-timeout=60s", "lock", "job"]);
+    let mut etcdctl = Running(etcdctl.stdout(Stdio::piped()).spawn().unwrap());
+    contenders("2");
+    let try_once = ["lock", "--prefix", "", "job", "--wait", "0s", "--", "true"];
+    assert!(server.fails(3, &try_once).contains("held by process"));
+    first.signal("TERM");
+    first.end();
+    let key = BufReader::new(etcdctl.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+    assert!(server.fails(3, &try_once).contains(&format!("held by {key}")));
+}
+
+#[test]
 fn election_has_one_observable_leader() {
     let server = Server::start();
     assert!(server.fails(3, &["elect", "e"]).contains("no leader"));

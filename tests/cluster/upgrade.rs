@@ -8,11 +8,13 @@ use std::time::{Duration, Instant};
 use metcd::client::Client;
 use metcd::state::divergence::HASH_REPORT_INTERVAL;
 use parking_lot::Mutex;
+use reqwest::Method;
 use tokio::task::JoinSet;
 
 use crate::harness::{Cluster, SOON, Setup, eventually};
 use crate::load::Writers;
 use crate::membership::{remove, voters_are};
+use crate::program::program;
 
 const WITNESS: u64 = 3;
 const AS_WITNESS: [&str; 2] = ["--set", "node.witness=true"];
@@ -154,6 +156,48 @@ async fn start_old(has_witness: bool) -> (Cluster, OsString, OsString) {
     }
     cluster.all_ready().await;
     (cluster, old, OsString::from(env!("CARGO_BIN_EXE_metcd")))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the program of an older release: scripts/upgrade"]
+async fn locks_work_under_a_leader_of_the_older_release() {
+    let (mut cluster, old, new) = start_old(false).await;
+    cluster.node(1).kill();
+    cluster.node(1).run_as(new);
+    cluster.node(1).start();
+    cluster.ready(1).await;
+    cluster.have_lead(1, 2).await;
+    let (status, acquired) = cluster.call(Method::POST, 1, "/v1/locks/lock/job?ttl=10m", None).await;
+    assert_eq!(status, 200, "{acquired}");
+    let token = &acquired["fencing_token"];
+    let (held, fenced) = (
+        format!("/v1/locks/lock/job?fencing_token={token}"),
+        format!("/k?lock=lock/job&fencing_token={token}"),
+    );
+
+    let mut old_command = program(old);
+    old_command.args([
+        "lock",
+        "job",
+        "--endpoints",
+        &cluster.url(2),
+        "--timeout",
+        "60s",
+        "--wait",
+        "0s",
+        "--",
+        "true",
+    ]);
+    assert_eq!(old_command.output().unwrap().status.code(), Some(3));
+    let client = Client::new([cluster.url(3)]).unwrap().with_timeout(SOON);
+    assert!(client.try_lock(b"lock/job", SOON).await.unwrap().is_none());
+    for (method, path, status) in [(Method::PUT, &held, 200), (Method::PUT, &fenced, 201), (Method::DELETE, &held, 204)] {
+        assert_eq!(cluster.call(method, 1, path, None).await.0, status, "{path}");
+    }
+    let _lock = client.lock(b"lock/job", SOON).await.unwrap();
+    assert_eq!(cluster.call(Method::PUT, 1, &fenced, None).await.0, 412);
+    assert_eq!(old_command.output().unwrap().status.code(), Some(3));
+    cluster.same_content(&cluster.ids()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

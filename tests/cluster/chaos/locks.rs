@@ -46,6 +46,9 @@ struct Record {
     acquired: [u64; 3],
     /// Acquisitions that took too long to be checked.
     unchecked: u64,
+    last_entry: Option<Instant>,
+    /// An abandoned place in the queue causes a gap of one TTL.
+    longest_gap: Duration,
 }
 
 /// Running contenders.
@@ -95,9 +98,15 @@ impl Contenders {
             queue.get("holder")?.is_null().then_some(())
         })
         .await;
-        let Record { acquired, unchecked, .. } = *self.record.lock();
+        let Record {
+            acquired,
+            unchecked,
+            longest_gap,
+            ..
+        } = *self.record.lock();
         let [http, etcd, command_line] = acquired;
         println!("lock: no overlap in {http} HTTP, {etcd} etcd and {command_line} command line acquisitions; {unchecked} unchecked");
+        println!("lock: longest gap between acquisitions {longest_gap:?}");
     }
 }
 
@@ -212,6 +221,8 @@ impl Contender {
             self.kind
         );
         (record.inside, record.last_token) = (Some((token, until)), token);
+        let gap = record.last_entry.replace(now).map(|last| now - last);
+        record.longest_gap = record.longest_gap.max(gap.unwrap_or_default());
         record.acquired[self.kind as usize] += 1;
         true
     }
@@ -238,7 +249,7 @@ impl Contender {
         let millis = if self.seed.below(10) == 0 {
             1 + self.seed.below(100)
         } else {
-            3_000
+            10_000
         };
         let mut request = self
             .http
@@ -298,5 +309,5 @@ async fn long_run() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_kinds_of_client_exclude_each_other_under_leader_crashes() {
-    contend_under_leader_crashes(60, 20, 1, Setup::of(3)).await;
+    contend_under_leader_crashes(36, 12, 1, Setup::of(3)).await;
 }

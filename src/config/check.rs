@@ -69,7 +69,7 @@ fn timeouts(config: &Config, problems: &mut Problems<'_>) {
 
 fn listeners(config: &Config, problems: &mut Problems<'_>) {
     let listen = &config.listen;
-    if listen.sockets_only && listen.sockets.is_empty() {
+    if listen.sockets_only && listen.sockets.is_empty() && listen.extra_client_urls.is_empty() {
         let message = "listen.sockets_only requires listen.sockets: set it too".to_owned();
         problems.add(&["listen.sockets_only"], message);
     }

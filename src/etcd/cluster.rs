@@ -8,13 +8,13 @@ use super::proto::etcdserverpb::{
 use super::status::{Code, Status};
 use super::{Front, error};
 use crate::api::{self, CommandError, ConflictCode, MemberUpdate, NewMember, Progress, RequestError};
-use crate::config::parse_peer_url;
+use crate::config::{Config, parse_etcd_peer_url, parse_peer_url};
 
 impl Front {
     pub(super) async fn member_add(&self, call: &RpcCall, request: MemberAddRequest) -> Result<MemberAddResponse, Status> {
         let MemberAddRequest { peer_ur_ls, is_learner } = request;
         let member = NewMember {
-            peer_url: peer_url(&peer_ur_ls)?,
+            peer_url: peer_url(&self.config, &peer_ur_ls)?,
             voter: !is_learner,
             ..NewMember::default()
         };
@@ -48,7 +48,7 @@ impl Front {
         let MemberUpdateRequest { id, peer_ur_ls } = request;
         let update = MemberUpdate {
             id,
-            peer_url: Some(peer_url(&peer_ur_ls)?),
+            peer_url: Some(peer_url(&self.config, &peer_ur_ls)?),
             ..MemberUpdate::default()
         };
         let updated = self.api.update_member(&call.context(), update).await;
@@ -104,9 +104,14 @@ fn listed(member: api::Member) -> Member {
 }
 
 /// Requires exactly one valid peer URL.
-fn peer_url(urls: &[String]) -> Result<String, Status> {
+fn peer_url(config: &Config, urls: &[String]) -> Result<String, Status> {
+    let parse = if config.as_etcd.is_some() {
+        parse_etcd_peer_url
+    } else {
+        parse_peer_url
+    };
     match urls {
-        [url] => parse_peer_url(url).map_err(|_| error::invalid("given member URLs are invalid")),
+        [url] => parse(url).map_err(|_| error::invalid("given member URLs are invalid")),
         _ => Err(error::invalid("given member URLs are invalid")),
     }
 }

@@ -119,10 +119,14 @@ impl Clients {
         self.stats.clone()
     }
 
-    /// Routes requests to the member. The returned task ends when the last connection closes during shutdown.
-    pub fn started(self, api: front::Service, shared: Arc<NodeShared>) -> JoinHandle<()> {
-        tokio::spawn(expose_addresses(self.stats.clone(), shared.clone()));
+    /// Routes requests to the member.
+    pub fn route_to(&self, api: front::Service) {
         self.api.started(api);
+    }
+
+    /// The returned task ends when the last connection closes during shutdown.
+    pub fn started(self, shared: Arc<NodeShared>) -> JoinHandle<()> {
+        tokio::spawn(expose_addresses(self.stats.clone(), shared.clone()));
         // Fails only if the listener has stopped.
         let _ = self.running.send(shared);
         self.server

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::config::parse_peer_url;
+use crate::config::parse_etcd_peer_url;
 use crate::transport::SenderIdentity;
 
 /// A running cluster retries a member every 500 ms, and a member without a leader at each election timeout.
@@ -27,7 +27,7 @@ pub struct Contacts {
 
 impl Contacts {
     pub fn note(&self, sender: &SenderIdentity<'_>, to: u64) {
-        let Some(url) = sender.peer_url.and_then(|url| parse_peer_url(url).ok()) else {
+        let Some(url) = sender.peer_url.and_then(|url| parse_etcd_peer_url(url).ok()) else {
             return;
         };
         let mut last = self.last.lock();

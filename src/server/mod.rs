@@ -178,14 +178,14 @@ pub async fn run(config: Config, log: LogHandle, stop: impl Future<Output = ()>)
             .map(Some),
         not_settled => not_settled.map(|_| None),
     };
-    let (member, api, backup) = match started {
+    let (member, backup) = match started {
         Ok(Some(started)) => started,
         not_started => {
             clients.give_up().await;
             return not_started.map(|_| ());
         }
     };
-    let client_server = clients.started(api, member.shared.clone());
+    let client_server = clients.started(member.shared.clone());
 
     let shared = member.shared.clone();
     let mut starts_again = false;
@@ -270,7 +270,7 @@ async fn start(
     ((settled, listening), mut port): ((Settled, Option<Listening>), PeerPort),
     clients: &Clients,
     signals: Arc<cluster_check::Signals>,
-) -> Result<(Running, front::Service, Option<backup::Service>), ServerError> {
+) -> Result<(Running, Option<backup::Service>), ServerError> {
     let Settled { id, cluster_id, peer_urls } = settled;
     clients.set_member(id);
     port.limits.member.store(id, Ordering::Relaxed);
@@ -357,9 +357,15 @@ async fn start(
     tracing::info!(id, client = %config.advertise.client_url, peer = %config.advertise.peer_url, "serving");
     let administration = administration(&config, data_dir.path(), first_token, &node);
     let api = Api::new(node.clone(), config.clone(), administration);
-    tokio::spawn(readiness::report(config.clone(), api.clone()));
     spawn_while_running(&shared, api.clone().take_samples());
-    let api = front::Service::new(api, config, clients.stats(), Some(Arc::new(log)));
+    clients.route_to(front::Service::new(
+        api.clone(),
+        config.clone(),
+        clients.stats(),
+        Some(Arc::new(log)),
+    ));
+    // A client that waits for this report must not get the responses of a starting member.
+    tokio::spawn(readiness::report(config, api));
     let running = Running {
         shared,
         node,
@@ -368,7 +374,7 @@ async fn start(
         peer_thread: protocol.peer_thread,
         peer_server,
     };
-    Ok((running, api, protocol.backup))
+    Ok((running, protocol.backup))
 }
 
 /// Sets up the local administrator token and the initial root token.

@@ -17,8 +17,9 @@ const MAX_DAYS: u64 = 3_650;
 
 impl Translation<'_> {
     pub(super) fn logs(&mut self) -> Result<(), String> {
-        match self.input.text("log-level") {
+        match self.input.text("log-level").map(str::to_lowercase).as_deref() {
             Some("dpanic" | "panic" | "fatal") => self.set("log-level", "log.level", "error"),
+            Some("warning") => self.set("log-level", "log.level", "warn"),
             Some(level) => self.set("log-level", "log.level", level),
             None if self.input.is_true("debug") => self.set("debug", "log.level", "debug"),
             None => {}

@@ -177,6 +177,8 @@ fn tls_flags_never_weaken_the_listener() {
     );
     let mixed = config(&TLS.replace("urls=https://127", "urls=http://127.0.0.1:2,https://127"));
     assert_eq!(texts(mixed.client_listeners()), ["https://127.0.0.1:1", "http://127.0.0.1:2"]);
+    let metrics = config("--listen-metrics-urls=https://127.0.0.1:1 --cert-file=c --key-file=k");
+    assert!(metrics.tls_client.cert.is_some() && texts(metrics.client_listeners()) == ["http://127.0.0.1:2379"]);
 }
 
 #[test]
@@ -192,7 +194,7 @@ fn errors_name_the_flag_and_have_the_exit_code_of_etcd() {
         ("--listen-peer-urls=unix://a:0", 1, "--listen-peer-urls"),
         ("--listen-peer-urls=https://127.0.0.1:1", 1, "--peer-cert-file"),
         ("--listen-peer-urls=https://127.0.0.1:1,http://127.0.0.1:2", 1, "mixes"),
-        ("--listen-metrics-urls=https://127.0.0.1:1", 1, "--listen-metrics-urls"),
+        ("--listen-metrics-urls=https://127.0.0.1:1", 1, "--cert-file"),
         ("--initial-cluster=other=http://a:1", 1, "does not contain default="),
         ("--initial-cluster-state=existing", 1, "other members"),
         ("--election-timeout=400", 1, "five times"),

@@ -35,7 +35,7 @@ impl Translation<'_> {
         if self.generates("client", "", hosts) {
             return Ok(());
         }
-        self.require("an https URL for clients", "--auto-tls", &["cert-file", "key-file"])?;
+        self.require("an https URL for clients or metrics", "--auto-tls", &["cert-file", "key-file"])?;
         self.copy_path("cert-file", "tls.client.cert");
         self.copy_path("key-file", "tls.client.key");
         // etcd requires certificates whenever a CA is set. Their names are users only with --client-cert-auth.

@@ -308,7 +308,7 @@ impl<'a> Translation<'a> {
         let metrics = self.listen_urls("listen-metrics-urls", "")?;
         let sockets = self.sockets()?;
         let has_secure_socket = sockets.iter().any(|url| url.is_secure);
-        let is_secure = has_secure_socket || urls.iter().any(|url| url.is_secure);
+        let is_secure = has_secure_socket || urls.iter().chain(&metrics).any(|url| url.is_secure);
         self.set_list("listen-client-urls", "listen.sockets", sockets);
         let first = urls.first().filter(|first| first.is_secure == is_secure);
         match first {

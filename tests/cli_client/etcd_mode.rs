@@ -266,6 +266,7 @@ fn separate_client_certificate_of_a_peer_needs_its_address_or_no_name() {
 }
 
 #[test]
+#[expect(clippy::disallowed_methods, reason = "a request would renew the token")]
 fn token_expires_when_unused_and_history_is_kept_until_the_interval_ends() {
     let dir = prepare();
     let dir = dir.path();

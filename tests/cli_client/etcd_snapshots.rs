@@ -1,5 +1,6 @@
 //! Snapshots in the format of etcd, between real processes. `scripts/compat snapshots` runs a longer test with etcd 3.7.
 
+mod check;
 pub mod etcd;
 mod in_place;
 mod logs;

@@ -207,7 +207,7 @@ fn width(text: &str) -> usize {
 }
 
 /// `1536` as `1.5 KiB`.
-pub(super) fn size(bytes: u64) -> String {
+pub(in crate::cli) fn size(bytes: u64) -> String {
     let mut value = bytes as f64;
     for unit in ["B", "KiB", "MiB", "GiB"] {
         if value < 1024.0 {

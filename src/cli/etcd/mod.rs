@@ -5,6 +5,7 @@
 //!
 //! As in etcd, the exit code is 2 for a command line that cannot be parsed, and 1 for a rejected configuration.
 
+mod check;
 mod directory;
 mod flags;
 mod go;
@@ -38,12 +39,12 @@ pub(super) fn arguments(args: &[OsString]) -> Option<&[OsString]> {
 
 /// Runs a member with etcd's flags.
 pub(super) fn run(args: &[OsString]) -> Result<(), CliError> {
-    if let [command, args @ ..] = args
-        && command == "revert"
-    {
-        return revert::run(args);
-    }
     let env: Vec<(OsString, OsString)> = std::env::vars_os().collect();
+    match args {
+        [command, args @ ..] if command == "check" => return check::run(args, env),
+        [command, args @ ..] if command == "revert" => return revert::run(args),
+        _ => {}
+    }
     match input::read(args, &env)? {
         Request::Help => print(&flags::help()),
         // Tools parse the first line.

@@ -82,6 +82,14 @@ pub(crate) fn detail(problem: &Problem, parts: &Parts) -> Option<String> {
             Some("A lease that `?ttl=` created cannot be used for other keys".to_owned())
         }
         Problem::Refused(RequestError::State(CommandError::Auth(AuthError::NoCredentials))) => mistake.of_missing_credentials(),
+        Problem::Refused(RequestError::State(CommandError::Auth(AuthError::Denied(_))))
+            if matches!(route, Route::Lock | Route::Election) && !matches!(parts.method, Method::GET | Method::HEAD) =>
+        {
+            Some(format!(
+                "This request needs `readwrite` on the prefix `{}/`",
+                percent::encode(&argument)
+            ))
+        }
         _ => None,
     }?;
     Some(format!("{}. {advice}", problem.detail()))
@@ -187,6 +195,10 @@ impl Mistake<'_> {
             Route::Range | Route::Root if is_recursive || is("prefix") => Some(self.for_prefix(&prefix())),
             Route::Range if reads && is("separator") => Some("use `?delimiter=/`".to_owned()),
             Route::Range if reads && is("offset page cursor next") => Some("pass `next` of the previous page as `?after=`".to_owned()),
+            Route::Lock | Route::Election if is("ttl wait lease fencing_token") => Some(format!(
+                "acquire with `curl -X POST '/{}?ttl=30s&wait=1m'`, renew with PUT and release with DELETE, both with `?fencing_token=`",
+                self.path()
+            )),
             Route::Watch if is_recursive => Some(format!("watch a prefix with `GET /v1/watch?prefix={}`", prefix())),
             Route::Watch if is("rev revision since after index waitindex start_revision") => {
                 Some("use `?from_revision=` with the first revision to receive".to_owned())

@@ -1,10 +1,12 @@
 //! Locks: `/v1/locks`. Elections share the handlers that acquire, renew and release, and other writes share the fence.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
+use serde::de::IgnoredAny;
 use tokio::time::Instant;
 
 use super::call::{HttpCall, Reply};
@@ -27,6 +29,9 @@ const SHOWN_ENTRIES: usize = 101;
 /// Default and maximum number of locks per page.
 const DEFAULT_LIMIT: u64 = 100;
 const MAX_LIMIT: u64 = 1000;
+/// Other APIs have these in the path or in the body.
+const VERBS: &str = "acquire lock campaign keepalive renew refresh proclaim release unlock resign observe";
+const OPTIONS: [&str; 4] = ["ttl", "wait", "lease", "fencing_token"];
 
 /// `POST /v1/locks/{name}` and `POST /v1/elections/{name}`
 pub(super) async fn acquire(call: &mut HttpCall<'_>) -> Reply {
@@ -35,6 +40,7 @@ pub(super) async fn acquire(call: &mut HttpCall<'_>) -> Reply {
     let ttl = call.params.duration("ttl", false, MAX_TTL)?;
     let lease = lease(&mut call.params)?;
     let raw = call.params.flag("raw")?;
+    let has_options = wait.is_some() || ttl.is_some() || lease.is_some();
     call.params.finish()?;
     call.reject_conditions()?;
     let lock = lock(call, &context)?;
@@ -48,6 +54,9 @@ pub(super) async fn acquire(call: &mut HttpCall<'_>) -> Reply {
         },
     };
     let value = read_value(call, &context).await?;
+    if !has_options {
+        reject_misplaced_request(&call.argument, value.as_deref().unwrap_or_default())?;
+    }
     // Excludes the wait from the slow request log.
     call.stages.note(|times| times.waited = wait.is_some());
     let until = Some(Instant::now() + wait.unwrap_or_default());
@@ -57,6 +66,31 @@ pub(super) async fn acquire(call: &mut HttpCall<'_>) -> Reply {
         return Ok(respond::at_revision(token, acquired.revision));
     }
     Ok(respond_with_holder(&call.argument, &acquired))
+}
+
+/// Rejects a POST without options that has them in its body, or a verb at the end of its name. It would acquire an unintended lock.
+fn reject_misplaced_request(name: &[u8], value: &[u8]) -> Result<(), ApiError> {
+    let last = name.rsplit(|byte| *byte == b'/').next().filter(|last| last.len() < name.len());
+    if let Some(verb) = VERBS.split(' ').find(|verb| last == Some(verb.as_bytes())) {
+        return Err(invalid(format!(
+            "`/{verb}` would be a part of the name: without it, POST acquires, and PUT and DELETE with `?fencing_token=` renew and release. To \
+             acquire the lock with this name, add `?ttl=60s`"
+        )));
+    }
+    let object = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(value).unwrap_or_default();
+    let is_in_form = |option: &str| {
+        let mut fields = value.split(|byte| *byte == b'&');
+        fields.any(|field| field.strip_prefix(option.as_bytes()).is_some_and(|rest| rest.starts_with(b"=")))
+    };
+    match OPTIONS
+        .into_iter()
+        .find(|option| object.contains_key(*option) || is_in_form(option))
+    {
+        Some(option) => Err(invalid(format!(
+            "`{option}` belongs in the URL, as in `?ttl=30s&wait=1m`. The body only describes the holder: to store this one, add `?ttl=60s`"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// `PUT /v1/locks/{name}` and `PUT /v1/elections/{name}`
@@ -89,7 +123,7 @@ pub(super) async fn release(call: &mut HttpCall<'_>) -> Reply {
         (None, Some(lease)) => EntryId::Lease(lease),
         (Some(_), Some(_)) | (None, None) => {
             return Err(invalid(
-                "exactly one of `fencing_token` and `lease` is required; a GET of this path shows the holder",
+                "exactly one of `?fencing_token=` and `?lease=` is required in the URL; a GET of this path shows the holder",
             ));
         }
     };

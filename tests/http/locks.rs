@@ -322,3 +322,30 @@ fn mistakes_are_rejected_with_the_right_request() {
     }
     assert_eq!(server.get("/v1/kv?prefix=").json()["count"], 0);
 }
+
+#[test]
+fn guessed_request_acquires_no_lock_and_names_the_right_one() {
+    let server = Server::start();
+    for (method, target, body, expected) in [
+        ("POST", "/v1/locks/job", r#"{"owner":"a","ttl":"5s"}"#, "`ttl` belongs in the URL"),
+        ("POST", "/v1/elections/job", "id=a&wait=30s", "`wait` belongs in the URL"),
+        ("POST", "/v1/locks/job/release", "", "PUT and DELETE with `?fencing_token=`"),
+        (
+            "POST",
+            "/v1/elections/job/keepalive?raw=true",
+            "",
+            "PUT and DELETE with `?fencing_token=`",
+        ),
+        ("GET", "/v1/locks/job?ttl=30s", "", "curl -X POST '/v1/locks/job?ttl=30s"),
+        ("POST", "/v1/locks/job?fencing_token=2", "", "release with DELETE"),
+        ("DELETE", "/v1/locks/job", r#"{"fencing_token":2}"#, "in the URL"),
+    ] {
+        let response = server.send(method, target, &[], body.as_bytes());
+        let detail = response.json()["detail"].to_string();
+        assert!(response.status == 400 && detail.contains(expected), "{target}: {detail}");
+    }
+    assert_eq!(server.get("/v1/locks").json()["locks"], json!([]));
+    for (target, body) in [("/v1/locks/job/release?ttl=60s", r#"{"ttl":1}"#), ("/v1/locks/release", "waiter=a")] {
+        token(&post(&server, target, body));
+    }
+}

@@ -89,3 +89,20 @@ def test_fork_and_exit_without_close(cluster: Cluster, p: str) -> None:
     command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", PROGRAM, p]
     result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=PATIENCE)
     assert (result.stderr, result.stdout.splitlines()) == ("", ["at exit", "3", "at exit"])
+
+
+@pytest.mark.parametrize(
+    ("mistake", "advice"),
+    [
+        (lambda db: db.lock("a").acquire(), r"with db\.lock"),
+        (lambda db: db.mirror("a")["a"], r"with db\.mirror"),
+        (lambda db: list(db.watch("a")), r"with db\.watch"),
+        (lambda db: db.put("a", "b", lease=db.lease()), r"with db\.lease"),
+        (lambda db: db.put("a", "b", fence=17), "the lock of a `with` block"),
+        (lambda db: db.put("a", "b", ttl="30s"), "ttl must be a number of seconds"),
+        (lambda db: db.lock("a", wait="30s").__enter__(), "wait must be a number of seconds"),
+    ],
+)
+def test_first_mistake_names_its_remedy(mistake: Any, advice: str) -> None:
+    with metcd.Client() as db, pytest.raises((TypeError, AttributeError), match=advice):
+        mistake(db)

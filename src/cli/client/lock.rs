@@ -84,7 +84,7 @@ pub(super) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), Cli
         None if args.observe => observe(session, &name).await,
         None => {
             let leader = session.client.contenders(&name).await?.into_iter().next();
-            let leader = leader.ok_or_else(|| CliError::NotMet("the election has no leader".to_owned()))?;
+            let leader = leader.ok_or_else(|| CliError::NotMet(format!("the election has no leader{}", prefix_advice(&name))))?;
             match session.format {
                 Format::Json => output::json(&leader),
                 Format::Plain => output::value(&leader.value),
@@ -92,6 +92,14 @@ pub(super) async fn elect(session: &Session, args: &ElectArgs) -> Result<(), Cli
             }
         }
     }
+}
+
+/// Explains a default prefix, because other clients have none.
+fn prefix_advice(name: &[u8]) -> String {
+    let prefix = [LOCKS, ELECTIONS].into_iter().find(|prefix| name.starts_with(prefix.as_bytes()));
+    prefix.map_or_else(String::new, |prefix| {
+        format!(". Its name has the prefix `{prefix}`: for the name of an HTTP, Python or etcd client, add --prefix ''")
+    })
 }
 
 /// Prints one line per leader: an empty line or `null` while there is none.
@@ -191,7 +199,11 @@ fn announce(format: Format, lock: &Lock) -> Result<(), CliError> {
 /// Joins the queue and waits for all predecessors. The first attempt always completes, even if `wait` is zero.
 async fn acquire(session: &Session, lock: &mut Lock, value: Option<&[u8]>, wait: Option<Duration>) -> Result<(), CliError> {
     let deadline = wait.map(|wait| Instant::now() + wait);
-    lock.join(value.map_or_else(holder::this_process, <[u8]>::to_vec).into()).await?;
+    if let Err(error) = lock.join(value.map_or_else(holder::this_process, <[u8]>::to_vec).into()).await {
+        let is_denied = error.code() == Some("permission_denied");
+        let advice = if is_denied { prefix_advice(lock.key()) } else { String::new() };
+        return Err(CliError::from(error).map_message(|message| message + &advice));
+    }
     let (_, ahead) = lock.predecessors().await.map_err(failed)?;
     let Some(first) = ahead.first() else { return Ok(()) };
     let subject = if value.is_some() { "leadership" } else { "lock" };

@@ -69,9 +69,14 @@ _CLASSES: Mapping[str, type[Error]] = {
     "lock_lost": LockLost,
     "lock_held": LockBusy,
 }
+# The advice of a member is for HTTP.
+_ARGUMENTS: Mapping[str, str] = {
+    "unauthenticated": ". In Python, pass token= to the client, or set METCD_TOKEN",
+    "lock_held": ". In Python, pass wait= in seconds, or wait=None",
+}
 
 
 def from_problem(problem: Mapping[str, Any], status: int | None = None) -> Error:
     """Converts the body of an error response, or the `error` message of a stream."""
     code = problem["code"]
-    return _CLASSES.get(code, Error)(f"{problem.get('detail', '')} ({code})", code, status)
+    return _CLASSES.get(code, Error)(f"{problem.get('detail', '')} ({code}){_ARGUMENTS.get(code, '')}", code, status)

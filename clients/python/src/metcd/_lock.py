@@ -17,7 +17,7 @@ from ._keys import Changes, get_key
 from ._lease import AsyncHeld, Keeper, kept
 from ._model import Json, read_field, to_bytes, to_key
 from ._stream import RECONNECT_PAUSE, AsyncFeed, Stream, feed_of
-from ._transport import UNSUPPORTED, Request, Transport, escape, log
+from ._transport import UNSUPPORTED, Request, Transport, escape, log, require_number
 
 # The maximum of the HTTP API is 24 h.
 _MAX_WAIT = 24 * 3600 - 1
@@ -36,7 +36,11 @@ class Fence(Protocol):
 
 
 def fence_params(fence: Fence | None) -> dict[str, str | int]:
-    return {} if fence is None else {"lock": fence.name, "fencing_token": fence.token}
+    if fence is None:
+        return {}
+    if not hasattr(fence, "token"):
+        raise TypeError(f"fence must be the lock of a `with` block, not {type(fence).__name__}")
+    return {"lock": fence.name, "fencing_token": fence.token}
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +78,7 @@ def _path(collection: str, name: str | bytes) -> str:
 
 @asynccontextmanager
 async def holding(transport: Transport, name: str | bytes, value: str | bytes, ttl: float, wait: float | None) -> AsyncIterator[AsyncLock]:
+    require_number(wait or 0, "wait")
     if wait is not None and not wait >= 0:
         raise ValueError(f"wait must be None or at least 0 seconds, not {wait}")
     path, body = _path("locks", name), to_bytes(value)

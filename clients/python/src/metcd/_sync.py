@@ -6,7 +6,8 @@ import threading
 import weakref
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager, suppress
-from typing import Concatenate, Generic, ParamSpec, Self, TypeVar
+from types import TracebackType
+from typing import Concatenate, Generic, NoReturn, ParamSpec, Self, TypeVar
 
 from ._client import AsyncClient, BaseClient
 from ._errors import Closed
@@ -106,6 +107,29 @@ def _blocking(method: Callable[Concatenate[AsyncClient, P], Awaitable[T]]) -> Ca
     return call
 
 
+class _Unopened(AbstractContextManager[T]):
+    """Explains the use of a result outside of `with`."""
+
+    def __init__(self, manager: AbstractContextManager[T], method: str) -> None:
+        self._manager = manager
+        self._advice = f"{method}() has no effect until its block starts: use `with db.{method}(...) as result:`"
+
+    def __enter__(self) -> T:
+        return self._manager.__enter__()
+
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> bool | None:
+        return self._manager.__exit__(kind, error, traceback)
+
+    def __getattr__(self, name: str) -> NoReturn:
+        raise AttributeError(name if name.startswith("_") else self._advice)
+
+    def __getitem__(self, _: object) -> NoReturn:
+        raise TypeError(self._advice)
+
+    def __iter__(self) -> NoReturn:
+        raise TypeError(self._advice)
+
+
 def _entering(
     method: Callable[Concatenate[AsyncClient, P], AbstractAsyncContextManager[T]], wrap: Callable[[Portal, T], U]
 ) -> Callable[Concatenate["Client", P], AbstractContextManager[U]]:
@@ -118,8 +142,11 @@ def _entering(
             if isinstance(inner, AsyncHeld):
                 inner.check()
 
-    functools.update_wrapper(enter, method)
-    return enter
+    def call(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> AbstractContextManager[U]:
+        return _Unopened(enter(self, *args, **kwargs), method.__name__)
+
+    functools.update_wrapper(call, method)
+    return call
 
 
 class Client(BaseClient):

@@ -11,6 +11,7 @@ import time
 import uuid
 from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass, field
+from numbers import Real
 from types import SimpleNamespace
 from typing import Any, TypeVar
 from urllib.parse import quote
@@ -48,7 +49,13 @@ def escape(data: str | bytes) -> str:
     return quote(to_bytes(data), safe="").replace(".", "%2E")
 
 
+def require_number(seconds: object, name: str) -> None:
+    if not isinstance(seconds, Real):
+        raise TypeError(f"{name} must be a number of seconds, not {seconds!r}")
+
+
 def duration(seconds: float, name: str) -> str:
+    require_number(seconds, name)
     if not 0 < seconds < math.inf:
         raise ValueError(f"{name} must be a positive number of seconds, not {seconds}")
     return f"{math.ceil(seconds * 1000)}ms"

@@ -123,7 +123,7 @@ pub(super) async fn release(call: &mut HttpCall<'_>) -> Reply {
         (None, Some(lease)) => EntryId::Lease(lease),
         (Some(_), Some(_)) | (None, None) => {
             return Err(invalid(
-                "exactly one of `?fencing_token=` and `?lease=` is required in the URL; a GET of this path shows the holder",
+                "exactly one of `fencing_token` and `lease` is required in the URL, as in `?fencing_token=17`; a GET of this path shows the holder",
             ));
         }
     };

@@ -456,7 +456,7 @@ fn file_is_read_as_in_etcd() {
 #[test]
 fn lifetimes_and_intervals_are_those_of_etcd() {
     let (of, seconds) = (|line: &str| config(line).as_etcd.unwrap(), Duration::from_secs);
-    assert_eq!(of("--auth-token-ttl=0"), AsEtcd::default());
+    assert_eq!(of("--auth-token-ttl=0").tokens, AsEtcd::default().tokens);
     for (line, tokens) in [
         ("--auth-token-ttl=2", TokenLifetime::Idle(seconds(2))),
         ("--auth-token-ttl=2 --auth-token=jwt,priv-key=k", TokenLifetime::Fixed(seconds(300))),

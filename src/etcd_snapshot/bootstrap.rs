@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 use serde_json::{Value, json};
 
-use super::log::{self, EntryRecord, HardState, Metadata, Position, Record};
+use super::log::{self, EntryRecord, HardState, Metadata, Position};
 use super::members::{ConfigurationChange, REMOVE, SnapFile};
 use super::{EtcdMember, Export};
 use crate::disk::{self, NewFile};
@@ -160,16 +160,7 @@ impl Bootstrap {
             records.push((log::ENTRY, EntryRecord { kind, term, index, data }.encode_to_vec()));
         }
         records.push((log::HARD_STATE, HardState { term, commit: index }.encode_to_vec()));
-        let (mut file, mut checksum) = (Vec::new(), 0);
-        for (kind, data) in records {
-            checksum = crc32c::crc32c_append(checksum, &data);
-            let data = data.into();
-            let record = Record { kind, checksum, data }.encode_to_vec();
-            let padding = record.len().next_multiple_of(8) - record.len();
-            let top_byte = if padding == 0 { 0 } else { 0x80 | padding as u64 };
-            file.extend((record.len() as u64 | top_byte << 56).to_le_bytes());
-            file.extend(record.into_iter().chain(std::iter::repeat_n(0, padding)));
-        }
+        let file = log::encode(records.iter().map(|(kind, data)| (*kind, &data[..])));
         disk::create_dir_durably(wal)?;
         disk::write_atomically(&wal.join(format!("{0:016x}-{0:016x}.wal", 0)), &file)
     }

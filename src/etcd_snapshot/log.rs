@@ -310,7 +310,6 @@ fn has_empty_sector(bytes: &[u8], offset: u64) -> bool {
 }
 
 /// Returns a file with these kinds of records and their data.
-#[cfg(any(feature = "fuzzing", debug_assertions, test))]
 pub(super) fn encode<'a>(records: impl IntoIterator<Item = (i64, &'a [u8])>) -> Vec<u8> {
     let (mut file, mut checksum) = (Vec::new(), 0);
     for (kind, data) in records {

@@ -157,7 +157,7 @@ pub(super) fn help() -> String {
     let mut text = "Runs a metcd member with the flags of etcd.\n\n\
         Usage: etcd [FLAGS], or metcd etcd [FLAGS]\n\n\
         A data directory of etcd is converted at the start. `metcd etcd revert --data-dir DIR` converts it back.\n\
-        `metcd etcd check FLAGS` reports what would not work, also while etcd is running.\n\
+        `metcd etcd check FLAGS` reports what would not work, even while etcd is running.\n\
         Each flag is also a variable, for example ETCD_DATA_DIR. Variables such as METCD__STORE__BACKEND set metcd's own keys.\n"
         .to_owned();
     for (effect, flags) in GROUPS {

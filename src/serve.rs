@@ -17,7 +17,8 @@
 //! - The backlog of an HTTP/2 client after a pause does not close its connection ([`frames`], [`pacing`]).
 //! - A connection to an unreachable client is closed after [`TCP_USER_TIMEOUT`].
 //! - An incomplete close-delimited response (HTTP/1.0 without a length) ends with a TCP reset, even if the process is killed.
-//! - A half-closed HTTP/1 connection still gets its response, except for a watch. It is closed after `half_closed_timeout` without a write.
+//! - A half-closed HTTP/1 connection still gets its response, except for a watch or a lock. It is closed after `half_closed_timeout`
+//!   without a write.
 //! - If `accept` fails for lack of descriptors, the listener waits before it retries.
 //! - At shutdown, the backlog is accepted and all requests that were already sent are served. HTTP/2 connections get GOAWAY. Remaining
 //!   connections are aborted after `shutdown_grace`. [`serve`] returns when all connections are closed.
@@ -65,7 +66,7 @@ pub use connection::{Background, OverTls, WriteTimeout};
 use connection::{ConnectionPermit, ListenerShared, Protocol, background_turns, run_connection};
 pub use listening::{Listening, LocalListener, SocketFile, bind_dual_stack};
 pub use remote::Remote;
-pub(crate) use remote::client_address;
+pub(crate) use remote::{cancel_at_half_close, client_address};
 pub use slots::Slot;
 use slots::Slots;
 pub use stats::{ServeStats, ServeStatsView};

@@ -49,6 +49,8 @@ pub(super) struct Activity {
     pub(super) write_stalled: Flag,
     /// The client closed its side with a request in flight.
     pub(super) half_closed: Flag,
+    /// The running handler has called [`cancel_at_half_close`](super::cancel_at_half_close).
+    pub(super) needs_client: Flag,
     /// The current response is a [`Background`](super::Background) response.
     pub(super) background: Flag,
     /// The current response is close-delimited and incomplete.
@@ -90,6 +92,7 @@ impl Activity {
             answered: Flag::default(),
             write_stalled: Flag::default(),
             half_closed: Flag::default(),
+            needs_client: Flag::default(),
             background: Flag::default(),
             open_ended: Flag::default(),
             draining,

@@ -367,7 +367,8 @@ where
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
-        let response = ready!(super::remote::CLIENT_ADDRESS.sync_scope(*this.address, || this.inner.poll(cx)))?;
+        let connection = (*this.address, this.activity.clone());
+        let response = ready!(super::remote::CONNECTION.sync_scope(connection, || this.inner.poll(cx)))?;
         let timeout = match response.extensions().get() {
             Some(WriteTimeout(timeout)) => timeout.unwrap_or(NO_TIMEOUT),
             None => *this.write_timeout,
@@ -376,6 +377,7 @@ where
             stream::report_headers(timeout, this.activity);
         } else {
             this.activity.answered.set(true);
+            this.activity.needs_client.set(false);
             this.activity.set_write_timeout(timeout);
             this.activity.background.set(response.extensions().get::<Background>().is_some());
             let has_end = !*this.may_be_open_ended || response.body().size_hint().exact().is_some();

@@ -8,18 +8,28 @@ use std::sync::Arc;
 use axum::http::HeaderValue;
 use parking_lot::Mutex;
 
+use super::activity::Activity;
 use super::{LocalListener, Slot};
 use crate::state::auth::Credentials;
 use crate::tls::ClientCertificate;
 
 tokio::task_local! {
-    pub(super) static CLIENT_ADDRESS: IpAddr;
+    /// The client address and the connection of the running handler.
+    pub(super) static CONNECTION: (IpAddr, Arc<Activity>);
 }
 
 /// Returns the address of the client whose handler is running. Unlike [`Remote`], it costs no allocation and exists for all requests, but
 /// not in response bodies and spawned tasks.
 pub(crate) fn client_address() -> Option<IpAddr> {
-    CLIENT_ADDRESS.try_get().ok()
+    CONNECTION.try_with(|(address, _)| *address).ok()
+}
+
+/// Cancels the running handler as soon as its client closes an HTTP/1 connection.
+///
+/// Until the server writes, a closed connection looks like a half-closed one, so other handlers continue. This function is for a handler
+/// whose success harms others if the client has left.
+pub(crate) fn cancel_at_half_close() {
+    let _ = CONNECTION.try_with(|(_, activity)| activity.needs_client.set(true));
 }
 
 /// Request extension that describes the client of the connection.

@@ -82,8 +82,8 @@ impl<'a> Timeouts<'a> {
         }
         let timeout = match self.phase {
             Phase::Service => return NO_TIMEOUT,
-            // A half-close ends a watch.
-            Phase::HalfClosed(_) if self.activity.background.is_set() => return Duration::ZERO,
+            // A half-close ends a watch and the acquisition of a lock.
+            Phase::HalfClosed(_) if self.activity.background.is_set() || self.activity.needs_client.is_set() => return Duration::ZERO,
             Phase::HalfClosed(_) => return self.limits.half_closed_timeout,
             Phase::Head(_) => self.limits.header_timeout,
             Phase::Idle(_) => self.limits.idle_timeout,

@@ -98,6 +98,26 @@ fn waiters_of_both_apis_are_served_in_order_and_leave_when_they_disconnect() {
     assert!(token(&last.finish(false)) > token(&second));
 }
 
+/// On HTTP/1, a closed connection looks like a half-closed one, whose other requests are still answered.
+#[test]
+fn a_waiter_that_has_just_disconnected_does_not_get_the_lock() {
+    let server = Server::start();
+    [8, 9].into_iter().for_each(|id| grant(&server, id));
+    let first = token(&post(&server, "/v1/locks/job?ttl=10m", ""));
+    let mut quitters = vec![
+        queue_up(&server, "&ttl=10m", &[], 1),
+        queue_up(&server, "&lease=8", &[], 2),
+        queue_up(&server, "&ttl=10m", &[("Idempotency-Key", "quits")], 3),
+    ];
+    quitters.push(server.begin("POST", "/v3/lock/lock", &[], br#"{"name":"am9i","lease":9}"#));
+    wait_for_waiters(&server, 4);
+    drop(quitters);
+    // The server processes the disconnects during these writes.
+    (0..20).for_each(|_| assert!(server.put("/other", "").status < 300));
+    release(&server, first);
+    wait_until(|| holder(&server).is_null());
+}
+
 #[test]
 fn the_member_keeps_a_waiter_alive_and_an_unrenewed_holder_expires() {
     let server = Server::start();

@@ -67,6 +67,8 @@ type Reply = oneshot::Sender<Result<Acquired, LockError>>;
 impl Lock {
     /// Waits for the lock. If the future is dropped, the contender leaves the queue.
     pub async fn acquire(&self, claim: Claim) -> Result<Acquired, LockError> {
+        // Otherwise, a client that has left would get the lock and hold it for its TTL.
+        crate::serve::cancel_at_half_close();
         let (reply, result) = oneshot::channel();
         // A separate task, so that a disconnect cannot interrupt a write whose result is needed to leave the queue.
         tokio::spawn(Attempt::new(self.clone(), claim).run(reply));

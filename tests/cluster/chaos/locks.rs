@@ -84,7 +84,8 @@ impl Contenders {
     }
 
     /// Stops the contenders of a healthy cluster. Each kind must have held the lock, and no entry may remain.
-    pub async fn finish(mut self, cluster: &Cluster) {
+    /// Returns the longest gap between two acquisitions.
+    pub async fn finish(mut self, cluster: &Cluster) -> Duration {
         eventually("each kind of client to acquire the lock", END_WITHIN, async || {
             self.acquisitions();
             (!self.record.lock().acquired.contains(&0)).then_some(())
@@ -107,6 +108,7 @@ impl Contenders {
         let [http, etcd, command_line] = acquired;
         println!("lock: no overlap in {http} HTTP, {etcd} etcd and {command_line} command line acquisitions; {unchecked} unchecked");
         println!("lock: longest gap between acquisitions {longest_gap:?}");
+        longest_gap
     }
 }
 
@@ -294,9 +296,10 @@ async fn contend_under_leader_crashes(acquisitions: u64, per_crash: u64, seed: u
         cluster.node(leader).start();
         cluster.ready(leader).await;
     }
-    contenders.finish(&cluster).await;
+    let longest_gap = contenders.finish(&cluster).await;
     println!("{crashes} leader crashes in {:?}", begun.elapsed());
     assert!(crashes > 0, "too few acquisitions for a crash");
+    assert!(longest_gap < TTL, "an abandoned entry held the lock until it expired");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
